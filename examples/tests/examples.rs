@@ -16,12 +16,12 @@ fn run(name: &str, program: &str) -> Vec<String> {
     let line = format!("\ncargo run --release -p examples --bin {name}\n");
     assert!(README.contains(&line), "the README does not have {line}");
     let ended = processes::run(name, command(program), TIMEOUT).unwrap();
-    let printed = ended.output;
+    let printed = ended.stdout;
     assert!(
         ended.status.success(),
         "{name} ended with {}:\n{printed}\n{}",
         ended.status,
-        ended.errors
+        ended.stderr
     );
     printed.lines().map(str::to_owned).collect()
 }

@@ -150,7 +150,7 @@ fn wrong_arguments_are_reported_with_their_flag() {
         command.args(at).args(http.split_whitespace());
         let ended = processes::run("kv", command, TIMEOUT).unwrap();
         assert!(!ended.status.success(), "{http:?}");
-        assert!(ended.errors.contains(expected), "{}", ended.errors);
+        assert!(ended.stderr.contains(expected), "{}", ended.stderr);
     }
     // No node was started.
     assert!(!data.exists());

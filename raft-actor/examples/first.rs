@@ -1,15 +1,15 @@
-//! Runs node 1, 2 or 3 of a cluster: the argument says which one.
+//! Runs one node of a three-node cluster. The command-line argument is the node's id: 1, 2 or 3.
 
 use raft_actor::{Config, Event, NodeId, Phase, Position, Raft};
 
 fn main() {
-    if let Err(error) = raft_actor::block_on(run()) {
+    if let Err(error) = raft_actor::block_on(run_node()) {
         eprintln!("error: {error}");
         std::process::exit(1);
     }
 }
 
-async fn run() -> Result<(), Box<dyn std::error::Error>> {
+async fn run_node() -> Result<(), Box<dyn std::error::Error>> {
     let id = std::env::args().nth(1).and_then(|id| id.parse().ok());
     let id = id.ok_or("expected a node id: 1, 2 or 3")?;
     let peers = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:{}", 7000 + n)));

@@ -6,14 +6,14 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::view::Now;
 
-/// The clock that includes suspended time. On Linux, the monotonic clock stops while the machine is suspended.
+/// The clock that keeps running while the machine is suspended. On Linux, the monotonic clock stops during that time.
 #[cfg(any(
     target_os = "linux",
     target_os = "android",
     target_os = "fuchsia",
     target_os = "openbsd"
 ))]
-const CLOCK: ClockId = ClockId::Boottime;
+const BOOT_CLOCK: ClockId = ClockId::Boottime;
 /// On Apple systems, the monotonic clock keeps running while the machine is suspended.
 #[cfg(not(any(
     target_os = "linux",
@@ -21,21 +21,21 @@ const CLOCK: ClockId = ClockId::Boottime;
     target_os = "fuchsia",
     target_os = "openbsd"
 )))]
-const CLOCK: ClockId = ClockId::Monotonic;
+const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 impl Now {
     /// Returns the current time of each clock.
     pub(crate) fn read() -> Self {
         Self {
             instant: Instant::now(),
-            boot: boot_time(),
+            since_boot: boot_time(),
         }
     }
 }
 
 /// The time since the machine booted, including time spent suspended. Lease expiry is measured with this clock.
 pub(crate) fn boot_time() -> Duration {
-    let time = clock_gettime(CLOCK);
+    let time = clock_gettime(BOOT_CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))
 }

@@ -149,7 +149,7 @@ impl Config {
 
 /// The renamed settings of flags, environment variables and files, as pairs of the new name and the old name.
 #[cfg(feature = "cli")]
-const SETTINGS: [(&str, &str); 7] = [
+const RENAMED_SETTINGS: [(&str, &str); 7] = [
     ("accept_joins", "joins"),
     ("max_command_bytes", "command_bytes_max"),
     ("max_pending_proposal_bytes", "proposals_bytes_max"),
@@ -162,7 +162,7 @@ const SETTINGS: [(&str, &str); 7] = [
 /// Returns the old name of a setting, if the setting was renamed.
 #[cfg(feature = "cli")]
 pub(crate) fn old_name_of(setting: &str) -> Option<&'static str> {
-    let found = SETTINGS.iter().find(|(new, _)| *new == setting);
+    let found = RENAMED_SETTINGS.iter().find(|(new, _)| *new == setting);
     found.map(|(_, old)| *old)
 }
 
@@ -174,11 +174,11 @@ mod tests {
     use super::*;
     use crate::{ApplyError, BytesStateMachine, StateMachine};
 
-    /// A state machine that implements the old names, as existing applications do.
+    /// A state machine that implements the deprecated method names, as existing applications do.
     #[derive(Default)]
-    struct OldNamesMachine(Vec<u8>);
+    struct DeprecatedApiMachine(Vec<u8>);
 
-    impl StateMachine for OldNamesMachine {
+    impl StateMachine for DeprecatedApiMachine {
         type Command = ();
         type Response = ();
 
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_state_machine_with_the_old_names_keeps_its_state() {
-        let machine: &mut dyn BytesStateMachine = &mut OldNamesMachine::default();
+        let machine: &mut dyn BytesStateMachine = &mut DeprecatedApiMachine::default();
         assert!(machine.is_persistent());
         machine.persist(LogIndex(1), b"ledger").unwrap();
         let loaded = machine.load_persisted().unwrap();

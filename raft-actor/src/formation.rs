@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::ports::{AfterRecord, Ports, Task};
+use crate::group::ports::{AfterMetadataWrite, Ports, Task};
 use crate::view::Lifecycle;
 use crate::view::members::initial_configuration;
 
 /// The version of the encoding of [`ClusterFormation`].
-const VERSION: u8 = 1;
+const ENCODING_VERSION: u8 = 1;
 
 /// The content of the first log entry: the cluster's id and its first members. This type is for tools that read a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl ClusterFormation {
     pub(crate) fn encode(&self) -> Bytes {
         let bytes = |number: u128| serde_bytes::ByteArray::new(number.to_be_bytes());
         let encoded = EncodedFormation {
-            version: VERSION,
+            version: ENCODING_VERSION,
             cluster: bytes(self.cluster.0),
             members: self
                 .members
@@ -51,7 +51,7 @@ impl ClusterFormation {
                 .map(|(id, folder)| (id.0, bytes(folder.0)))
                 .collect(),
         };
-        // Encoding plain numbers into memory cannot fail. All nodes would refuse an empty entry.
+        // Encoding plain numbers into memory cannot fail. If it did, all nodes would refuse the resulting empty entry.
         rmp_serde::to_vec(&encoded)
             .map(Bytes::from)
             .unwrap_or_default()
@@ -64,7 +64,7 @@ impl ClusterFormation {
         let encoded: EncodedFormation = rmp_serde::from_slice(bytes).ok()?;
         let number = |bytes: serde_bytes::ByteArray<16>| u128::from_be_bytes(bytes.into_array());
         let members = encoded.members.into_iter();
-        (encoded.version == VERSION).then(|| Self {
+        (encoded.version == ENCODING_VERSION).then(|| Self {
             cluster: ClusterId(number(encoded.cluster)),
             members: members
                 .map(|(id, folder)| (NodeId(id), Incarnation(number(folder))))
@@ -75,49 +75,49 @@ impl ClusterFormation {
 
 /// The state of a cluster that is forming: the peers that have sent their data folder ids so far.
 #[derive(Debug)]
-pub(crate) struct Forming {
-    listed: Vec<NodeId>,
-    incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Whether all peers have answered, and the list of their ids is being written to disk.
-    pub(crate) recording: bool,
+pub(crate) struct FormationState {
+    listed_nodes: Vec<NodeId>,
+    data_folder_ids: BTreeMap<NodeId, Incarnation>,
+    /// Whether the list of data folder ids is being written to disk, which starts once all peers have answered.
+    pub(crate) is_saving: bool,
 }
 
-impl Forming {
-    pub(crate) fn new(own: NodeId, incarnation: Incarnation, listed: Vec<NodeId>) -> Self {
+impl FormationState {
+    pub(crate) fn new(own: NodeId, incarnation: Incarnation, listed_nodes: Vec<NodeId>) -> Self {
         Self {
-            listed,
-            incarnations: BTreeMap::from([(own, incarnation)]),
-            recording: false,
+            listed_nodes,
+            data_folder_ids: BTreeMap::from([(own, incarnation)]),
+            is_saving: false,
         }
     }
 
     /// Records a peer's data folder id. If the peer later answers with another id, the later one wins.
     pub(crate) fn add_peer(&mut self, peer: NodeId, incarnation: Incarnation) {
-        if !self.recording {
-            self.incarnations.insert(peer, incarnation);
+        if !self.is_saving {
+            self.data_folder_ids.insert(peer, incarnation);
         }
     }
 
-    /// Forgets the answer of a peer that refuses this node, or that disconnected before the list was complete.
+    /// Forgets the data folder id of a peer that refuses this node, or that disconnected before all peers had answered.
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
-        if !self.recording {
-            self.incarnations.remove(&peer);
+        if !self.is_saving {
+            self.data_folder_ids.remove(&peer);
         }
     }
 
-    pub(crate) fn waiting_for(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.listed
+    pub(crate) fn missing_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.listed_nodes
             .iter()
             .copied()
-            .filter(|id| !self.incarnations.contains_key(id))
+            .filter(|id| !self.data_folder_ids.contains_key(id))
     }
 
     /// Returns the ids of all data folders, or `None` until every peer has answered.
-    pub(crate) fn complete(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
-        self.waiting_for()
+    pub(crate) fn folder_ids(&self) -> Option<BTreeMap<NodeId, Incarnation>> {
+        self.missing_peers()
             .next()
             .is_none()
-            .then(|| self.incarnations.clone())
+            .then(|| self.data_folder_ids.clone())
     }
 }
 
@@ -127,22 +127,22 @@ impl<P: Ports> Group<P> {
         let Lifecycle::Forming { forming, .. } = &mut self.view.life else {
             return;
         };
-        let Some(members) = forming.complete().filter(|_| !forming.recording) else {
+        let Some(members) = forming.folder_ids().filter(|_| !forming.is_saving) else {
             return;
         };
-        forming.recording = true;
-        let known = initial_configuration(members, &self.view.known_members.listed);
+        forming.is_saving = true;
+        let known = initial_configuration(members, &self.view.known_members.configured_addresses);
         let highest = known.highest_id();
-        self.view.known_members.known = known.clone();
+        self.view.known_members.recorded = known.clone();
         self.ports
             .local()
-            .set_members(self.view.known_members.first(), highest);
-        let record = MetadataUpdate {
+            .set_members(self.view.known_members.initial_members(), highest);
+        let update = MetadataUpdate {
             known: Some(known),
             ..MetadataUpdate::default()
         };
-        let then = AfterRecord::TakePart;
-        self.ports.start(Task::Record { record, then });
+        let then = AfterMetadataWrite::StartRaft;
+        self.ports.start(Task::Record { update, then });
     }
 
     /// Starts Raft, now that the list of members is durable. From now on, this node votes and acknowledges entries.
@@ -154,9 +154,9 @@ impl<P: Ports> Group<P> {
             return;
         };
         let (recovered, cluster) = (std::mem::take(recovered), *cluster);
-        let known = &self.view.known_members.known;
+        let known = &self.view.known_members.recorded;
         tracing::info!(nodes = known.voters.len(), "all listed nodes have answered");
-        self.clock.begin();
+        self.clock.start();
         match create_protocol(&mut self.view.core_config, known, recovered, cluster) {
             Ok(raft) => {
                 self.view.life = Lifecycle::Running(Box::new(raft));
@@ -171,14 +171,14 @@ impl<P: Ports> Group<P> {
     /// Handles the result of writing the cluster id or the members to disk.
     pub(crate) fn on_metadata_written(
         &mut self,
-        then: AfterRecord,
+        then: AfterMetadataWrite,
         result: Result<(), StorageError>,
     ) {
         match result {
             Ok(()) => match then {
-                AfterRecord::TakePart => self.start_protocol(),
-                AfterRecord::Depart => self.stop_after_removal(),
-                AfterRecord::Nothing => {}
+                AfterMetadataWrite::StartRaft => self.start_protocol(),
+                AfterMetadataWrite::StopAsRemoved => self.stop_after_removal(),
+                AfterMetadataWrite::DoNothing => {}
             },
             Err(StorageError::Closed) => {}
             Err(error) => self.fail(error.into()),
@@ -193,29 +193,29 @@ impl<P: Ports> Group<P> {
         let Some(ClusterFormation { cluster, members }) = formation else {
             return self.fail(NodeFailure::Birth(entry.id.index));
         };
-        if self.view.known_members.known.folders() != members {
+        if self.view.known_members.recorded.folders() != members {
             return self.fail(NodeFailure::OtherBirth { cluster });
         }
         tracing::info!(%cluster, nodes = members.len(), "formed a new cluster");
-        self.learn_cluster(cluster);
+        self.set_cluster_id(cluster);
     }
 
-    fn learn_cluster(&mut self, cluster: ClusterId) {
+    fn set_cluster_id(&mut self, cluster: ClusterId) {
         self.view.cluster = Some(cluster);
         self.ports.local().set_cluster(cluster);
-        let record = MetadataUpdate {
+        let update = MetadataUpdate {
             cluster: Some(cluster),
             ..MetadataUpdate::default()
         };
-        let then = AfterRecord::Nothing;
-        self.ports.start(Task::Record { record, then });
+        let then = AfterMetadataWrite::DoNothing;
+        self.ports.start(Task::Record { update, then });
     }
 
     /// Handles the cluster id in a restored snapshot. The first log entry, which also contains the id, may have been
     /// compacted.
     pub(crate) fn check_snapshot_cluster(&mut self, cluster: ClusterId) {
         match self.view.cluster {
-            None => self.learn_cluster(cluster),
+            None => self.set_cluster_id(cluster),
             Some(own) if own != cluster => self.fail(NodeFailure::OtherBirth { cluster }),
             Some(_) => {}
         }
@@ -230,7 +230,7 @@ impl<P: Ports> Group<P> {
                 through: LogIndex(1),
                 bytes_max: 1,
             };
-            self.ports.start(Task::Read(None, read));
+            self.ports.start(Task::ReadLog(None, read));
         }
     }
 
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_formation_is_decoded_as_it_was_encoded() {
+    fn cluster_formation_encoding_round_trips() {
         let members = [
             (NodeId(1), Incarnation(7)),
             (NodeId(2), Incarnation(u128::MAX)),
@@ -298,14 +298,14 @@ mod tests {
     #[test]
     fn a_cluster_forms_only_when_all_nodes_have_answered() {
         let ids = [1, 2, 3].map(NodeId);
-        let mut forming = Forming::new(ids[0], Incarnation(10), ids.to_vec());
+        let mut forming = FormationState::new(ids[0], Incarnation(10), ids.to_vec());
         forming.add_peer(ids[1], Incarnation(20));
-        assert_eq!(forming.waiting_for().collect::<Vec<_>>(), [ids[2]]);
-        assert_eq!(forming.complete(), None);
+        assert_eq!(forming.missing_peers().collect::<Vec<_>>(), [ids[2]]);
+        assert_eq!(forming.folder_ids(), None);
         forming.remove_peer(ids[1]);
         forming.add_peer(ids[2], Incarnation(30));
-        assert_eq!(forming.complete(), None);
+        assert_eq!(forming.folder_ids(), None);
         forming.add_peer(ids[1], Incarnation(21));
-        assert_eq!(forming.complete().unwrap()[&ids[1]], Incarnation(21));
+        assert_eq!(forming.folder_ids().unwrap()[&ids[1]], Incarnation(21));
     }
 }

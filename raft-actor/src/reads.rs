@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
 
 use crate::config::TICK;
-use crate::delivery::{ReadJob, ReadTimeouts, ReadsReady, Replica, ToDelivery};
+use crate::delivery::{ConfirmedReads, ReadJob, ReadTimeoutHandle, Replica, ToDelivery};
 use crate::error::ReadTimeoutReason;
 use crate::group::Group;
-use crate::group::ports::{Ports, Wake};
+use crate::group::ports::{Ports, WakeReason};
 use crate::ledger::Lookup;
 use crate::machine::call_catching_panic;
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
 use crate::proposals::queue::MAX_TIMEOUT;
-use crate::proposals::{Budget, Settled, committed, node_ended};
+use crate::proposals::{Budget, Settled, node_ended, to_committed};
 use crate::view::Lifecycle;
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
@@ -47,25 +47,25 @@ impl ReadLimiter {
     }
 
     /// Creates a read job. `run` computes the answer. If the node ends first, the caller receives `on_drop` instead.
-    fn job<T: Send + 'static, E: Send + 'static>(
+    fn new_job<T: Send + 'static, E: Send + 'static>(
         &self,
         consistency: Consistency,
         timeout: Option<Duration>,
-        since: Instant,
+        requested_at: Instant,
         on_drop: fn() -> Result<T, E>,
         run: impl FnOnce(Result<&Replica, ReadError>) -> Result<T, E> + Send + 'static,
     ) -> AcceptedRead<T, E> {
-        let Some(permit) = self.budget.take(0) else {
-            return (DeferredReply::now(run(Err(ReadError::Busy))), None);
+        let Some(permit) = self.budget.try_reserve(0) else {
+            return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
         };
         let (reply, answer) = deferred_reply(on_drop);
         let job = ReadJob {
             timeout_starts_after_formation: timeout.is_none(),
             consistency,
-            since,
-            deadline: since + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
+            requested_at,
+            deadline: requested_at + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
             timeout_reason: ReadTimeoutReason::NoLeader,
-            run: Box::new(move |replica| answer.give(run(replica))),
+            callback: Box::new(move |replica| answer.send(run(replica))),
             _permit: permit,
         };
         (reply, Some(job))
@@ -76,8 +76,8 @@ impl ReadLimiter {
         message: Read<S, R>,
         now: Instant,
     ) -> AcceptedRead<ReadValue<R>> {
-        let (read, ended) = (message.read, || Err(ReadError::NodeEnded));
-        self.job(
+        let (read, ended) = (message.read_fn, || Err(ReadError::NodeEnded));
+        self.new_job(
             message.consistency,
             message.timeout,
             now,
@@ -87,7 +87,7 @@ impl ReadLimiter {
                 let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
                 let machine = machine.ok_or(ReadError::NoSuchMachine)?;
                 let value = call_catching_panic(|| read(machine)).map_err(ReadError::Panicked)?;
-                let index = replica.applied().index;
+                let index = replica.last_applied().index;
                 Ok(ReadValue { value, index })
             },
         )
@@ -95,8 +95,8 @@ impl ReadLimiter {
 
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
-        self.job(read.consistency, read.timeout, now, ended, |replica| {
-            Ok(replica?.applied().index)
+        self.new_job(read.consistency, read.timeout, now, ended, |replica| {
+            Ok(replica?.last_applied().index)
         })
     }
 
@@ -106,15 +106,15 @@ impl ReadLimiter {
         now: Instant,
     ) -> AcceptedRead<Option<Committed>, ProposeError> {
         if id.sequence == 0 {
-            return (DeferredReply::now(Err(ProposeError::SequenceZero)), None);
+            return (DeferredReply::ready(Err(ProposeError::SequenceZero)), None);
         }
         let look_up = move |replica: Result<&Replica, ReadError>| match replica {
             Ok(replica) => match replica.ledger.lookup(id) {
-                Lookup::NotYet => Ok(None),
+                Lookup::NoOutcomeYet => Ok(None),
                 Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
-                Lookup::Settled(settlement) => {
-                    let at = replica.applied();
-                    committed(Settled { at, settlement }, Some(id)).map(Some)
+                Lookup::Found(outcome) => {
+                    let at = replica.last_applied();
+                    to_committed(Settled { at, outcome }, Some(id)).map(Some)
                 }
             },
             Err(ReadError::Busy) => Err(ProposeError::Busy),
@@ -124,11 +124,11 @@ impl ReadLimiter {
                 id: Some(id),
             }),
         };
-        self.job(Consistency::Linearizable, None, now, node_ended, look_up)
+        self.new_job(Consistency::Linearizable, None, now, node_ended, look_up)
     }
 }
 
-/// The reads that are not answered yet.
+/// The linearizable reads that have not been answered yet.
 #[derive(Default)]
 pub(crate) struct PendingReads {
     /// Reads that have arrived since the last `ReadIndex` request. They are confirmed together.
@@ -136,17 +136,17 @@ pub(crate) struct PendingReads {
     /// Reads that Raft is confirming. Reads that arrived together share one id.
     confirming: BTreeMap<ReadId, Vec<ReadJob>>,
     /// Reads that Raft could not confirm. They are retried at the next tick.
-    waiting: Vec<ReadJob>,
-    /// Reads that were passed to the applier.
-    applying: Vec<ReadTimeouts>,
-    last: u64,
+    awaiting_retry: Vec<ReadJob>,
+    /// The timeouts of confirmed reads that wait until the log has been applied up to their read index.
+    awaiting_apply: Vec<ReadTimeoutHandle>,
+    last_read_id: u64,
 }
 
 impl PendingReads {
     /// Assigns one id to `jobs`, under which Raft confirms them.
     fn begin_confirming(&mut self, jobs: Vec<ReadJob>) -> ReadId {
-        self.last += 1;
-        let read = ReadId(self.last);
+        self.last_read_id += 1;
+        let read = ReadId(self.last_read_id);
         self.confirming.insert(read, jobs);
         read
     }
@@ -162,50 +162,50 @@ impl PendingReads {
     }
 
     /// Schedules a retry for reads that Raft cannot confirm at the moment.
-    pub(crate) fn failed(&mut self, reads: Vec<ReadId>, reason: &Rejection) {
+    pub(crate) fn on_failed(&mut self, reads: Vec<ReadId>, reason: &Rejection) {
         for mut job in self.take_confirmed(reads) {
             job.timeout_reason = match reason {
                 Rejection::ReadTimedOut => ReadTimeoutReason::NotConfirmed,
                 _ => ReadTimeoutReason::NoLeader,
             };
-            self.waiting.push(job);
+            self.awaiting_retry.push(job);
         }
     }
 
     /// Fails the reads whose deadline has passed, and returns those to retry. While the cluster forms, reads without a
     /// timeout of their own continue to wait.
-    fn expire(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
+    fn fail_expired(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
         let is_late = |job: &mut ReadJob| {
             job.deadline <= now && !(is_forming && job.timeout_starts_after_formation)
         };
-        let mut late: Vec<_> = self.waiting.extract_if(.., is_late).collect();
+        let mut late: Vec<_> = self.awaiting_retry.extract_if(.., is_late).collect();
         self.confirming.retain(|_, jobs| {
             late.extend(jobs.extract_if(.., is_late));
             !jobs.is_empty()
         });
-        self.applying.retain(|reads| reads.expire(now));
+        self.awaiting_apply.retain(|reads| reads.expire(now));
         for job in late {
             job.time_out(now);
         }
         match is_forming {
             true => Vec::new(),
-            false => std::mem::take(&mut self.waiting),
+            false => std::mem::take(&mut self.awaiting_retry),
         }
     }
 
     /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
-        let waiting = self.waiting.iter_mut().chain(&mut self.queued);
+        let waiting = self.awaiting_retry.iter_mut().chain(&mut self.queued);
         for job in waiting.filter(|job| job.timeout_starts_after_formation) {
-            let timeout = job.deadline.saturating_duration_since(job.since);
-            (job.since, job.deadline) = (now, now + timeout);
+            let timeout = job.deadline.saturating_duration_since(job.requested_at);
+            (job.requested_at, job.deadline) = (now, now + timeout);
         }
     }
 
     /// Refuses all reads.
-    pub(crate) fn end(&mut self, error: &ReadError) {
+    pub(crate) fn fail_all(&mut self, error: &ReadError) {
         let confirming = std::mem::take(&mut self.confirming).into_values().flatten();
-        let waiting = std::mem::take(&mut self.waiting);
+        let waiting = std::mem::take(&mut self.awaiting_retry);
         let queued = std::mem::take(&mut self.queued);
         for job in confirming.chain(waiting).chain(queued) {
             job.refuse(error.clone());
@@ -215,10 +215,10 @@ impl PendingReads {
 
 impl<P: Ports> Group<P> {
     /// Queues a read without processing it yet, so that reads that arrive together are confirmed together.
-    pub(crate) fn read(&mut self, job: ReadJob) {
+    pub(crate) fn queue_read(&mut self, job: ReadJob) {
         self.pending_reads.queued.push(job);
         if self.pending_reads.queued.len() == 1 {
-            self.ports.wake(Wake::Reads);
+            self.ports.wake(WakeReason::Reads);
         }
     }
 
@@ -229,7 +229,7 @@ impl<P: Ports> Group<P> {
             let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
             let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
             if !stale.is_empty() {
-                self.run_reads(ReadsReady::new(LogIndex::ZERO, None, stale));
+                self.deliver_reads(ConfirmedReads::new(LogIndex::ZERO, None, stale));
             }
         }
         if jobs.is_empty() {
@@ -241,7 +241,7 @@ impl<P: Ports> Group<P> {
                 self.step(Input::ReadIndex(read));
                 return;
             }
-            Lifecycle::Forming { .. } => return self.pending_reads.waiting.extend(jobs),
+            Lifecycle::Forming { .. } => return self.pending_reads.awaiting_retry.extend(jobs),
             Lifecycle::Draining { .. } | Lifecycle::Closing => ReadError::NodeEnded,
             Lifecycle::Failed { why, .. } => ReadError::Failed(why.clone()),
         };
@@ -250,34 +250,36 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Passes reads that Raft has confirmed to the applier.
-    pub(crate) fn read_ready(&mut self, ready: ReadReady) {
+    /// Passes reads that Raft has confirmed to the actor that applies commands.
+    pub(crate) fn on_read_ready(&mut self, ready: ReadReady) {
         let jobs = self.pending_reads.take_confirmed(ready.reads);
         if jobs.is_empty() {
             return; // Their time was up.
         }
         let lease = |ticks| self.clock.began().saturating_add(ticks_to_duration(ticks));
         let until = ready.lease_until_ticks.map(lease);
-        self.run_reads(ReadsReady::new(ready.index, until, jobs));
+        self.deliver_reads(ConfirmedReads::new(ready.index, until, jobs));
     }
 
-    fn run_reads(&mut self, ready: ReadsReady) {
-        self.pending_reads.applying.push(ready.timeouts());
+    fn deliver_reads(&mut self, ready: ConfirmedReads) {
+        self.pending_reads
+            .awaiting_apply
+            .push(ready.timeout_handle());
         self.ports.deliver(ToDelivery::Reads(ready));
     }
 
     /// Confirms reads again, because the lease that they relied on has expired.
     pub(crate) fn reconfirm_reads(&mut self, jobs: Vec<ReadJob>) {
-        self.pending_reads.waiting.extend(jobs);
-        self.check_reads();
+        self.pending_reads.awaiting_retry.extend(jobs);
+        self.expire_and_retry_reads();
     }
 
     /// Fails the reads whose deadline has passed, and retries the unconfirmed ones.
-    pub(crate) fn check_reads(&mut self) {
+    pub(crate) fn expire_and_retry_reads(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
         let now = self.view.now.instant;
-        for job in self.pending_reads.expire(now, is_forming) {
-            self.read(job);
+        for job in self.pending_reads.fail_expired(now, is_forming) {
+            self.queue_read(job);
         }
     }
 }
@@ -297,39 +299,39 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Creates one read, and the channel that receives its error.
-    fn read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
+    fn new_read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
         let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
         let reading = ReadLimiter::new(TIMEOUT);
-        let (_, job) = reading.job(Consistency::Linearizable, None, now, || Ok(()), run);
+        let (_, job) = reading.new_job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)
     }
 
     #[test]
     fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
-        let first = reads.begin_confirming(read(now).0);
-        reads.begin_confirming(read(now + TIMEOUT).0);
+        let first = reads.begin_confirming(new_read(now).0);
+        reads.begin_confirming(new_read(now + TIMEOUT).0);
         let take_confirmed = reads.take_confirmed(vec![first]);
-        let since: Vec<_> = take_confirmed.iter().map(|job| job.since).collect();
+        let since: Vec<_> = take_confirmed.iter().map(|job| job.requested_at).collect();
         assert_eq!(since, [now]);
     }
 
     #[test]
     fn reads_are_retried_until_they_time_out() {
         let (mut reads, now) = (PendingReads::default(), Instant::now());
-        let [waiting, failed, confirming, applying] = [now; 4].map(read);
-        reads.waiting.extend(waiting.0);
+        let [waiting, failed, confirming, applying] = [now; 4].map(new_read);
+        reads.awaiting_retry.extend(waiting.0);
         let id = reads.begin_confirming(failed.0);
-        reads.failed(vec![id], &Rejection::ReadTimedOut);
+        reads.on_failed(vec![id], &Rejection::ReadTimedOut);
         reads.begin_confirming(confirming.0);
-        let ready = ReadsReady::new(LogIndex(1), None, applying.0);
-        reads.applying.push(ready.timeouts());
+        let ready = ConfirmedReads::new(LogIndex(1), None, applying.0);
+        reads.awaiting_apply.push(ready.timeout_handle());
 
-        let again = reads.expire(now, false);
+        let again = reads.fail_expired(now, false);
         assert_eq!(again.len(), 2);
-        reads.waiting.extend(again);
-        assert!(reads.expire(now + TIMEOUT, false).is_empty());
+        reads.awaiting_retry.extend(again);
+        assert!(reads.fail_expired(now + TIMEOUT, false).is_empty());
         for (caller, why) in [
             (waiting.1, ReadTimeoutReason::NoLeader),
             (failed.1, ReadTimeoutReason::NotConfirmed),
@@ -345,10 +347,10 @@ mod tests {
     #[test]
     fn a_node_failure_fails_pending_reads() {
         let mut reads = PendingReads::default();
-        let (jobs, caller) = read(Instant::now());
+        let (jobs, caller) = new_read(Instant::now());
         reads.begin_confirming(jobs);
         let error = ReadError::Failed(NodeFailure::Storage("the disk is full".to_owned()));
-        reads.end(&error);
+        reads.fail_all(&error);
         assert_eq!(caller.try_recv(), Ok(Some(error)));
     }
 

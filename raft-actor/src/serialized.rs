@@ -16,9 +16,9 @@ const MAX_LEAKED_STRINGS: usize = 64;
 pub(crate) fn static_text<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<&'static str, D::Error> {
-    static TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    static LEAKED_STRINGS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let text = String::deserialize(deserializer)?;
-    let mut texts = raft_net::lock(&TEXTS);
+    let mut texts = raft_net::lock(&LEAKED_STRINGS);
     if let Some(known) = texts.get(text.as_str()) {
         return Ok(*known);
     }

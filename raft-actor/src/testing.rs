@@ -84,7 +84,7 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        // Errors are ignored: the files then just remain in the system's temporary folder.
+        // Errors are ignored, because a failed deletion only leaves files in the system's temporary folder.
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }

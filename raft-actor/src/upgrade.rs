@@ -82,54 +82,55 @@ impl VersionSwitch {
     /// entry does not switch versions.
     #[must_use]
     pub fn decode(data: &[u8]) -> Option<(u64, Self)> {
-        let (time_ms, Versions { library, machine }) = Versions::parse(data)?;
+        let (time_ms, Versions { library, machine }) = Versions::parse_switch(data)?;
         Some((time_ms, Self { machine, library }))
     }
 }
 
-/// One node's state for version switches.
-pub(crate) struct Upgrade {
-    automatic: bool,
-    /// The term and the versions of the last switch that this node has written.
-    written: Option<(Term, Versions)>,
-    /// The versions that were in use at the last check.
-    used: Versions,
+/// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
+pub(crate) struct UpgradeState {
+    is_automatic: bool,
+    /// The term and the versions of the last version-switch entry that this node has appended.
+    last_switch: Option<(Term, Versions)>,
+    /// The state machine and library versions that the cluster used when this node last checked.
+    used_versions: Versions,
 }
 
-impl Upgrade {
+impl UpgradeState {
     pub(crate) fn new(config: &crate::Config) -> Self {
         Self {
-            automatic: config.automatic_upgrade,
-            written: None,
-            used: Versions::default(),
+            is_automatic: config.automatic_upgrade,
+            last_switch: None,
+            used_versions: Versions::default(),
         }
     }
 
-    pub(crate) fn allow(&mut self) {
+    pub(crate) fn allow_upgrade(&mut self) {
         tracing::info!("this node may switch the cluster to newer versions while it leads");
-        self.automatic = true;
+        self.is_automatic = true;
     }
 
     /// Records which versions are in use. Returns whether they have changed.
     pub(crate) fn set_used_versions(&mut self, versions: Versions) -> bool {
-        std::mem::replace(&mut self.used, versions) != versions
+        std::mem::replace(&mut self.used_versions, versions) != versions
     }
 
-    /// Whether the cluster has switched versions, which makes the library's first release too old for it.
+    /// Whether the cluster has switched to newer versions, after which nodes that run the library's first release
+    /// cannot take part.
     pub(crate) fn has_switched(&self) -> bool {
-        self.used != Versions::default()
+        self.used_versions != Versions::default()
     }
 
     /// Returns the versions that the cluster should switch to now, if this node is the leader and a switch is due.
-    pub(crate) fn next<L>(
+    pub(crate) fn next_due<L>(
         &self,
         view: &GroupView<L>,
         progress: &ApplyProgress,
     ) -> Option<Versions> {
-        let is_behind = progress.supported != progress.versions && !progress.waits_for_program;
+        let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
         let raft = view
             .raft()
-            .filter(|_| self.automatic && is_behind && view.leads())?;
+            .filter(|_| self.is_automatic && is_behind && view.leads())?;
         // Until this leader has applied the entries of earlier leaders, it does not know whether they switched
         // versions.
         let is_new = view.log_clock.is_unused() && progress.term < raft.term();
@@ -141,18 +142,18 @@ impl Upgrade {
         let supported = others.map(|id| supported_by(id, view, is_new));
         let all = supported.fold(progress.supported, Versions::min);
         let to = progress.versions.max(all);
-        (to != progress.versions && self.written != Some((raft.term(), to))).then_some(to)
+        (to != progress.versions && self.last_switch != Some((raft.term(), to))).then_some(to)
     }
 
-    /// The library version for which to encode a command that is proposed now. `None` while the log may contain a
-    /// switch that changes the encoding, and that this node has not applied.
-    pub(crate) fn library_of_new_entries<L>(
+    /// Returns the library version for which to encode a command that is proposed now. Returns `None` while the log may
+    /// contain an unapplied version switch that changes the encoding.
+    pub(crate) fn encoding_version<L>(
         &self,
         view: &GroupView<L>,
         progress: &ApplyProgress,
     ) -> Option<u32> {
         let applied = progress.versions.library;
-        // Later versions encode commands in the same way.
+        // All library versions from `NESTED_OPTIONS_VERSION` on encode commands in the same way.
         if applied >= NESTED_OPTIONS_VERSION {
             return Some(applied);
         }
@@ -161,9 +162,10 @@ impl Upgrade {
             return Some(applied.max(peer.report()?.library?));
         }
         let switches = self
-            .written
+            .last_switch
             .is_some_and(|(of, to)| of == term && to.library > applied);
-        let is_final = progress.term == term && !switches && self.next(view, progress).is_none();
+        let is_final =
+            progress.term == term && !switches && self.next_due(view, progress).is_none();
         is_final.then_some(applied)
     }
 }
@@ -172,30 +174,33 @@ impl<P: Ports> Group<P> {
     /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
     pub(crate) fn check_versions(&mut self) {
         let progress = self.ports.applied();
-        if self.upgrade.set_used_versions(progress.versions) {
+        if self.version_upgrade.set_used_versions(progress.versions) {
             self.disconnect_old_peers();
         }
-        let Some(to) = self.upgrade.next(&self.view, &progress) else {
+        let Some(to) = self.version_upgrade.next_due(&self.view, &progress) else {
             return;
         };
-        let switch = to.switch(self.log_time_ms());
-        if let Some(Proposed::Appended { first, term, .. }) =
-            self.step(Input::Propose(vec![switch]))
+        let switch = to.to_switch(self.log_time_ms());
+        if let Some(Proposed::Appended {
+            first_index: first,
+            term,
+            ..
+        }) = self.step(Input::Propose(vec![switch]))
         {
-            self.upgrade.written = Some((term, to));
+            self.version_upgrade.last_switch = Some((term, to));
             tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
         }
     }
 
-    /// See [`Upgrade::library_of_new_entries`].
-    pub(crate) fn library_of_new_entries(&self) -> Option<u32> {
+    /// Returns the library version for which to encode new commands; see [`UpgradeState::encoding_version`].
+    pub(crate) fn encoding_version(&self) -> Option<u32> {
         let progress = &self.view.serving.progress;
-        self.upgrade.library_of_new_entries(&self.view, progress)
+        self.version_upgrade.encoding_version(&self.view, progress)
     }
 
     /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
     pub(crate) fn disconnect_old_peers(&mut self) {
-        if !self.upgrade.has_switched() {
+        if !self.version_upgrade.has_switched() {
             return;
         }
         let peers = self.view.peers.iter();
@@ -207,7 +212,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Whether a peer runs the library's first release, while this node's state has a later version.
-    pub(crate) fn is_too_old(&self, id: NodeId) -> bool {
+    pub(crate) fn is_peer_too_old(&self, id: NodeId) -> bool {
         let peer = self.view.peers.get(&id);
         peer.is_some_and(|peer| peer.is_first_release)
             && self.ports.applied().versions != Versions::default()
@@ -234,14 +239,14 @@ impl<P: Ports> Group<P> {
             supported_machine: progress.supported.machine,
             supported_library: progress.supported.library,
             missing: others.filter(is_missing).collect(),
-            automatic: self.upgrade.automatic,
-            waits_for_program: progress.waits_for_program,
+            automatic: self.version_upgrade.is_automatic,
+            waits_for_program: progress.is_waiting_for_upgrade,
         }
     }
 }
 
 /// Whether the message contains an entry that switches versions.
-pub(crate) fn has_switch(message: &Message) -> bool {
+pub(crate) fn has_version_switch(message: &Message) -> bool {
     let Message::Open(OpenMessage::AppendEntries(append)) = message else {
         return false;
     };
@@ -259,8 +264,8 @@ fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versi
 }
 
 impl Versions {
-    /// Returns the versions that a node with these abilities supports. Nodes with library version 1 do not send that
-    /// number, so it is inferred from the `VERSION_SWITCH` feature.
+    /// Returns the versions that a node supports, given the abilities from its handshake. Nodes with library version 1
+    /// do not send that number, so it is inferred from the `VERSION_SWITCH` feature.
     pub(crate) fn of(abilities: Abilities) -> Self {
         let implied = u32::from(abilities.has(Abilities::VERSION_SWITCH));
         Self {
@@ -270,7 +275,7 @@ impl Versions {
     }
 
     /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
-    pub(crate) fn announce_in(self, abilities: &mut Abilities) {
+    pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
         abilities.features |= Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
@@ -286,34 +291,34 @@ mod tests {
     use crate::view::log_clock::LogClock;
     use crate::view::tests::View;
 
-    const NEWER: Versions = Versions {
+    const NEWER_VERSIONS: Versions = Versions {
         library: 2,
         machine: 5,
     };
 
-    /// Returns the leader of a cluster that has already had commands, and whose members are connected and support
-    /// [`NEWER`]. The leader has applied an entry of its own term.
-    fn ready_to_switch() -> (View, ApplyProgress, Upgrade) {
-        let [mut leader, ..] = crate::view::tests::cluster();
+    /// Returns the leader of a cluster that has already committed commands, and whose members are connected and support
+    /// [`NEWER_VERSIONS`]. The leader has applied an entry of its own term.
+    fn leader_ready_to_upgrade() -> (View, ApplyProgress, UpgradeState) {
+        let [mut leader, ..] = crate::view::tests::cluster_views();
         for peer in leader.peers.values_mut() {
-            NEWER.announce_in(&mut peer.abilities);
+            NEWER_VERSIONS.add_to_abilities(&mut peer.abilities);
         }
-        connect(&mut leader, true);
+        set_connected(&mut leader, true);
         let progress = ApplyProgress {
             index: LogIndex(1),
             term: leader.raft().unwrap().term(),
-            supported: NEWER,
+            supported: NEWER_VERSIONS,
             ..ApplyProgress::default()
         };
         let opened = crate::MemoryDisk::new().open(Some(leader.id)).unwrap();
         let log = opened.store.reader();
         leader.log_clock = LogClock::recover(&*log, &progress, progress.index).unwrap();
-        let upgrade = Upgrade::new(&crate::Config::new(leader.id));
-        assert_eq!(upgrade.next(&leader, &progress), Some(NEWER));
+        let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(NEWER_VERSIONS));
         (leader, progress, upgrade)
     }
 
-    fn connect(view: &mut View, connected: bool) {
+    fn set_connected(view: &mut View, connected: bool) {
         for peer in view.peers.values_mut() {
             peer.connected = connected;
         }
@@ -321,77 +326,77 @@ mod tests {
 
     #[test]
     fn a_new_leader_applies_earlier_entries_before_it_switches_or_encodes() {
-        let (leader, mut progress, upgrade) = ready_to_switch();
+        let (leader, mut progress, upgrade) = leader_ready_to_upgrade();
         progress.term = Term(0);
-        assert_eq!(upgrade.next(&leader, &progress), None);
-        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
     }
 
     #[test]
-    fn there_is_no_switch_until_a_removal_is_committed() {
-        let (mut leader, progress, upgrade) = ready_to_switch();
+    fn versions_do_not_switch_until_a_removal_is_committed() {
+        let (mut leader, progress, upgrade) = leader_ready_to_upgrade();
         let removed = MemberChange::Remove(*leader.peers.keys().next().unwrap());
         leader.step(Input::ChangeMembership(Change::Simple(vec![removed])));
-        assert_eq!(upgrade.next(&leader, &progress), None);
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
     }
 
     #[test]
-    fn commands_are_not_encoded_while_a_switch_is_due_or_under_way() {
-        let (mut leader, mut progress, mut upgrade) = ready_to_switch();
-        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
-        // A switch that this node wrote in an earlier term was lost, and now a member is missing.
-        upgrade.written = Some((Term(0), NEWER));
-        connect(&mut leader, false);
-        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), Some(0));
+    fn commands_are_not_encoded_while_a_version_switch_is_pending() {
+        let (mut leader, mut progress, mut upgrade) = leader_ready_to_upgrade();
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+        // The version switch that this node appended in an earlier term was lost, and now a member is missing.
+        upgrade.last_switch = Some((Term(0), NEWER_VERSIONS));
+        set_connected(&mut leader, false);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), Some(0));
 
-        connect(&mut leader, true);
-        upgrade.written = Some((progress.term, NEWER));
-        assert_eq!(upgrade.next(&leader, &progress), None);
-        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), None);
-        progress.versions = NEWER;
-        assert_eq!(upgrade.library_of_new_entries(&leader, &progress), Some(2));
+        set_connected(&mut leader, true);
+        upgrade.last_switch = Some((progress.term, NEWER_VERSIONS));
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+        progress.versions = NEWER_VERSIONS;
+        assert_eq!(upgrade.encoding_version(&leader, &progress), Some(2));
     }
 
     #[test]
-    fn the_first_release_is_too_old_only_after_a_switch() {
-        let mut upgrade = Upgrade::new(&crate::Config::new(NodeId(1)));
+    fn the_first_release_is_rejected_only_after_a_version_switch() {
+        let mut upgrade = UpgradeState::new(&crate::Config::new(NodeId(1)));
         assert!(!upgrade.set_used_versions(Versions::default()) && !upgrade.has_switched());
-        assert!(upgrade.set_used_versions(NEWER) && upgrade.has_switched());
+        assert!(upgrade.set_used_versions(NEWER_VERSIONS) && upgrade.has_switched());
     }
 
     #[test]
-    fn a_member_that_is_offline_counts_only_for_the_first_switch() {
-        let [mut leader, ..] = crate::view::tests::cluster();
+    fn an_offline_member_blocks_all_version_switches_but_the_first() {
+        let [mut leader, ..] = crate::view::tests::cluster_views();
         let supported = Versions {
             library: 2,
             machine: 5,
         };
         for peer in leader.peers.values_mut() {
-            supported.announce_in(&mut peer.abilities);
+            supported.add_to_abilities(&mut peer.abilities);
         }
         let mut progress = ApplyProgress {
             supported,
             ..ApplyProgress::default()
         };
-        let upgrade = Upgrade::new(&crate::Config::new(leader.id));
-        assert_eq!(upgrade.next(&leader, &progress), Some(supported));
-        // Once the leader has applied an entry of its term, commands may precede the switch.
+        let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
+        // Once the leader has applied an entry of its term, commands may precede the version switch in the log.
         progress.term = leader.raft().unwrap().term();
-        assert_eq!(upgrade.next(&leader, &progress), None);
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
         leader
             .peers
             .values_mut()
             .for_each(|peer| peer.connected = true);
-        assert_eq!(upgrade.next(&leader, &progress), Some(supported));
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
     }
 
     #[test]
-    fn a_switch_is_found_anywhere_in_a_message() {
+    fn a_version_switch_is_found_at_any_position_in_a_message() {
         let switch = Versions {
             library: 1,
             machine: 0,
         };
-        let switch = switch.switch(5);
+        let switch = switch.to_switch(5);
         let plain = crate::ledger::Request::Plain {
             command: Bytes::from_static(b"x"),
         };
@@ -414,8 +419,8 @@ mod tests {
             }))
         };
         let command = Bytes::from(command);
-        assert!(!has_switch(&message(&[])));
-        assert!(!has_switch(&message(&[&command, &command])));
-        assert!(has_switch(&message(&[&command, &switch, &command])));
+        assert!(!has_version_switch(&message(&[])));
+        assert!(!has_version_switch(&message(&[&command, &command])));
+        assert!(has_version_switch(&message(&[&command, &switch, &command])));
     }
 }

@@ -1,5 +1,5 @@
-//! Replicas that all return different results. This is a separate program, because it reads the logs and metrics of the
-//! whole process.
+//! Tests a cluster in which every replica returns a different result. This is a separate test program, because it reads
+//! the logs and metrics of the whole process.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,15 +18,15 @@ use raft_actor::{
     MemoryDisk, NodeFailure, NodeId, Propose, RaftActor, Shutdown, SnapshotWriter, StateMachine,
     read_snapshot, write_snapshot,
 };
-use support::{free_port, until};
+use support::{free_port, wait_for};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-/// Returns the number of commands, and 0. If `is_broken` is set, it returns the number of its node instead of 0, so
-/// that all replicas differ.
+/// A state machine that responds with the number of applied commands and 0. If `is_broken` is set, it responds with its
+/// node id instead of 0, so that all replicas differ.
 struct Counter {
-    count: u64,
-    node: u64,
+    command_count: u64,
+    node_id: u64,
     is_broken: Arc<AtomicBool>,
 }
 
@@ -35,32 +35,32 @@ impl StateMachine for Counter {
     type Response = (u64, u64);
 
     fn apply(&mut self, _: EntryContext, (): ()) -> Result<Self::Response, ApplyError> {
-        self.count += 1;
+        self.command_count += 1;
         let own = if self.is_broken.load(Ordering::SeqCst) {
-            self.node
+            self.node_id
         } else {
             0
         };
-        Ok((self.count, own))
+        Ok((self.command_count, own))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.count)
+        write_snapshot(self.command_count)
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.count = read_snapshot(from)?;
+        self.command_count = read_snapshot(from)?;
         Ok(())
     }
 }
 
-/// Keeps the messages of all errors.
+/// A tracing subscriber that collects the message of every error-level event.
 #[derive(Clone, Default)]
-struct Errors(Arc<Mutex<Vec<String>>>);
+struct ErrorCollector(Arc<Mutex<Vec<String>>>);
 
-struct Text(String);
+struct MessageVisitor(String);
 
-impl Visit for Text {
+impl Visit for MessageVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         if field.name() == "message" {
             self.0 = format!("{value:?}");
@@ -68,7 +68,7 @@ impl Visit for Text {
     }
 }
 
-impl Subscriber for Errors {
+impl Subscriber for ErrorCollector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() == Level::ERROR && metadata.is_event()
     }
@@ -83,14 +83,14 @@ impl Subscriber for Errors {
     fn exit(&self, _: &span::Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = Text(String::new());
+        let mut text = MessageVisitor(String::new());
         event.record(&mut text);
         self.0.lock().unwrap().push(text.0);
     }
 }
 
-/// The value of `raft_replicas_differ` on each node.
-fn replicas_differ(snapshotter: &Snapshotter) -> Vec<f64> {
+/// Returns the value of the gauge `raft_replicas_differ` on each node.
+fn replicas_differ_gauges(snapshotter: &Snapshotter) -> Vec<f64> {
     let recorded = snapshotter.snapshot().into_vec().into_iter();
     let gauges = recorded.filter(|(key, ..)| key.key().name() == "raft_replicas_differ");
     let value = |value| match value {
@@ -102,7 +102,7 @@ fn replicas_differ(snapshotter: &Snapshotter) -> Vec<f64> {
 
 #[actix::test]
 async fn each_node_reports_when_all_replicas_differ() {
-    let errors = Errors::default();
+    let errors = ErrorCollector::default();
     tracing::subscriber::set_global_default(errors.clone()).unwrap();
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
@@ -111,10 +111,10 @@ async fn each_node_reports_when_all_replicas_differ() {
     let is_broken = Arc::new(AtomicBool::new(false));
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let machine = |node| {
-        let (count, is_broken) = (0, Arc::clone(&is_broken));
+        let (command_count, is_broken) = (0, Arc::clone(&is_broken));
         Counter {
-            count,
-            node,
+            command_count,
+            node_id: node,
             is_broken,
         }
     };
@@ -130,18 +130,18 @@ async fn each_node_reports_when_all_replicas_differ() {
     };
     let good = propose(&nodes[0]).await;
     for node in &nodes {
-        until("the good command to be applied", async || {
+        wait_for("the good command to be applied", async || {
             (node.send(GetStatus).await.unwrap().applied >= good).then_some(())
         })
         .await;
         assert_eq!(node.send(GetHealthWarnings).await.unwrap(), []);
     }
-    assert_eq!(replicas_differ(&snapshotter), [0.0; 3]);
+    assert_eq!(replicas_differ_gauges(&snapshotter), [0.0; 3]);
 
     is_broken.store(true, Ordering::SeqCst);
     let bad = propose(&nodes[0]).await;
     for node in &nodes {
-        let warnings = until("the warning", async || {
+        let warnings = wait_for("the warning", async || {
             let warnings = node.send(GetHealthWarnings).await.unwrap();
             (!warnings.is_empty()).then_some(warnings)
         })
@@ -149,14 +149,14 @@ async fn each_node_reports_when_all_replicas_differ() {
         let [HealthWarning::ReplicasDiffer { agreed, index, .. }] = warnings[..] else {
             panic!("{warnings:?}");
         };
-        // The compared entry is the bad one or a later one.
+        // The reported index is that of the first command with differing results, or of a later entry.
         assert!(agreed <= good && index >= bad, "{warnings:?}");
         // No majority agrees, so no node fails, and commands are applied as before.
         assert!(node.send(GetHealth).await.unwrap().ready);
     }
-    assert_eq!(replicas_differ(&snapshotter), [1.0; 3]);
+    assert_eq!(replicas_differ_gauges(&snapshotter), [1.0; 3]);
 
-    // The nodes compare their digests ten times per second.
+    // The nodes compare hashes of their results ten times per second.
     for _ in 0..10 {
         propose(&nodes[0]).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -173,16 +173,16 @@ async fn each_node_reports_when_all_replicas_differ() {
         }
     }
 
-    // The procedure of docs/operations.md: correct the state machine, and then replace one node after the other.
+    // Follow the repair procedure in docs/operations.md: fix the state machine, and then replace the nodes one by one.
     is_broken.store(false, Ordering::SeqCst);
     for (at, member) in [(1, 0), (2, 0), (0, 1)] {
-        // The last node differs from a majority by now, and may have ended by itself.
+        // The last node to be replaced now disagrees with a majority, and may already have stopped itself.
         let ended = nodes[at].send(Shutdown).await.unwrap();
         assert!(matches!(ended, Ok(()) | Err(NodeFailure::Diverged { .. })));
         let config = Config::at(&addresses[at]).memory(MemoryDisk::new());
         let joined = RaftActor::join_with(config, [addresses[member].clone()], machine(0)).await;
         nodes[at] = joined.unwrap();
-        until("the node to vote", async || {
+        wait_for("the node to vote", async || {
             let status = nodes[at].send(GetStatus).await.unwrap();
             let votes = status.configuration.voters.contains(&status.id);
             (votes && !status.configuration.is_joint()).then_some(())
@@ -191,7 +191,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     }
     propose(&nodes[0]).await;
     for node in &nodes {
-        until("the end of the warning", async || {
+        wait_for("the end of the warning", async || {
             let warnings = node.send(GetHealthWarnings).await.unwrap();
             warnings.is_empty().then_some(())
         })

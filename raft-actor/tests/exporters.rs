@@ -1,5 +1,5 @@
-//! The handle of a node and both versions of the Prometheus exporter return the same metrics. This is a separate
-//! program, because a process has only one recorder for each version.
+//! Tests that a node's `Raft` handle and both versions of the Prometheus exporter return the same metrics. This is a
+//! separate test program, because a process has only one metrics recorder for each version.
 
 #![cfg(feature = "metrics-0-25")]
 #![allow(clippy::unwrap_used)]
@@ -19,20 +19,20 @@ use tempfile::TempDir;
 #[path = "node/support/mod.rs"]
 mod support;
 
-use support::{configs, until};
+use support::{node_configs, wait_for};
 
-/// A page of metrics. Reading it checks the rules of the format.
+/// Metrics parsed from the Prometheus text format. Parsing also checks the rules of that format.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Page {
-    /// The kind and the meaning of each metric, by its name.
+struct MetricsPage {
+    /// The type and the help text of each metric, keyed by the metric's name.
     descriptions: BTreeMap<String, (String, String)>,
-    /// Each value by its name and its labels, which are in order.
+    /// The value of each series, keyed by its name and its ordered labels.
     values: BTreeMap<(String, Vec<String>), f64>,
 }
 
-impl Page {
-    /// Reads the metrics of one node.
-    fn read(text: &str, node: u64) -> Self {
+impl MetricsPage {
+    /// Parses the Prometheus text, and keeps the metrics of `node`.
+    fn parse(text: &str, node: u64) -> Self {
         let mut page = Self::default();
         let mut last_help = None;
         let mut current = String::new();
@@ -49,7 +49,7 @@ impl Page {
                 assert_eq!(before, None, "{name} is described twice");
                 name.clone_into(&mut current);
             } else {
-                page.read_value(line, &current);
+                page.parse_value(line, &current);
             }
         }
         let node = format!("node=\"{node}\"");
@@ -58,7 +58,7 @@ impl Page {
         page
     }
 
-    fn read_value(&mut self, line: &str, metric: &str) {
+    fn parse_value(&mut self, line: &str, metric: &str) {
         let (name, rest) = line.split_once('{').unwrap();
         let (labels, value) = rest.split_once("} ").unwrap();
         let suffixes: &[_] = match &*self.descriptions[metric].0 {
@@ -81,7 +81,7 @@ impl Page {
         assert_eq!(before, None, "{line} is there twice");
     }
 
-    /// The buckets of a histogram are cumulative, and the last one has all values.
+    /// Checks that the buckets of each histogram are cumulative, and that the last bucket counts all observations.
     fn check_histograms(&self) {
         let kinds = self.descriptions.iter();
         for (name, _) in kinds.filter(|(_, (kind, _))| kind == "histogram") {
@@ -101,13 +101,13 @@ impl Page {
                 buckets.is_sorted_by(|a, b| a.1 <= b.1),
                 "{name}: {buckets:?}"
             );
-            let count = self.total(&format!("{name}_count"));
+            let count = self.sum_of(&format!("{name}_count"));
             assert_eq!(buckets.last(), Some(&(f64::INFINITY, count)), "{name}");
         }
     }
 
-    /// The sum of all values with this name.
-    fn total(&self, name: &str) -> f64 {
+    /// Returns the sum over all series of the metric `name`.
+    fn sum_of(&self, name: &str) -> f64 {
         let values = self.values.iter();
         values
             .filter(|((found, _), _)| found == name)
@@ -138,7 +138,7 @@ macro_rules! install {
         use $exporter::{Matcher, PrometheusBuilder};
         let seconds = Matcher::Suffix("_seconds".to_owned());
         let size = Matcher::Suffix("_size".to_owned());
-        // Some of the nodes' own buckets, so that the values can be compared.
+        // The exporter uses a subset of the nodes' own histogram buckets, so that the bucket values can be compared.
         let builder = PrometheusBuilder::new()
             .set_buckets_for_metric(seconds, &[0.000_1, 0.001, 0.01, 0.1, 1.0, 10.0])
             .unwrap()
@@ -150,7 +150,7 @@ macro_rules! install {
 }
 
 /// Adds certificates that expire on 1 January 2100 to the configurations. The files are in `dir`.
-fn secure(dir: &Path, configs: Vec<Config>) -> Vec<Config> {
+fn add_certificates(dir: &Path, configs: Vec<Config>) -> Vec<Config> {
     let (ca, key) = (dir.join("ca.pem"), KeyPair::generate().unwrap());
     let mut params = CertificateParams::new([]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -179,9 +179,12 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
     let v0_24 = install!(metrics_exporter_prometheus);
     let v0_25 = install!(metrics_exporter_prometheus_0_19);
     let dir = TempDir::new().unwrap();
-    let configs = configs(2).into_iter().map(|(config, _)| config).collect();
+    let configs = node_configs(2)
+        .into_iter()
+        .map(|(config, _)| config)
+        .collect();
     let mut nodes = Vec::new();
-    for config in secure(dir.path(), configs) {
+    for config in add_certificates(dir.path(), configs) {
         nodes.push(Raft::start(config).await.unwrap());
     }
     for node in &nodes {
@@ -193,10 +196,10 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
 
     // Every metric is documented, and every documented metric exists.
     let documented: BTreeSet<_> = ALL.iter().map(|metric| metric.name).collect();
-    until("all metrics", async || {
+    wait_for("all metrics", async || {
         let pages = [nodes[0].metrics(), v0_24(), v0_25()];
         let has_all = |text: &String| {
-            let page = Page::read(text, 1);
+            let page = MetricsPage::parse(text, 1);
             let names: BTreeSet<_> = page.descriptions.keys().map(String::as_str).collect();
             assert!(names.is_subset(&documented), "{names:?}");
             names == documented
@@ -205,56 +208,56 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
     })
     .await;
     for (node, id) in nodes.iter().zip(1..) {
-        let (text, page) = until("a leader", async || {
+        let (text, page) = wait_for("a leader", async || {
             let text = node.addr().send(GetMetrics).await.unwrap();
-            let page = Page::read(&text, id);
-            (page.total("raft_has_leader") == 1.0).then_some((text, page))
+            let page = MetricsPage::parse(&text, id);
+            (page.sum_of("raft_has_leader") == 1.0).then_some((text, page))
         })
         .await;
-        assert_eq!(page.total("raft_proposal_duration_seconds_count"), 10.0);
+        assert_eq!(page.sum_of("raft_proposal_duration_seconds_count"), 10.0);
         assert_eq!(
-            page.total("raft_tls_certificate_expiry_timestamp_seconds"),
+            page.sum_of("raft_tls_certificate_expiry_timestamp_seconds"),
             4_102_444_800.0
         );
-        // The page has no values of the other node.
-        assert!(Page::read(&text, 3 - id).values.is_empty());
+        // The metrics of one node contain no series of the other node.
+        assert!(MetricsPage::parse(&text, 3 - id).values.is_empty());
     }
 
-    // The values no longer change when the nodes have ended.
+    // Stop the nodes, so that the metrics no longer change while they are compared.
     for node in &nodes {
         node.shutdown().await.unwrap();
     }
     for (node, id) in nodes.iter().zip(1..) {
-        // The last of the node's actors may end a moment later. Until then, some value changes every 100 ms.
-        let text = until("the last update", async || {
+        // The last of the node's actors may stop a moment later. Until then, at least one metric changes every 100 ms.
+        let text = wait_for("the last update", async || {
             let text = node.metrics();
             tokio::time::sleep(Duration::from_millis(300)).await;
             (text == node.metrics()).then_some(text)
         })
         .await;
-        let own = Page::read(&text, id);
-        for exported in [v0_24(), v0_25()].map(|text| Page::read(&text, id)) {
+        let own = MetricsPage::parse(&text, id);
+        for exported in [v0_24(), v0_25()].map(|text| MetricsPage::parse(&text, id)) {
             assert_eq!(exported.descriptions, own.descriptions);
             assert!(!exported.values.is_empty());
             assert_eq!(exported.differences(&own), Vec::<String>::new());
         }
-        assert_eq!(own.total("raft_proposals_total"), 10.0);
-        assert_eq!(own.total("raft_is_leader"), 0.0);
-        assert_eq!(own.total("raft_peer_connected"), 0.0);
+        assert_eq!(own.sum_of("raft_proposals_total"), 10.0);
+        assert_eq!(own.sum_of("raft_is_leader"), 0.0);
+        assert_eq!(own.sum_of("raft_peer_connected"), 0.0);
     }
-    a_removed_member_has_no_values(&[&v0_24, &v0_25]).await;
+    assert_removed_member_gauges_are_nan(&[&v0_24, &v0_25]).await;
 }
 
-/// Exporters cannot delete a series, so the gauges become NaN, for which no alert fires.
-async fn a_removed_member_has_no_values(exporters: &[&dyn Fn() -> String]) {
+/// Exporters cannot delete a series, so the gauges of a removed member become NaN, for which no alert fires.
+async fn assert_removed_member_gauges_are_nan(exporters: &[&dyn Fn() -> String]) {
     let mut nodes = Vec::new();
-    for (config, _) in configs(3) {
+    for (config, _) in node_configs(3) {
         nodes.push(Raft::start(config).await.unwrap());
     }
     let wait_for_gauges = async |expected: fn(&[f64]) -> bool| {
         for render in exporters {
-            until("the gauges of node 3", async || {
-                let page = Page::read(&render(), 1);
+            wait_for("the gauges of node 3", async || {
+                let page = MetricsPage::parse(&render(), 1);
                 let gauges = page.values.iter().filter(|((name, labels), _)| {
                     labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
                 });

@@ -1,4 +1,4 @@
-//! The log lines of all nodes while one of them restarts. This is a separate program, because nodes log warnings if the
+//! Tests what all nodes log while one node restarts. This is a separate test program, because nodes log warnings if the
 //! process is busy.
 
 #![allow(clippy::unwrap_used)]
@@ -8,17 +8,17 @@ mod support;
 
 use raft_actor::{Config, Propose, Shutdown};
 
-use support::lines::Lines;
-use support::{Cluster, status, until};
+use support::lines::CapturedLogs;
+use support::{Cluster, status, wait_for};
 
 #[actix::test]
 async fn a_restart_logs_one_line_per_peer_without_warnings() {
-    let (lines, _guard) = Lines::collect("info");
+    let (lines, _guard) = CapturedLogs::capture("info");
     let mut cluster = Cluster::start_with(3, Config::current_thread, |_| None);
     let leader = cluster.leader().await;
     let other = leader % 3 + 1;
-    // Both other nodes must be connected to the node to notice its restart.
-    until("all connections", async || {
+    // The two other nodes notice the restart only if they are connected to the restarting node.
+    wait_for("all connections", async || {
         for id in cluster.ids() {
             if !status(cluster.node(id))
                 .await
@@ -33,13 +33,13 @@ async fn a_restart_logs_one_line_per_peer_without_warnings() {
     })
     .await;
 
-    let before = lines.all().len();
+    let before = lines.lines().len();
     cluster.restart(other).await;
     cluster.leader().await;
     let sent = cluster.node(other).send(Propose::new("after the restart"));
     sent.await.unwrap().unwrap();
 
-    let after = lines.all().split_off(before);
+    let after = lines.lines().split_off(before);
     let lost = format!("lost the connection to node {other}:");
     for id in cluster.ids().filter(|id| *id != other) {
         let about =
@@ -57,12 +57,12 @@ async fn a_restart_logs_one_line_per_peer_without_warnings() {
             .count(),
         0
     );
-    let all = lines.all();
+    let all = lines.lines();
     let alarming = |line: &&String| line.contains(" WARN ") || line.contains(" ERROR ");
     let alarms: Vec<_> = all.iter().filter(alarming).collect();
     assert!(alarms.is_empty(), "{alarms:#?}");
 
-    // The log lines of the new leader contain its role and its term once.
+    // A log line of the new leader mentions the role and the term only once each.
     let leads = all
         .iter()
         .find(|line| line.contains("this node leads"))

@@ -15,13 +15,14 @@ use raft_actor::{Delivered, Propose, ProposeError, Shutdown, Subscribe, TakeSnap
 #[path = "node/support/mod.rs"]
 mod support;
 
-use support::{configs, spawn, until};
+use support::{node_configs, spawn_nodes, wait_for};
 
-/// By name and labels: the kind, whether the metric has a description, and the value.
-type Recorded = BTreeMap<(String, BTreeMap<String, String>), (MetricKind, bool, DebugValue)>;
+/// Maps the name and the labels of each metric to its kind, whether it has a description, and its value.
+type RecordedMetrics = BTreeMap<(String, BTreeMap<String, String>), (MetricKind, bool, DebugValue)>;
 
-/// Adds the values that were recorded since the last call. A snapshot removes them from the recorder.
-fn collect_recorded(snapshotter: &Snapshotter, all: &mut Recorded) {
+/// Adds to `all` the metric values that were recorded since the last call. Taking a metrics snapshot removes the values
+/// from the recorder.
+fn collect_recorded(snapshotter: &Snapshotter, all: &mut RecordedMetrics) {
     for (key, _, description, value) in snapshotter.snapshot().into_vec() {
         let (kind, key) = key.into_parts();
         let (name, labels) = key.into_parts();
@@ -43,14 +44,14 @@ fn collect_recorded(snapshotter: &Snapshotter, all: &mut Recorded) {
     }
 }
 
-/// A subscriber.
-struct Counter;
+/// A subscriber actor, which the test needs so that the subscription metrics are emitted.
+struct TestSubscriber;
 
-impl Actor for Counter {
+impl Actor for TestSubscriber {
     type Context = Context<Self>;
 }
 
-impl Handler<Delivered> for Counter {
+impl Handler<Delivered> for TestSubscriber {
     type Result = ();
 
     fn handle(&mut self, _: Delivered, _: &mut Self::Context) {}
@@ -61,12 +62,12 @@ async fn every_documented_metric_is_emitted_and_no_other() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     recorder.install().unwrap();
-    let configs: Vec<_> = configs(3)
+    let configs: Vec<_> = node_configs(3)
         .into_iter()
         .map(|(config, disk)| (config.max_pending_proposals(1, 1 << 20), disk))
         .collect();
-    let nodes = spawn(&configs);
-    let counter = Counter.start();
+    let nodes = spawn_nodes(&configs);
+    let counter = TestSubscriber.start();
     nodes[0]
         .send(Subscribe::from_start(counter.recipient::<Delivered>()))
         .await
@@ -86,9 +87,9 @@ async fn every_documented_metric_is_emitted_and_no_other() {
         assert!(matches!(refused, ProposeError::TooLarge { .. }));
     }
     nodes[0].send(TakeSnapshot).await.unwrap().unwrap();
-    let mut all = Recorded::new();
-    until("the gauges", async || {
-        // A snapshot also removes the gauges. The nodes set them again within 100 ms.
+    let mut all = RecordedMetrics::new();
+    wait_for("the gauges", async || {
+        // Taking a metrics snapshot also clears the gauges. The nodes set the gauges again within 100 ms.
         tokio::time::sleep(Duration::from_millis(300)).await;
         collect_recorded(&snapshotter, &mut all);
         let applied = |(name, _): &(String, _)| name == "raft_applied_index";
@@ -101,7 +102,7 @@ async fn every_documented_metric_is_emitted_and_no_other() {
 
     let found: BTreeSet<_> = all.keys().map(|(name, _)| name.as_str()).collect();
     let documented = ALL.iter().map(|metric| metric.name);
-    // These nodes have no TLS.
+    // The nodes in this test do not use TLS, so the certificate metric is not emitted.
     let only_tls = "raft_tls_certificate_expiry_timestamp_seconds";
     let documented: BTreeSet<_> = documented.filter(|name| *name != only_tls).collect();
     assert_eq!(found, documented);
@@ -119,7 +120,7 @@ async fn every_documented_metric_is_emitted_and_no_other() {
         assert_eq!(keys, documented, "{name}");
     }
 
-    // The values are correct, too.
+    // Check the values of the metrics as well as their names.
     let value = |name: &str, labels: &[(&str, &str)]| {
         let labels = labels
             .iter()
@@ -161,7 +162,7 @@ async fn every_documented_metric_is_emitted_and_no_other() {
                 trips.iter().all(|trip| *trip > 0.0 && *trip < 5.0),
                 "{trips:?}"
             );
-            // Two followers may not have sent each other anything.
+            // Sum the bytes over all peers, because two followers may not have sent each other anything.
             sent += of("raft_peer_sent_bytes_total");
         }
     }

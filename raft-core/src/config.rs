@@ -28,8 +28,8 @@ pub struct Config {
     pub append_entries_max: usize,
     /// The size limit of the entries in an `AppendEntries`, in bytes. The entry that reaches the limit is included.
     pub append_bytes_max: usize,
-    /// An additional size limit, in bytes, for messages that start at or before the first uncommitted entry. Followers
-    /// are idle in that situation, and a smaller message lets them start writing sooner.
+    /// An additional size limit, in bytes, for an `AppendEntries` that starts at or before the first uncommitted entry.
+    /// Followers are idle in that situation, and a smaller message lets them start writing sooner.
     pub append_bytes_idle_max: usize,
     /// The maximum number of unanswered `AppendEntries` for each follower. At least 1.
     pub inflight_max: usize,
@@ -38,13 +38,14 @@ pub struct Config {
     /// The limit for uncommitted entries, in bytes. When it is reached, the leader rejects proposals with
     /// [`Rejection::Busy`](crate::Rejection::Busy). Entries of earlier terms count only if they are in memory.
     pub uncommitted_bytes_max: usize,
-    /// The maximum number of waiting reads. When it is reached, further ones are rejected with
-    /// [`Rejection::Busy`](crate::Rejection::Busy). A follower's request counts as one. At least 1.
+    /// The maximum number of waiting reads. When it is reached, further reads are rejected with
+    /// [`Rejection::Busy`](crate::Rejection::Busy). A follower's request for a batch of reads counts as one read. At
+    /// least 1.
     pub reads_max: usize,
     /// How many entries before a snapshot the log keeps, so that a follower that is slightly behind needs no snapshot.
     pub compaction_margin_entries: u64,
-    /// The maximum number of entries before a snapshot that the leader keeps for reachable followers that still need
-    /// them or are receiving a snapshot.
+    /// The maximum number of entries before a snapshot that the leader keeps for reachable followers, if a follower
+    /// still needs those entries or is receiving a snapshot.
     pub compaction_hold_entries_max: u64,
     /// Enables leader leases. The value is the maximum drift between the clocks of two nodes during one election
     /// timeout, in ticks. A lease lasts for the minimum election timeout, minus this drift, minus one tick for clock
@@ -159,7 +160,7 @@ pub enum ConfigError {
         "a clock drift of {drift} ticks leaves no time for a lease: the election timeout has {election_timeout} ticks"
     )]
     NoLease {
-        /// The drift, in ticks.
+        /// The configured maximum clock drift between two nodes, in ticks.
         drift: u32,
         /// The minimum election timeout, in ticks.
         election_timeout: u32,
@@ -171,7 +172,7 @@ pub enum ConfigError {
         what: &'static str,
         /// The configured value.
         value: u64,
-        /// The minimum.
+        /// The lowest valid value of the setting.
         min: u64,
     },
     /// The recovered log is inconsistent. The string describes the problem.

@@ -26,11 +26,11 @@ pub enum Input {
     /// A message from another node has arrived.
     Received(Envelope),
     /// A snapshot has arrived. Its file is complete, verified and durable on this node. If no [`Persist`] among the
-    /// effects contains the snapshot, it is not needed, and the file can be deleted.
+    /// effects contains the snapshot, the snapshot is not needed, and the file can be deleted.
     SnapshotReceived {
         /// The node that sent the snapshot.
         from: NodeId,
-        /// The message that came with the file.
+        /// The `InstallSnapshot` message that arrived with the snapshot file.
         message: InstallSnapshot,
     },
     /// Commands for the log. Either all of them are appended, or none. The answer is [`Effect::Appended`] or
@@ -39,8 +39,8 @@ pub enum Input {
     /// Asks up to which index this node must apply the log before it can answer a linearizable read (thesis §6.4). The
     /// answer is [`Effect::ReadReady`] or [`Effect::ReadFailed`], in the same step or later, unless the node stops.
     ReadIndex(ReadId),
-    /// Requests a membership change. The same step returns [`Effect::Rejected`] or [`Effect::Appended`]. The `count` of
-    /// the latter is 1, or 0 if there is nothing to change.
+    /// Requests a membership change. The same step returns [`Effect::Rejected`] or [`Effect::Appended`]. The `count` in
+    /// `Appended` is 1, or 0 if there is nothing to change.
     ChangeMembership(Change),
     /// A request to transfer the leadership (thesis §3.10). The answer is [`Effect::Rejected`] in the same step, or
     /// [`Effect::TransferEnded`] later. In between, the leader accepts neither commands nor reads.
@@ -50,7 +50,7 @@ pub enum Input {
     },
     /// Reports that writes have become durable.
     Persisted {
-        /// The last durable write. All earlier ones are durable, too.
+        /// The id of the last durable write. All earlier writes are durable too.
         through: WriteId,
     },
     /// The answer to [`Effect::Read`].
@@ -63,14 +63,14 @@ pub enum Input {
         result: Result<Vec<Entry>, ReadFailure>,
     },
     /// The caller has taken a snapshot, and its file is durable. The value comes from
-    /// [`Raft::snapshot_at`](crate::Raft::snapshot_at). If a newer snapshot has arrived since, this one is ignored, and
-    /// no [`Persist`] contains it.
+    /// [`Raft::snapshot_at`](crate::Raft::snapshot_at). If a newer snapshot has arrived since, the caller's snapshot is
+    /// ignored, and no [`Persist`] contains it.
     SnapshotTaken(SnapshotMeta),
     /// The answer to [`Effect::SendSnapshot`]: the transfer has ended, successfully or not.
     SnapshotSent {
-        /// The receiver.
+        /// The node to which the snapshot was sent.
         to: NodeId,
-        /// Whether the complete file has arrived.
+        /// Whether the complete snapshot file has reached the receiver.
         arrived: bool,
     },
     /// The connection to the given peer broke, so the most recent messages to it may have been lost.
@@ -82,8 +82,8 @@ pub enum Input {
     /// leader discards the acknowledgements and sends the log again. Such a peer must not vote under its old id, and
     /// its earlier messages must not be passed to `step` after this input.
     PeerForgot(NodeId),
-    /// A request to start an election now, without waiting for the election timeout. It is meant for operators and
-    /// tests. With leases, it is rejected if the node has just heard from a leader.
+    /// A request to start an election now, without waiting for the election timeout. This input is meant for operators
+    /// and tests. With leases, the request is rejected if the node has just heard from a leader.
     Campaign,
 }
 
@@ -105,18 +105,18 @@ pub enum Effect {
     Persist(Persist),
     /// Send this message now.
     Send {
-        /// The receiver.
+        /// The node to which the message must be sent.
         to: NodeId,
-        /// The message.
+        /// The message to send, which does not depend on a pending disk write.
         message: OpenMessage,
     },
     /// Send the file of this snapshot together with the message, and report [`Input::SnapshotSent`] when the transfer
     /// has ended, successfully or not. There is at most one transfer to each node at a time, even if the leader
     /// changes.
     SendSnapshot {
-        /// The receiver.
+        /// The node to which the snapshot must be sent.
         to: NodeId,
-        /// The message to send with the file.
+        /// The message to send with the snapshot file.
         message: InstallSnapshot,
     },
     /// Entries are committed, and durable on this node. Apply them.
@@ -128,9 +128,9 @@ pub enum Effect {
     Read {
         /// The id of this request, to be passed back with the result.
         request: RequestId,
-        /// The index of the first entry.
+        /// The index of the first entry to read.
         from: LogIndex,
-        /// The index of the last entry.
+        /// The index of the last entry to read.
         through: LogIndex,
         /// Stop reading once the sum of [`Entry::size_bytes`] reaches this limit. Include the entry that reaches it, so
         /// that at least one entry is read.
@@ -141,18 +141,18 @@ pub enum Effect {
     /// the commands are lost. If an [`Effect::Restore`] covers their indexes, it is unknown whether they were
     /// committed.
     Appended {
-        /// The index of the first command. The others follow it.
+        /// The log index of the first appended command. The other commands have the following indexes.
         first: LogIndex,
-        /// The term of the entries.
+        /// The term in which the commands were appended.
         term: Term,
-        /// The number of entries.
+        /// The number of entries that were appended.
         count: usize,
     },
     /// The request was rejected. Its commands are not in the log, and never will be.
     Rejected(Rejection),
     /// These reads can be answered as soon as the log is applied up to the given index.
     ReadReady(ReadReady),
-    /// These reads cannot be answered now. They can be requested again.
+    /// The listed reads cannot be answered now. The caller can request them again.
     ReadFailed {
         /// The ids of the failed reads.
         reads: Vec<ReadId>,
@@ -165,7 +165,7 @@ pub enum Effect {
     /// The leadership transfer has ended. If this node still leads, the transfer has failed, and the node accepts
     /// commands again.
     TransferEnded {
-        /// The node that was to become the leader.
+        /// The target of the leadership transfer that has ended.
         to: NodeId,
     },
     /// This node is no longer the leader. [`Effect::RoleChanged`] follows.
@@ -181,12 +181,13 @@ pub enum Effect {
     },
     /// An invalid message was ignored. The caller should count and log it.
     Ignored {
-        /// The sender.
+        /// The node that sent the invalid message.
         from: NodeId,
         /// What is wrong with the message.
         reason: InvalidMessage,
     },
-    /// Stop this node at once, because it could do harm if it continued. `step` ignores all further inputs.
+    /// Stop this node at once, because continuing could violate Raft's safety guarantees. `step` ignores all further
+    /// inputs.
     Halt(Violation),
 }
 
@@ -206,7 +207,7 @@ pub enum Rejection {
     /// The leadership is being transferred.
     #[error("the leadership is being transferred to node {to}")]
     Transferring {
-        /// The node that is to become the leader.
+        /// The target of the leadership transfer that is in progress.
         to: NodeId,
     },
     /// No majority has confirmed the read within an election timeout.
@@ -215,8 +216,8 @@ pub enum Rejection {
     /// The leader rejected the reads, because too many are waiting or because it is transferring its leadership.
     #[error("the leader does not accept reads at the moment")]
     ReadsRefused,
-    /// The leader has not committed an entry of its own term yet. Until then, it cannot change the members (erratum of
-    /// 2015 to thesis §4.1).
+    /// The leader has not committed an entry of its own term yet, and cannot change the membership until it has
+    /// (erratum of 2015 to thesis §4.1).
     #[error("this leader has not committed an entry of its own term yet")]
     NotReady,
     /// The previous membership change is not committed yet. Only one change can be in progress at a time.
@@ -247,12 +248,12 @@ pub enum StepDownReason {
     Removed,
 }
 
-/// Reads that can be answered.
+/// Linearizable reads that can be answered once the log is applied up to `index`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadReady {
     /// The ids of the reads.
     pub reads: Vec<ReadId>,
-    /// The index up to which the state has to be applied first.
+    /// The index up to which the log must be applied before the reads are answered.
     pub index: LogIndex,
     /// `None` if a majority has confirmed the reads. Otherwise, the reads rely on a lease, which expires this many
     /// ticks after [`Raft::new`](crate::Raft::new). Before answering them, check that the lease has not expired, using
@@ -300,14 +301,15 @@ pub struct SnapshotWrite {
     pub snapshot: SnapshotMeta,
     /// The last entry that is removed from the start of the log. The snapshot covers it.
     pub log_start: LogId,
-    /// Whether all other entries are removed too. This happens if the snapshot came from a leader, and the local log
-    /// conflicts with the snapshot or ends before it.
+    /// Whether the whole log is discarded, including the entries after the snapshot. This happens if the snapshot came
+    /// from a leader, and the local log conflicts with the snapshot or ends before it.
     pub replaces_log: bool,
 }
 
 /// Messages that must not be sent before a write is durable, with their receivers.
 ///
-/// Only [`release`](Self::release) returns them, and only a storage may call it, after the sync.
+/// Only [`release`](Self::release) returns the messages, and only the storage may call that method, after it has synced
+/// the write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct WithheldMessages(Vec<(NodeId, DurableMessage)>);
 
@@ -316,7 +318,7 @@ impl WithheldMessages {
         Self(messages)
     }
 
-    /// Returns the messages. Only a storage may call this, after the sync.
+    /// Returns the withheld messages for sending. Only the storage may call this method, after it has synced the write.
     #[must_use]
     pub fn release(self) -> Vec<(NodeId, DurableMessage)> {
         self.0
@@ -338,7 +340,7 @@ impl WithheldMessages {
         self.0.is_empty()
     }
 
-    /// Returns the messages for logging and tests. They must not be sent.
+    /// Returns the withheld messages for logging and tests. The caller must not send them.
     #[must_use]
     pub fn peek(&self) -> &[(NodeId, DurableMessage)] {
         &self.0
@@ -357,7 +359,7 @@ pub struct HardState {
 /// Entries that are committed, and durable on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Commit {
-    /// The index of the last of these entries.
+    /// The index of the last entry that is committed and durable on this node.
     pub through: LogIndex,
     /// The newly committed entries that are still in memory: all of them, only the most recent ones, or none. Read the
     /// remaining entries since the previous `Commit` from the log.

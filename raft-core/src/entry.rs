@@ -39,7 +39,7 @@ impl EntryKind {
 /// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// The term and the index.
+    /// The term and the index of the entry.
     pub id: LogId,
     /// The kind, which determines the meaning of `data`.
     pub kind: EntryKind,
@@ -72,7 +72,7 @@ impl Entry {
 mod tests {
     use super::*;
 
-    /// These numbers are stored on disk and sent to other nodes.
+    /// The numbers of the entry kinds must never change, because they are stored on disk and sent to other nodes.
     #[test]
     fn entry_kinds_have_stable_numbers() {
         let kinds = [

@@ -21,7 +21,7 @@ macro_rules! number {
             }
         }
 
-        /// Parses a decimal number.
+        /// Parses the value from a decimal number.
         impl FromStr for $name {
             type Err = ParseIntError;
 
@@ -66,8 +66,8 @@ number! {
     ReadId
 }
 number! {
-    /// The number of a round of heartbeats, unique for each leader and term. The first round is 1, and 0 means no
-    /// round.
+    /// The sequence number of a round of heartbeats (one heartbeat to every follower), unique for each leader and term.
+    /// The first round is 1, and 0 means no round.
     Round
 }
 
@@ -75,7 +75,8 @@ number! {
 /// that a late response is never mistaken for the response to another batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadBatch {
-    /// The [`Config::start`](crate::Config::start) of the node.
+    /// How many times the follower had been started when it sent the batch; see
+    /// [`Config::start`](crate::Config::start).
     pub start: u64,
     /// The sequence number of the batch since the node was last started.
     pub number: u64,
@@ -102,7 +103,8 @@ impl LogIndex {
     /// The highest valid index. Nodes refuse messages with a higher index. A working cluster never reaches this limit.
     pub const LIMIT: Self = Self(u64::MAX / 2);
 
-    /// A node with a longer log does not campaign, so that every leader has valid indexes left for new entries.
+    /// A node whose last log index is above this limit does not campaign, so that every leader has valid indexes left
+    /// for new entries.
     pub(crate) const CAMPAIGN_LIMIT: Self = Self(Self::LIMIT.0 / 2);
 
     /// Returns the next index. For [`MAX`](Self::MAX), it returns the same index.
@@ -148,7 +150,7 @@ impl LogId {
 }
 
 impl fmt::Display for LogId {
-    /// Writes `index@term`.
+    /// Formats the log id as `index@term`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.index, self.term)
     }
@@ -161,13 +163,13 @@ macro_rules! random_number {
         pub struct $name(pub u128);
 
         impl fmt::Display for $name {
-            /// Writes 32 hexadecimal digits.
+            /// Formats the id as 32 hexadecimal digits.
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "{:032x}", self.0)
             }
         }
 
-        /// Parses hexadecimal digits.
+        /// Parses the id from hexadecimal digits.
         impl FromStr for $name {
             type Err = ParseIntError;
 

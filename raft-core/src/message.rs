@@ -14,9 +14,9 @@ use crate::{Entry, LogId, LogIndex, NodeId, ReadBatch, Round, Term};
 pub struct Envelope {
     /// The sender. The transport has verified that the connection belongs to this node.
     pub from: NodeId,
-    /// The receiver.
+    /// The node to which the message is addressed.
     pub to: NodeId,
-    /// The message.
+    /// The Raft message that the envelope carries.
     pub message: Message,
 }
 
@@ -77,7 +77,7 @@ pub enum OpenMessage {
 }
 
 impl OpenMessage {
-    /// See [`Message::term`].
+    /// Returns the term of the message; see [`Message::term`].
     #[must_use]
     pub fn term(&self) -> Term {
         match self {
@@ -106,7 +106,7 @@ pub enum DurableMessage {
 }
 
 impl DurableMessage {
-    /// See [`Message::term`].
+    /// Returns the term of the message; see [`Message::term`].
     #[must_use]
     pub fn term(&self) -> Term {
         match self {
@@ -117,8 +117,8 @@ impl DurableMessage {
     }
 
     /// Returns the index up to which the message claims that the sender's log is durable, or `None` if the message does
-    /// not refer to the log. If a later write of the same batch removes this entry, the storage must not send the
-    /// message.
+    /// not refer to the log. If a later write of the same batch removes the entry at that index, the storage must not
+    /// send the message.
     #[must_use]
     pub fn claims_log_through(&self) -> Option<LogIndex> {
         match self {
@@ -179,8 +179,8 @@ pub struct HeartbeatResponse {
     /// The term of the responder, which may not be on its disk yet. A leader with a lower term steps down. The leader
     /// of this term learns that the responder is running and follows it.
     pub term: Term,
-    /// The round of the heartbeat being answered, or 0 if this responds to another message. It proves to the leader
-    /// that the responder was still its follower after that round started.
+    /// The round of the heartbeat that is being answered, or 0 in a response to another kind of message. The round
+    /// proves to the leader that the responder was still its follower after that round started.
     pub round: Round,
 }
 
@@ -189,7 +189,7 @@ pub struct HeartbeatResponse {
 pub struct CommitAdvanced {
     /// The leader's term.
     pub term: Term,
-    /// See [`Heartbeat::commit`].
+    /// The leader's commit index, capped as in [`Heartbeat::commit`].
     pub commit: LogIndex,
 }
 
@@ -197,19 +197,20 @@ pub struct CommitAdvanced {
 /// not change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PreVote {
-    /// The term in which the sender would campaign: its own term plus one. No node enters it because of this message.
+    /// The term in which the sender would campaign: its own term plus one. A pre-vote never makes a node enter this
+    /// term.
     pub term: Term,
     /// The sender's last entry.
     pub last: LogId,
-    /// See [`RequestVote::transfer`].
+    /// Whether the leader has requested this election for a leadership transfer; see [`RequestVote::transfer`].
     pub transfer: bool,
 }
 
 /// The response to [`PreVote`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PreVoteResponse {
-    /// If the vote is granted, the term of the request. Otherwise, the term of the responder, which the sender of the
-    /// request enters if it is higher than its own.
+    /// If the vote is granted, the term of the request. Otherwise, the responder's term, which the requesting node
+    /// adopts if its own term is lower.
     pub term: Term,
     /// Whether the responder would vote for the sender of the request.
     pub granted: bool,
@@ -233,7 +234,7 @@ pub struct RequestVote {
 pub struct VoteResponse {
     /// The responder's term. A vote counts only in this term.
     pub term: Term,
-    /// Whether the responder votes for the candidate. It votes once in each term.
+    /// Whether the responder votes for the candidate. A node votes at most once in each term.
     pub granted: bool,
 }
 
@@ -249,14 +250,14 @@ pub struct AppendResponse {
 /// Whether a follower has accepted an [`AppendEntries`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AppendOutcome {
-    /// The logs match up to `matched`, and up to there the follower's log is durable.
+    /// The follower's log matches the leader's log up to `matched`, and is durable up to that index.
     Accepted {
-        /// The last index that the message proved to match. The follower's log can be longer.
+        /// The last index at which the `AppendEntries` proved the two logs to match. The follower's log can be longer.
         matched: LogIndex,
     },
     /// The follower's log does not contain the entry `prev` of the message.
     Rejected {
-        /// The index of `prev`. It distinguishes late responses from current ones.
+        /// The index of `prev` in the rejected `AppendEntries`. The leader uses the index to recognize late responses.
         prev: LogIndex,
         /// The follower's last entry at or before `prev` whose term is at most the term of `prev`. The logs cannot
         /// match between this entry and `prev`, so the leader needs only one round trip per conflicting term.
@@ -276,9 +277,10 @@ pub struct TimeoutNow {
 /// thesis §6.4).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadIndex {
-    /// The follower's term. As far as it knows, the receiver is the leader of this term.
+    /// The follower's term. The follower believes that the receiver is the leader of this term.
     pub term: Term,
-    /// The id of the reads. The follower repeats the request with the same id if it may have been lost.
+    /// The id of this batch of reads. The follower repeats the request with the same id if the request may have been
+    /// lost.
     pub batch: ReadBatch,
 }
 
@@ -287,7 +289,7 @@ pub struct ReadIndex {
 pub struct ReadIndexResponse {
     /// The leader's term.
     pub term: Term,
-    /// The id from the request.
+    /// The id of the batch of reads, copied from the request.
     pub batch: ReadBatch,
     /// The index up to which the follower has to apply the log before it can answer the reads. `None` if the leader
     /// does not accept reads at the moment; the follower should then ask again later.
@@ -303,7 +305,7 @@ pub struct ReadIndexResponse {
 pub struct InstallSnapshot {
     /// The leader's term. The sender was the only leader of this term.
     pub term: Term,
-    /// What the snapshot covers. All these entries are committed.
+    /// The metadata of the snapshot. All entries that the snapshot covers are committed.
     pub snapshot: SnapshotMeta,
 }
 
@@ -312,6 +314,6 @@ pub struct InstallSnapshot {
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.
     pub last: LogId,
-    /// The configuration in effect at this entry.
+    /// The configuration in effect at the last entry that the snapshot covers.
     pub configuration: Arc<Configuration>,
 }

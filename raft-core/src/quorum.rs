@@ -97,11 +97,11 @@ fn majority_result(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) ->
 mod tests {
     use super::*;
 
-    fn voters(n: u64) -> Configuration {
+    fn config_with_voters(n: u64) -> Configuration {
         Configuration::of((1..=n).map(NodeId))
     }
 
-    fn joint(incoming: &[u64], outgoing: &[u64]) -> Configuration {
+    fn joint_config(incoming: &[u64], outgoing: &[u64]) -> Configuration {
         Configuration {
             voters: incoming.iter().copied().map(NodeId).collect(),
             voters_outgoing: outgoing.iter().copied().map(NodeId).collect(),
@@ -129,11 +129,14 @@ mod tests {
         ] {
             let of = |id: NodeId| LogIndex(acknowledged[id.0 as usize - 1]);
             assert_eq!(
-                committed_index(&voters(acknowledged.len() as u64), of),
+                committed_index(&config_with_voters(acknowledged.len() as u64), of),
                 LogIndex(expected)
             );
         }
-        assert_eq!(committed_index(&voters(0), |_| LogIndex(9)), LogIndex::MAX);
+        assert_eq!(
+            committed_index(&config_with_voters(0), |_| LogIndex(9)),
+            LogIndex::MAX
+        );
     }
 
     #[test]
@@ -146,7 +149,7 @@ mod tests {
             (vec![1, 2, 4], vec![1, 2, 3], 8),
             (vec![1], vec![1, 4], 1),
         ] {
-            let committed = committed_index(&joint(&incoming, &outgoing), of);
+            let committed = committed_index(&joint_config(&incoming, &outgoing), of);
             assert_eq!(committed, LogIndex(expected), "{incoming:?} {outgoing:?}");
         }
     }
@@ -194,7 +197,7 @@ mod tests {
             let votes = votes
                 .chain(no.iter().map(|id| (NodeId(*id), false)))
                 .collect();
-            let configuration = joint(&incoming, &outgoing);
+            let configuration = joint_config(&incoming, &outgoing);
             assert_eq!(
                 vote_result(&configuration, &votes),
                 expected,

@@ -7,7 +7,7 @@ use crate::{Entry, HardState, LogId, LogIndex, SnapshotMeta, Term};
 /// The durable state of a node when it starts, for [`Raft::new`](crate::Raft::new).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The term and the vote.
+    /// The current term, and the candidate that the node voted for in that term.
     pub hard_state: HardState,
     /// The latest snapshot. The caller has already restored the application state from it.
     pub snapshot: Option<SnapshotMeta>,

@@ -5,8 +5,8 @@ use std::hash::{Hash, Hasher};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rng(u64);
 
-/// The generator affects only when something happens, never what happens. The model checker therefore treats states
-/// that differ only in their generators as equal.
+/// The random generator affects only when an event happens, never which events are possible. The model checker
+/// therefore treats states that differ only in their generators as equal.
 impl Hash for Rng {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

@@ -96,8 +96,8 @@ pub struct PeerStatus {
     /// Whether the follower has sent a message since the second most recent quorum check, that is, within two minimum
     /// election timeouts.
     pub active: bool,
-    /// The number of rounds in which the follower has caught up so far (thesis §4.2.1). A joining node is up to date
-    /// when a round takes less than an election timeout.
+    /// The number of catch-up rounds that the follower has completed (thesis §4.2.1). A joining node is up to date when
+    /// a round takes less than an election timeout.
     pub rounds: u32,
 }
 
@@ -111,11 +111,11 @@ pub enum Violation {
         "node {leader}, the leader of term {term}, has sent an entry that contradicts committed entry {index}"
     )]
     CommittedConflict {
-        /// The leader that has sent the entry.
+        /// The leader that sent the conflicting entry.
         leader: NodeId,
-        /// The term of this leader.
+        /// The term of the leader that sent the conflicting entry.
         term: Term,
-        /// The index of the entry.
+        /// The index of the conflicting entry.
         index: LogIndex,
     },
     /// The log on disk cannot be read, or its content has changed unexpectedly. The string describes the problem.

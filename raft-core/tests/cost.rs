@@ -1,7 +1,7 @@
-//! The cost of an entry does not depend on the length of the log: neither the allocations for it, nor the memory that
-//! remains in use.
+//! Tests that the cost of an entry does not depend on the length of the log: neither the number of allocations, nor the
+//! memory that remains in use.
 //!
-//! Time is measured elsewhere (`make bench-micro`, `make instructions`). The allocations are the same every time.
+//! Time is measured elsewhere (`make bench-micro`, `make instructions`). The allocations are deterministic.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::collections::VecDeque;
@@ -10,16 +10,16 @@ use allocation_counter::{AllocationInfo, measure};
 use bytes::Bytes;
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Role};
 
-const PAYLOAD: usize = 256;
-const BATCH: usize = 64;
-/// The tail that each node keeps in memory. Nothing else must remain.
+const PAYLOAD_BYTES: usize = 256;
+const ENTRIES_PER_BATCH: usize = 64;
+/// The size limit for the recent entries that each node keeps in memory. No other memory may remain in use.
 const TAIL_BYTES: usize = 1 << 20;
 
-/// Three nodes in one thread, of which the first leads. Disks and network take no time.
+/// Three nodes on one thread, with the first node as the leader. Disk writes and messages complete instantly.
 struct Cluster {
     nodes: Vec<Raft>,
-    waiting: VecDeque<(NodeId, Input)>,
-    handed_out: [usize; 3],
+    pending_inputs: VecDeque<(NodeId, Input)>,
+    committed_counts: [usize; 3],
     payload: Bytes,
 }
 
@@ -33,32 +33,32 @@ impl Cluster {
         };
         let mut cluster = Self {
             nodes: ids.map(node).into(),
-            waiting: VecDeque::new(),
-            handed_out: [0; 3],
-            payload: Bytes::from(vec![7; PAYLOAD]),
+            pending_inputs: VecDeque::new(),
+            committed_counts: [0; 3],
+            payload: Bytes::from(vec![7; PAYLOAD_BYTES]),
         };
-        cluster.step(NodeId(1), Input::Campaign);
+        cluster.run_until_idle(NodeId(1), Input::Campaign);
         assert_eq!(cluster.nodes[0].role(), Role::Leader);
         cluster
     }
 
-    fn commit(&mut self, batches: usize) -> AllocationInfo {
-        let before = self.handed_out[0];
+    fn measure_commits(&mut self, batches: usize) -> AllocationInfo {
+        let before = self.committed_counts[0];
         let info = measure(|| {
             for _ in 0..batches {
-                let commands = vec![self.payload.clone(); BATCH];
-                self.step(NodeId(1), Input::Propose(commands));
+                let commands = vec![self.payload.clone(); ENTRIES_PER_BATCH];
+                self.run_until_idle(NodeId(1), Input::Propose(commands));
             }
         });
-        assert!(self.handed_out[0] >= before + batches * BATCH);
-        assert_eq!(self.handed_out, [self.handed_out[0]; 3]);
+        assert!(self.committed_counts[0] >= before + batches * ENTRIES_PER_BATCH);
+        assert_eq!(self.committed_counts, [self.committed_counts[0]; 3]);
         info
     }
 
-    /// Continues until there is nothing left to do.
-    fn step(&mut self, id: NodeId, input: Input) {
-        self.waiting.push_back((id, input));
-        while let Some((id, input)) = self.waiting.pop_front() {
+    /// Passes `input` to node `id`, and handles all resulting effects until the cluster is idle.
+    fn run_until_idle(&mut self, id: NodeId, input: Input) {
+        self.pending_inputs.push_back((id, input));
+        while let Some((id, input)) = self.pending_inputs.pop_front() {
             let at = id.0 as usize - 1;
             for effect in self.nodes[at].step(input) {
                 match effect {
@@ -67,10 +67,11 @@ impl Cluster {
                         for (to, message) in persist.then.release() {
                             self.send(id, to, message.into());
                         }
-                        self.waiting.push_back((id, Input::Persisted { through }));
+                        self.pending_inputs
+                            .push_back((id, Input::Persisted { through }));
                     }
                     Effect::Send { to, message } => self.send(id, to, message.into()),
-                    Effect::Commit(commit) => self.handed_out[at] += commit.entries.len(),
+                    Effect::Commit(commit) => self.committed_counts[at] += commit.entries.len(),
                     Effect::Halt(violation) => panic!("{violation}"),
                     _ => {}
                 }
@@ -80,18 +81,19 @@ impl Cluster {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let envelope = Envelope { from, to, message };
-        self.waiting.push_back((to, Input::Received(envelope)));
+        self.pending_inputs
+            .push_back((to, Input::Received(envelope)));
     }
 }
 
 #[test]
-fn an_entry_costs_the_same_behind_a_long_log_and_leaves_nothing() {
+fn allocations_and_retained_memory_do_not_grow_with_the_log() {
     let mut cluster = Cluster::new();
-    // Twice as many entries as the tails can contain.
-    cluster.commit(2 * TAIL_BYTES / PAYLOAD / BATCH);
-    let early = cluster.commit(500);
-    cluster.commit(2_000);
-    let late = cluster.commit(500);
+    // Warm up with twice as many entries as a node can keep in memory.
+    cluster.measure_commits(2 * TAIL_BYTES / PAYLOAD_BYTES / ENTRIES_PER_BATCH);
+    let early = cluster.measure_commits(500);
+    cluster.measure_commits(2_000);
+    let late = cluster.measure_commits(500);
     let (few, many) = (early.count_total, late.count_total);
     assert!(
         many <= few,

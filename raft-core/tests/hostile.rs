@@ -14,10 +14,10 @@ use raft_core::{
     Round, SnapshotMeta, TERM_LEAP_MAX, Term, TimeoutNow, Violation, VoteResponse, WriteId,
 };
 use support::disk::Disk;
-use support::node::{Node, config, disk, entry, heartbeat, id, request_vote, sent};
+use support::node::{Node, config, disk, entry, heartbeat, log_id, request_vote, sent_messages};
 
 /// Returns why a message was ignored, and checks that it had no other effect.
-fn refused(effects: &[Effect]) -> InvalidMessage {
+fn ignore_reason(effects: &[Effect]) -> InvalidMessage {
     match effects {
         [Effect::Ignored { reason, .. }] => *reason,
         other => panic!("{other:?}"),
@@ -29,8 +29,8 @@ fn refused(effects: &[Effect]) -> InvalidMessage {
 #[test]
 fn a_violation_of_safety_stops_the_node() {
     let mut node = Node::new(1, None, &[]);
-    node.append(2, 1, LogId::ZERO, &[entry(1, 1)], 1);
-    let effects = node.append(3, 2, LogId::ZERO, &[entry(2, 1)], 1);
+    node.receive_append(2, 1, LogId::ZERO, &[entry(1, 1)], 1);
+    let effects = node.receive_append(3, 2, LogId::ZERO, &[entry(2, 1)], 1);
     let conflict = |e: &Effect| matches!(e, Effect::Halt(Violation::CommittedConflict { .. }));
     assert!(effects.iter().any(conflict), "{effects:?}");
     assert_eq!(node.step(Input::Tick), []);
@@ -42,7 +42,7 @@ fn a_violation_of_safety_stops_the_node() {
 fn a_second_leader_of_a_term_is_ignored() {
     let mut leader = Node::leader(config(3), 1, &[1]);
     let mut follower = Node::new(1, None, &[]);
-    follower.append(2, 1, LogId::ZERO, &[entry(1, 1)], 1);
+    follower.receive_append(2, 1, LogId::ZERO, &[entry(1, 1)], 1);
     for node in [&mut leader, &mut follower] {
         let term = node.raft.term();
         let before = node.raft.status();
@@ -53,26 +53,27 @@ fn a_second_leader_of_a_term_is_ignored() {
             commit: LogIndex(2),
         };
         let snapshot = SnapshotMeta {
-            last: id(1, 50),
+            last: log_id(1, 50),
             configuration: Arc::new(Configuration::of([1, 2, 3].map(NodeId))),
         };
         let (from, message) = (NodeId(3), InstallSnapshot { term, snapshot });
         let all = [
-            node.open(3, heartbeat(term.0, 0)),
-            node.open(3, OpenMessage::AppendEntries(append)),
-            node.open(3, OpenMessage::TimeoutNow(TimeoutNow { term })),
+            node.receive_open(3, heartbeat(term.0, 0)),
+            node.receive_open(3, OpenMessage::AppendEntries(append)),
+            node.receive_open(3, OpenMessage::TimeoutNow(TimeoutNow { term })),
             node.step(Input::SnapshotReceived { from, message }),
         ];
         for effects in all {
-            assert_eq!(refused(&effects), InvalidMessage::AnotherLeads);
+            assert_eq!(ignore_reason(&effects), InvalidMessage::AnotherLeads);
         }
         assert_eq!(node.raft.status(), before);
     }
 }
 
-/// Otherwise, a single message with the highest term would make all further elections impossible.
+/// A term that is too far ahead is ignored. Otherwise, a single message with the highest term would make all further
+/// elections impossible.
 #[test]
-fn terms_that_no_election_reaches_are_ignored() {
+fn terms_too_far_ahead_are_ignored() {
     for beyond in [3 + TERM_LEAP_MAX, Term::MAX.0] {
         let term = Term(beyond + 1);
         let response = HeartbeatResponse {
@@ -88,27 +89,27 @@ fn terms_that_no_election_reaches_are_ignored() {
             OpenMessage::HeartbeatResponse(response).into(),
             voted.into(),
             OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }).into(),
-            request_vote(beyond, id(1, 1)).into(),
+            request_vote(beyond, log_id(1, 1)).into(),
             heartbeat(beyond, 0).into(),
         ];
         for message in messages {
             let mut node = Node::leader(config(3), 1, &[1]);
             let before = node.raft.status();
             assert_eq!(
-                refused(&node.receive(2, message)),
+                ignore_reason(&node.receive(2, message)),
                 InvalidMessage::TermBeyond
             );
             assert_eq!(node.raft.status(), before);
         }
     }
-    // Up to this limit, a node that was offline for a long time can return.
+    // A term up to `TERM_LEAP_MAX` ahead is accepted, so that a node that was offline for a long time can catch up.
     let mut node = Node::leader(config(3), 1, &[1]);
     let near = node.raft.term().0 + TERM_LEAP_MAX;
-    node.open(2, heartbeat(near, 0));
+    node.receive_open(2, heartbeat(near, 0));
     assert_eq!(node.raft.term(), Term(near));
 }
 
-/// An invalid message deposes no leader, whatever its term, and is no sign of life.
+/// An invalid message does not depose the leader, whatever its term, and does not mark its sender as active.
 #[test]
 fn invalid_messages_change_nothing() {
     let append = |prev, entries: Vec<Entry>| {
@@ -140,59 +141,80 @@ fn invalid_messages_change_nothing() {
     };
     let messages: Vec<(Message, InvalidMessage)> = vec![
         (
-            append(id(1, 1), vec![entry(3, 2), entry(2, 3)]).into(),
+            append(log_id(1, 1), vec![entry(3, 2), entry(2, 3)]).into(),
             InvalidMessage::Run,
         ),
         (
-            append(id(1, 1), vec![entry(10, 2)]).into(),
+            append(log_id(1, 1), vec![entry(10, 2)]).into(),
             InvalidMessage::Run,
         ),
-        (append(id(10, 1), vec![]).into(), InvalidMessage::Position),
-        (append(id(0, 1), vec![]).into(), InvalidMessage::Position),
-        (append(id(1, 0), vec![]).into(), InvalidMessage::Position),
         (
-            append(id(1, 1), vec![many]).into(),
+            append(log_id(10, 1), vec![]).into(),
+            InvalidMessage::Position,
+        ),
+        (
+            append(log_id(0, 1), vec![]).into(),
+            InvalidMessage::Position,
+        ),
+        (
+            append(log_id(1, 0), vec![]).into(),
+            InvalidMessage::Position,
+        ),
+        (
+            append(log_id(1, 1), vec![many]).into(),
             InvalidMessage::Configuration,
         ),
         (heartbeat(9, 1_000).into(), InvalidMessage::Commit),
-        (request_vote(9, id(9, 9)).into(), InvalidMessage::Candidate),
-        (pre_vote(id(9, 9)).into(), InvalidMessage::Candidate),
-        (request_vote(9, id(10, 9)).into(), InvalidMessage::Position),
-        (request_vote(9, id(0, 9)).into(), InvalidMessage::Position),
-        (rejected(3, id(1, 4)).into(), InvalidMessage::Position),
-        (rejected(3, id(0, 2)).into(), InvalidMessage::Position),
+        (
+            request_vote(9, log_id(9, 9)).into(),
+            InvalidMessage::Candidate,
+        ),
+        (pre_vote(log_id(9, 9)).into(), InvalidMessage::Candidate),
+        (
+            request_vote(9, log_id(10, 9)).into(),
+            InvalidMessage::Position,
+        ),
+        (
+            request_vote(9, log_id(0, 9)).into(),
+            InvalidMessage::Position,
+        ),
+        (rejected(3, log_id(1, 4)).into(), InvalidMessage::Position),
+        (rejected(3, log_id(0, 2)).into(), InvalidMessage::Position),
     ];
     for (message, reason) in messages {
         let mut node = Node::leader(config(3), 1, &[1]);
         let before = node.raft.status();
-        assert_eq!(refused(&node.receive(2, message.clone())), reason);
+        assert_eq!(ignore_reason(&node.receive(2, message.clone())), reason);
         assert_eq!(node.raft.status(), before, "{message:?}");
     }
-    // Responses to messages that this leader never sent are no sign of life, even in its own term.
+    // A response to a message that the leader never sent does not mark its sender as active, even in the leader's term.
     let mut node = Node::leader(config(3), 1, &[1]);
     let (term, last) = (node.raft.term(), node.raft.last().index);
     let before = node.raft.status();
     let round = Round(1_000);
     let response = OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round });
-    assert_eq!(refused(&node.open(2, response)), InvalidMessage::Round);
+    assert_eq!(
+        ignore_reason(&node.receive_open(2, response)),
+        InvalidMessage::Round
+    );
     let outcome = AppendOutcome::Accepted {
         matched: last.next(),
     };
     let response = DurableMessage::AppendResponse(AppendResponse { term, outcome });
     assert_eq!(
-        refused(&node.durable(2, response)),
+        ignore_reason(&node.receive_durable(2, response)),
         InvalidMessage::Acknowledged
     );
     assert_eq!(node.raft.status(), before);
 }
 
-/// Numbers that no log and no election can reach are rejected, and nothing overflows.
+/// Impossibly high indexes and terms are rejected, and cause no overflow.
 #[test]
-fn impossibly_high_numbers_do_no_harm() {
+fn impossibly_high_numbers_are_rejected() {
     let far = u64::MAX;
     for number in [far, far - 1, far / 2 + 1] {
         let term = Term(number);
-        let last = id(number, number);
+        let last = log_id(number, number);
         let messages: Vec<Message> = vec![
             heartbeat(number, number).into(),
             OpenMessage::HeartbeatResponse(HeartbeatResponse {
@@ -218,35 +240,38 @@ fn impossibly_high_numbers_do_no_harm() {
             };
             assert_eq!(node.raft.role(), Role::Leader);
         }
-        // Messages of the current term with impossible positions.
+        // Next, the node receives messages of the current term with impossible log positions.
         let mut node = Node::leader(config(3), 1, &[1]);
         node.acknowledge(2, number);
-        node.refuse(2, number, id(number, number));
-        node.refuse(2, 1, id(number, number));
-        assert_eq!((node.raft.role(), node.commit()), (Role::Leader, 0));
+        node.receive_rejection(2, number, log_id(number, number));
+        node.receive_rejection(2, 1, log_id(number, number));
+        assert_eq!((node.raft.role(), node.commit_index()), (Role::Leader, 0));
         let mut node = Node::new(2, None, &[1]);
-        node.append(2, 2, id(1, number), &[entry(2, number)], number);
-        node.append(2, 2, id(1, 1), &[entry(2, number)], number);
-        node.append(2, 2, id(1, 1), &[entry(number, 2)], number);
-        node.append(2, 2, LogId::ZERO, &[entry(0, 1)], number);
-        node.open(2, heartbeat(2, number));
-        assert_eq!((node.raft.status().last, node.commit()), (id(1, 1), 0));
+        node.receive_append(2, 2, log_id(1, number), &[entry(2, number)], number);
+        node.receive_append(2, 2, log_id(1, 1), &[entry(2, number)], number);
+        node.receive_append(2, 2, log_id(1, 1), &[entry(number, 2)], number);
+        node.receive_append(2, 2, LogId::ZERO, &[entry(0, 1)], number);
+        node.receive_open(2, heartbeat(2, number));
+        assert_eq!(
+            (node.raft.status().last, node.commit_index()),
+            (log_id(1, 1), 0)
+        );
     }
 }
 
-/// Whether the sender is allowed to communicate with this node is checked by the transport. It may be a member
-/// according to a log entry that this node does not have yet.
+/// The core does not check that the sender is a member; the transport does. The sender may have been added by a log
+/// entry that this node does not have yet.
 #[test]
 fn misdirected_messages_are_ignored() {
     let mut node = Node::new(1, None, &[]);
     for from in [0, 1] {
-        let effects = node.durable(from, request_vote(9, id(9, 9)));
+        let effects = node.receive_durable(from, request_vote(9, log_id(9, 9)));
         assert!(matches!(effects[..], [Effect::Ignored { .. }]));
     }
     assert_eq!(node.raft.term(), Term(1));
 }
 
-/// With a log that contradicts itself, a node would send false messages.
+/// A node that started with an inconsistent log would send incorrect messages.
 #[test]
 fn a_node_does_not_start_on_a_log_that_contradicts_itself() {
     let good = disk(3, None, &[1, 1, 3]).recover(2);
@@ -254,12 +279,12 @@ fn a_node_does_not_start_on_a_log_that_contradicts_itself() {
     let broken: [fn(&mut raft_core::Recovered); 8] = [
         |r| r.hard_state.term = Term(2),
         |r| r.hard_state.term = Term(u64::MAX),
-        |r| r.last = id(3, u64::MAX),
+        |r| r.last = log_id(3, u64::MAX),
         |r| r.last = LogId::ZERO,
         |r| r.terms.clear(),
         |r| r.terms.swap(0, 1),
         |r| drop(r.tail.remove(1)),
-        |r| r.tail[0].id = id(2, 2),
+        |r| r.tail[0].id = log_id(2, 2),
     ];
     for (at, breaking) in broken.iter().enumerate() {
         let mut recovered = good.clone();
@@ -274,12 +299,15 @@ fn a_node_does_not_start_on_a_log_that_contradicts_itself() {
 fn a_stuck_disk_limits_the_writes_in_progress() {
     let mut node = Node::new(1, None, &[1]);
     for round in 0..3_000 {
-        let writes = node.append(2, 1, id(1, 1), &[], 1).len();
+        let writes = node.receive_append(2, 1, log_id(1, 1), &[], 1).len();
         assert_eq!(writes > 0, round < 1_000, "round {round}");
     }
-    assert_eq!(sent(&node.open(2, heartbeat(1, 1))).len(), 1);
-    node.persisted();
-    assert!(!node.append(2, 1, id(1, 1), &[], 1).is_empty());
+    assert_eq!(
+        sent_messages(&node.receive_open(2, heartbeat(1, 1))).len(),
+        1
+    );
+    node.confirm_writes();
+    assert!(!node.receive_append(2, 1, log_id(1, 1), &[], 1).is_empty());
 }
 
 /// Snapshots that no leader could have sent are ignored, and unnecessary ones change nothing.
@@ -297,14 +325,14 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
     };
     let far = u64::MAX;
     for message in [
-        install(0, id(0, 0), &members),
-        install(3, id(0, 5), &members),
-        install(3, id(3, 0), &members),
-        install(3, id(4, 5), &members),
-        install(3, id(3, far), &members),
-        install(far, id(3, 5), &members),
-        install(3, id(3, 5), &Configuration::default()),
-        install(3, id(3, 5), &twofold),
+        install(0, log_id(0, 0), &members),
+        install(3, log_id(0, 5), &members),
+        install(3, log_id(3, 0), &members),
+        install(3, log_id(4, 5), &members),
+        install(3, log_id(3, far), &members),
+        install(far, log_id(3, 5), &members),
+        install(3, log_id(3, 5), &Configuration::default()),
+        install(3, log_id(3, 5), &twofold),
     ] {
         let mut node = Node::new(2, None, &[1]);
         let from = NodeId(2);
@@ -316,14 +344,15 @@ fn an_invalid_or_unnecessary_snapshot_changes_nothing() {
         assert_eq!(node.raft.term(), Term(2));
     }
     let mut node = Node::new(3, None, &[1, 3]);
-    let (from, message) = (NodeId(2), install(3, id(3, 2), &members));
+    let (from, message) = (NodeId(2), install(3, log_id(3, 2), &members));
     node.step(Input::SnapshotReceived { from, message });
     assert_eq!(
-        (node.raft.last(), node.commit(), node.raft.snapshot()),
-        (id(3, 2), 2, None)
+        (node.raft.last(), node.commit_index(), node.raft.snapshot()),
+        (log_id(3, 2), 2, None)
     );
-    // Snapshots that this node did not describe, or of entries that were not returned as committed, are ignored.
-    for last in [id(3, 2), id(2, 1), id(9, 9)] {
+    // `SnapshotTaken` is ignored if the metadata does not come from this node, or covers entries that were not returned
+    // as committed.
+    for last in [log_id(3, 2), log_id(2, 1), log_id(9, 9)] {
         let snapshot = install(3, last, &twofold).snapshot;
         assert_eq!(node.step(Input::SnapshotTaken(snapshot)), []);
     }
@@ -342,14 +371,14 @@ fn a_node_with_the_highest_possible_log_index_does_not_campaign() {
     ] {
         let mut node = Node::new(2, None, &[1]);
         let snapshot = SnapshotMeta {
-            last: id(2, last),
+            last: log_id(2, last),
             configuration: Arc::new(Configuration::of([1, 2, 3].map(NodeId))),
         };
         let (from, term) = (NodeId(2), Term(2));
         let message = InstallSnapshot { term, snapshot };
         node.step(Input::SnapshotReceived { from, message });
-        assert_eq!(node.raft.last(), id(2, last));
-        node.persisted();
+        assert_eq!(node.raft.last(), log_id(2, last));
+        node.confirm_writes();
         node.step(Input::Campaign);
         assert_eq!(node.raft.role() == Role::PreCandidate, stands, "{last}");
     }
@@ -363,7 +392,7 @@ fn an_invalid_configuration_is_not_appended() {
         let mut bad = entry(1, 1);
         bad.kind = EntryKind::Configuration;
         bad.data = data.into();
-        let effects = node.append(2, 1, LogId::ZERO, &[bad], 0);
+        let effects = node.receive_append(2, 1, LogId::ZERO, &[bad], 0);
         let ignored = |e: &Effect| matches!(e, Effect::Ignored { .. });
         assert!(effects.iter().any(ignored), "{effects:?}");
         assert_eq!(node.raft.last(), LogId::ZERO);
@@ -383,16 +412,19 @@ fn unexpected_responses_and_requests_are_ignored() {
     let index = Some(LogIndex::LIMIT);
     let mut leader = Node::leader(config(3), 1, &[1]);
     let mut follower = Node::new(2, None, &[1]);
-    follower.open(2, heartbeat(2, 0));
+    follower.receive_open(2, heartbeat(2, 0));
     for node in [&mut leader, &mut follower] {
         let response = ReadIndexResponse { term, batch, index };
-        assert_eq!(node.open(3, OpenMessage::ReadIndexResponse(response)), []);
+        assert_eq!(
+            node.receive_open(3, OpenMessage::ReadIndexResponse(response)),
+            []
+        );
     }
     let question = OpenMessage::ReadIndex(ReadIndex { term, batch });
-    assert_eq!(follower.open(3, question), []);
+    assert_eq!(follower.receive_open(3, question), []);
     let far = Round(u64::MAX);
     let response = HeartbeatResponse { term, round: far };
-    let effects = leader.open(2, OpenMessage::HeartbeatResponse(response));
+    let effects = leader.receive_open(2, OpenMessage::HeartbeatResponse(response));
     assert!(
         matches!(effects[..], [Effect::Ignored { .. }]),
         "{effects:?}"
@@ -421,44 +453,44 @@ fn unexpected_responses_and_requests_are_ignored() {
     );
 }
 
-/// The reads of a leader that has no entries in memory: [`Effect::Read`].
+/// Tests for the disk reads ([`Effect::Read`]) of a leader that has no entries in memory.
 mod reads {
     use raft_core::{PreVoteResponse, RequestId, VoteResponse};
 
     use super::*;
 
-    fn far_ahead() -> Config {
+    fn small_batch_config() -> Config {
         let mut config = config(3);
         config.append_entries_max = 2;
         config
     }
 
     /// Returns a leader with four entries, which are only on disk.
-    fn leader() -> (Node, Disk) {
+    fn leader_with_log_on_disk() -> (Node, Disk) {
         let disk = disk(1, None, &[1, 1, 1, 1]);
-        let raft = Raft::new(far_ahead(), disk.recover(0)).unwrap();
+        let raft = Raft::new(small_batch_config(), disk.recover(0)).unwrap();
         let last_write = WriteId(0);
         let mut node = Node { raft, last_write };
-        lead(&mut node);
+        win_election(&mut node);
         (node, disk)
     }
 
-    fn lead(node: &mut Node) {
+    fn win_election(node: &mut Node) {
         let (term, granted) = (node.raft.term().next(), true);
         node.step(Input::Campaign);
-        node.open(
+        node.receive_open(
             2,
             OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
         );
-        node.persisted();
-        node.durable(
+        node.confirm_writes();
+        node.receive_durable(
             2,
             DurableMessage::VoteResponse(VoteResponse { term, granted }),
         );
         assert_eq!(node.raft.role(), Role::Leader);
     }
 
-    fn asked(effects: &[Effect]) -> (RequestId, LogIndex, LogIndex) {
+    fn requested_read(effects: &[Effect]) -> (RequestId, LogIndex, LogIndex) {
         match effects {
             [
                 Effect::Read {
@@ -472,8 +504,8 @@ mod reads {
         }
     }
 
-    fn read(disk: &Disk, effects: &[Effect]) -> Input {
-        let (request, from, through) = asked(effects);
+    fn read_result_input(disk: &Disk, effects: &[Effect]) -> Input {
+        let (request, from, through) = requested_read(effects);
         let result = disk.read(from, through, usize::MAX);
         Input::EntriesRead { request, result }
     }
@@ -481,30 +513,30 @@ mod reads {
     /// During a read from disk, a late acknowledgement shows that the follower has more entries. The result of the read
     /// is not needed any more, and must not stop the node.
     #[test]
-    fn an_acknowledgement_overtakes_a_read() {
-        let (mut node, disk) = leader();
-        let effects = node.refuse(2, 4, LogId::ZERO);
-        assert_eq!(asked(&effects).1, LogIndex(1));
+    fn an_acknowledgement_makes_a_pending_disk_read_obsolete() {
+        let (mut node, disk) = leader_with_log_on_disk();
+        let effects = node.receive_rejection(2, 4, LogId::ZERO);
+        assert_eq!(requested_read(&effects).1, LogIndex(1));
         node.acknowledge(2, 3);
-        let next = node.step(read(&disk, &effects));
-        assert_eq!(asked(&next).1, LogIndex(4));
+        let next = node.step(read_result_input(&disk, &effects));
+        assert_eq!(requested_read(&next).1, LogIndex(4));
     }
 
-    /// A leadership ends during a read from disk, and the node is elected again. Its new reads have other numbers.
+    /// The leader steps down during a read from disk, and is elected again. Its new reads have different request ids.
     #[test]
     fn entries_read_for_an_earlier_leadership_are_ignored() {
-        let (mut node, disk) = leader();
-        let old = node.refuse(2, 4, LogId::ZERO);
-        node.open(3, heartbeat(7, 0));
-        lead(&mut node);
-        let new = node.refuse(3, 5, id(1, 2));
-        assert_ne!(asked(&old).0, asked(&new).0);
-        assert_eq!(node.step(read(&disk, &old)), []);
-        let message = sent(&node.step(read(&disk, &new)));
+        let (mut node, disk) = leader_with_log_on_disk();
+        let old = node.receive_rejection(2, 4, LogId::ZERO);
+        node.receive_open(3, heartbeat(7, 0));
+        win_election(&mut node);
+        let new = node.receive_rejection(3, 5, log_id(1, 2));
+        assert_ne!(requested_read(&old).0, requested_read(&new).0);
+        assert_eq!(node.step(read_result_input(&disk, &old)), []);
+        let message = sent_messages(&node.step(read_result_input(&disk, &new)));
         let [OpenMessage::AppendEntries(m)] = &message[..] else {
             panic!("{message:?}");
         };
-        assert_eq!((m.prev, m.entries.len()), (id(1, 2), 2));
+        assert_eq!((m.prev, m.entries.len()), (log_id(1, 2), 2));
     }
 
     /// A read that fails, or returns other entries than the log contains, stops the node. Otherwise, the follower's log
@@ -518,8 +550,8 @@ mod reads {
             Ok(vec![entry(1, 2)]),
         ];
         for result in results {
-            let (mut node, _) = leader();
-            let (request, ..) = asked(&node.refuse(2, 4, LogId::ZERO));
+            let (mut node, _) = leader_with_log_on_disk();
+            let (request, ..) = requested_read(&node.receive_rejection(2, 4, LogId::ZERO));
             let effects = node.step(Input::EntriesRead { request, result });
             assert!(matches!(effects[..], [Effect::Halt(Violation::Log(_))]));
         }

@@ -1,7 +1,7 @@
-//! The rules in figure 2 of the paper, and additional ones from the thesis, one by one.
+//! Tests for each rule in figure 2 of the Raft paper, and for additional rules from Ongaro's thesis.
 //!
-//! The golden scripts show most of them in context. These tests are for rules that a table or a single step shows more
-//! clearly.
+//! The golden scripts show most of the rules in context. These tests are for rules that a table or a single step shows
+//! more clearly.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -16,7 +16,10 @@ use raft_core::{
     PeerState, PreVote, PreVoteResponse, Role, Round, SnapshotMeta, Term, VoteResponse,
 };
 use support::disk::Disk;
-use support::node::{Node, config, disk, entry, heartbeat, id, outcome, request_vote, sent, vote};
+use support::node::{
+    Node, append_outcome, config, disk, entry, heartbeat, log_id, request_vote, sent_messages,
+    vote_granted,
+};
 
 /// Figure 2, AppendEntries 1: "reply false if term < currentTerm".
 #[test]
@@ -26,11 +29,14 @@ fn a_leader_of_an_old_term_learns_the_current_one() {
         term: Term(5),
         round: Round(0),
     });
-    let effects = node.append(2, 4, id(1, 1), &[entry(4, 2)], 1);
-    assert_eq!(sent(&effects), std::slice::from_ref(&taught));
-    assert_eq!(node.raft.status().last, id(1, 1));
-    assert_eq!(sent(&node.open(2, heartbeat(4, 1))), [taught]);
-    assert_eq!((node.raft.leader(), node.commit()), (None, 0));
+    let effects = node.receive_append(2, 4, log_id(1, 1), &[entry(4, 2)], 1);
+    assert_eq!(sent_messages(&effects), std::slice::from_ref(&taught));
+    assert_eq!(node.raft.status().last, log_id(1, 1));
+    assert_eq!(
+        sent_messages(&node.receive_open(2, heartbeat(4, 1))),
+        [taught]
+    );
+    assert_eq!((node.raft.leader(), node.commit_index()), (None, 0));
 }
 
 /// Figure 2, AppendEntries 2: "reply false if log doesn't contain an entry at prevLogIndex whose term matches". This
@@ -38,10 +44,10 @@ fn a_leader_of_an_old_term_learns_the_current_one() {
 #[test]
 fn a_gap_or_another_term_at_prev_is_rejected_with_a_hint() {
     for (prev, hint) in [
-        (id(3, 5), id(3, 4)),
-        (id(3, 9), id(3, 4)),
-        (id(2, 3), id(1, 2)),
-        (id(4, 3), id(3, 3)),
+        (log_id(3, 5), log_id(3, 4)),
+        (log_id(3, 9), log_id(3, 4)),
+        (log_id(2, 3), log_id(1, 2)),
+        (log_id(4, 3), log_id(3, 3)),
     ] {
         for entries in [vec![], vec![entry(4, prev.index.0 + 1)]] {
             let mut node = Node::new(4, None, &[1, 1, 3, 3]);
@@ -50,11 +56,14 @@ fn a_gap_or_another_term_at_prev_is_rejected_with_a_hint() {
                 hint,
             };
             assert_eq!(
-                outcome(&node.append(2, 4, prev, &entries, 4)),
+                append_outcome(&node.receive_append(2, 4, prev, &entries, 4)),
                 expected,
                 "{prev}"
             );
-            assert_eq!((node.raft.status().last, node.commit()), (id(3, 4), 0));
+            assert_eq!(
+                (node.raft.status().last, node.commit_index()),
+                (log_id(3, 4), 0)
+            );
         }
     }
 }
@@ -63,19 +72,19 @@ fn a_gap_or_another_term_at_prev_is_rejected_with_a_hint() {
 #[test]
 fn only_conflicting_entries_are_removed_and_only_new_ones_written() {
     for (entries, cut, new, last) in [
-        (vec![entry(1, 2), entry(3, 3)], None, 0, id(3, 4)),
-        (vec![entry(1, 2)], None, 0, id(3, 4)),
-        (vec![], None, 0, id(3, 4)),
-        (vec![entry(1, 2), entry(4, 3)], Some(3), 1, id(4, 3)),
+        (vec![entry(1, 2), entry(3, 3)], None, 0, log_id(3, 4)),
+        (vec![entry(1, 2)], None, 0, log_id(3, 4)),
+        (vec![], None, 0, log_id(3, 4)),
+        (vec![entry(1, 2), entry(4, 3)], Some(3), 1, log_id(4, 3)),
         (
             vec![entry(1, 2), entry(3, 3), entry(3, 4), entry(4, 5)],
             None,
             1,
-            id(4, 5),
+            log_id(4, 5),
         ),
     ] {
         let mut node = Node::new(4, None, &[1, 1, 3, 3]);
-        let effects = node.append(2, 4, id(1, 1), &entries, 0);
+        let effects = node.receive_append(2, 4, log_id(1, 1), &entries, 0);
         let Some(Effect::Persist(persist)) = effects.first() else {
             panic!("{effects:?}");
         };
@@ -94,16 +103,17 @@ fn the_commit_index_is_limited_to_matching_entries() {
         (vec![entry(1, 2)], 1, 1),
     ] {
         let mut node = Node::new(4, None, &[1, 1, 3, 3]);
-        node.append(2, 4, id(1, 1), &entries, commit);
-        assert_eq!(node.commit(), expected);
+        node.receive_append(2, 4, log_id(1, 1), &entries, commit);
+        assert_eq!(node.commit_index(), expected);
     }
 }
 
-/// Figure 2, all servers: entries are applied in order and once; here only when they are durable.
+/// Figure 2, all servers: entries are applied in order and only once. This implementation also waits until they are
+/// durable.
 #[test]
 fn committed_entries_are_returned_once_and_only_when_durable() {
     let mut node = Node::new(1, None, &[]);
-    let effects = node.append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);
+    let effects = node.receive_append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);
     let handed = |effects: &[Effect]| {
         let commits = effects.iter().filter_map(|effect| match effect {
             Effect::Commit(commit) => Some((commit.through.0, commit.entries.len())),
@@ -111,10 +121,10 @@ fn committed_entries_are_returned_once_and_only_when_durable() {
         });
         commits.collect::<Vec<_>>()
     };
-    assert_eq!((node.commit(), handed(&effects)), (2, vec![]));
-    assert_eq!(handed(&node.persisted()), [(2, 2)]);
+    assert_eq!((node.commit_index(), handed(&effects)), (2, vec![]));
+    assert_eq!(handed(&node.confirm_writes()), [(2, 2)]);
     assert_eq!(
-        handed(&node.append(2, 1, LogId::ZERO, &[entry(1, 1)], 2)),
+        handed(&node.receive_append(2, 1, LogId::ZERO, &[entry(1, 1)], 2)),
         []
     );
 }
@@ -123,16 +133,16 @@ fn committed_entries_are_returned_once_and_only_when_durable() {
 #[test]
 fn a_vote_goes_to_a_log_that_is_at_least_as_up_to_date() {
     for (last, granted) in [
-        (id(3, 4), true),
-        (id(3, 5), true),
-        (id(4, 1), true),
-        (id(3, 3), false),
-        (id(2, 9), false),
+        (log_id(3, 4), true),
+        (log_id(3, 5), true),
+        (log_id(4, 1), true),
+        (log_id(3, 3), false),
+        (log_id(2, 9), false),
         (LogId::ZERO, false),
     ] {
         let mut node = Node::new(4, None, &[1, 1, 3, 3]);
         assert_eq!(
-            vote(&node.durable(2, request_vote(5, last))),
+            vote_granted(&node.receive_durable(2, request_vote(5, last))),
             Some(granted),
             "{last}"
         );
@@ -144,12 +154,13 @@ fn a_vote_goes_to_a_log_that_is_at_least_as_up_to_date() {
 #[test]
 fn a_node_votes_once_per_term_even_if_the_request_is_repeated() {
     let mut node = Node::new(1, None, &[]);
-    let answers = [2, 3, 2].map(|from| vote(&node.durable(from, request_vote(2, LogId::ZERO))));
+    let answers = [2, 3, 2]
+        .map(|from| vote_granted(&node.receive_durable(from, request_vote(2, LogId::ZERO))));
     assert_eq!(answers, [Some(true), Some(false), Some(true)]);
     // The vote is on disk, so it is also valid after a restart.
     let mut node = Node::new(2, Some(2), &[]);
     assert_eq!(
-        vote(&node.durable(3, request_vote(2, LogId::ZERO))),
+        vote_granted(&node.receive_durable(3, request_vote(2, LogId::ZERO))),
         Some(false)
     );
 }
@@ -158,8 +169,8 @@ fn a_node_votes_once_per_term_even_if_the_request_is_repeated() {
 #[test]
 fn a_vote_is_written_even_if_the_term_is_not_new() {
     let mut node = Node::new(2, None, &[]);
-    let effects = node.durable(3, request_vote(2, LogId::ZERO));
-    assert_eq!(vote(&effects), Some(true));
+    let effects = node.receive_durable(3, request_vote(2, LogId::ZERO));
+    assert_eq!(vote_granted(&effects), Some(true));
     let [Effect::Persist(persist), ..] = &effects[..] else {
         panic!("{effects:?}");
     };
@@ -171,12 +182,15 @@ fn a_vote_is_written_even_if_the_term_is_not_new() {
 #[test]
 fn a_candidate_of_an_old_term_only_learns_the_current_one() {
     let mut node = Node::new(5, None, &[]);
-    let effects = node.durable(2, request_vote(4, id(3, 9)));
+    let effects = node.receive_durable(2, request_vote(4, log_id(3, 9)));
     let taught = OpenMessage::HeartbeatResponse(HeartbeatResponse {
         term: Term(5),
         round: Round(0),
     });
-    assert_eq!((vote(&effects), sent(&effects)), (None, vec![taught]));
+    assert_eq!(
+        (vote_granted(&effects), sent_messages(&effects)),
+        (None, vec![taught])
+    );
     assert_eq!(node.raft.status().voted_for, None);
 }
 
@@ -248,18 +262,18 @@ fn a_pre_vote_changes_neither_term_nor_vote() {
         term: Term(4),
         granted: true,
     });
-    assert_eq!(sent(&node.open(2, question)), [granted]);
+    assert_eq!(sent_messages(&node.receive_open(2, question)), [granted]);
     assert_eq!((node.raft.status(), ticks_left(&node)), (before, left));
 }
 
 /// §5.2: granting a vote resets the election timer, and rejecting one does not.
 #[test]
 fn a_granted_vote_resets_the_timer_and_a_refused_one_does_not() {
-    for (last, starts) in [(id(1, 1), false), (LogId::ZERO, true)] {
+    for (last, starts) in [(log_id(1, 1), false), (LogId::ZERO, true)] {
         let mut node = Node::new(1, None, &[1]);
         (0..9).for_each(|_| drop(node.step(Input::Tick)));
-        node.durable(2, request_vote(2, last));
-        // All timeouts have 10 to 19 ticks.
+        node.receive_durable(2, request_vote(2, last));
+        // Every election timeout is between 10 and 19 ticks.
         (0..9).for_each(|_| drop(node.step(Input::Tick)));
         if starts {
             node.step(Input::Tick);
@@ -275,7 +289,7 @@ fn election_timeouts_are_random_within_their_range() {
     for seed in 0..50 {
         let mut config = config(3);
         config.seed = seed;
-        let mut node = Node::with(config, &Disk::default());
+        let mut node = Node::with_config(config, &Disk::default());
         let ticks = (1..).find(|_| !node.step(Input::Tick).is_empty());
         seen.insert(ticks.unwrap());
     }
@@ -286,33 +300,34 @@ fn election_timeouts_are_random_within_their_range() {
 /// repeated vote counts once.
 #[test]
 fn votes_count_once_for_each_voter_and_only_in_their_term() {
-    let mut node = Node::with(config(5), &disk(1, None, &[]));
+    let mut node = Node::with_config(config(5), &disk(1, None, &[]));
     node.step(Input::Campaign);
     let pre = |term, granted| {
         let term = Term(term);
         OpenMessage::PreVoteResponse(PreVoteResponse { term, granted })
     };
     for _ in 0..3 {
-        node.open(2, pre(2, true));
-        node.open(3, pre(7, true));
+        node.receive_open(2, pre(2, true));
+        node.receive_open(3, pre(7, true));
     }
     assert_eq!(node.raft.role(), Role::PreCandidate);
-    node.open(3, pre(2, true));
+    node.receive_open(3, pre(2, true));
     assert_eq!(node.raft.role(), Role::Candidate);
     let yes = |term| {
         let (term, granted) = (Term(term), true);
         DurableMessage::VoteResponse(VoteResponse { term, granted })
     };
     for _ in 0..3 {
-        node.durable(2, yes(2));
-        node.durable(3, yes(1));
+        node.receive_durable(2, yes(2));
+        node.receive_durable(3, yes(1));
     }
-    node.open(3, pre(2, true));
+    node.receive_open(3, pre(2, true));
     assert_eq!(node.raft.role(), Role::Candidate);
-    // Its own vote is durable. With that of 2, it has two of five votes, and with that of 3 a majority.
-    node.persisted();
+    // The candidate's own vote becomes durable. With node 2's vote it has two of five votes, and with node 3's a
+    // majority.
+    node.confirm_writes();
     assert_eq!(node.raft.role(), Role::Candidate);
-    node.durable(3, yes(2));
+    node.receive_durable(3, yes(2));
     assert_eq!(node.raft.role(), Role::Leader);
 }
 
@@ -322,7 +337,7 @@ fn a_candidate_follows_the_leader_of_its_term() {
     let mut node = Node::new(1, None, &[]);
     node.step(Input::Campaign);
     let (term, granted) = (Term(2), true);
-    node.open(
+    node.receive_open(
         2,
         OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
     );
@@ -330,7 +345,7 @@ fn a_candidate_follows_the_leader_of_its_term() {
         (node.raft.role(), node.raft.term()),
         (Role::Candidate, Term(2))
     );
-    node.append(3, 2, LogId::ZERO, &[], 0);
+    node.receive_append(3, 2, LogId::ZERO, &[], 0);
     assert_eq!(
         (node.raft.role(), node.raft.leader()),
         (Role::Follower, Some(NodeId(3)))
@@ -340,23 +355,23 @@ fn a_candidate_follows_the_leader_of_its_term() {
 /// Figure 2, leaders: nextIndex starts after the log, and matchIndex at 0. A rejection lowers nextIndex, and an
 /// acknowledgement raises both. A late response lowers neither.
 #[test]
-fn a_late_response_lowers_no_index() {
+fn a_late_response_lowers_neither_next_nor_match_index() {
     let mut node = Node::leader(config(3), 1, &[1, 1, 1]);
     let peer = |node: &Node| {
         let peer = node.raft.status().peers[0].clone();
         (peer.matched.0, peer.next.0, peer.state)
     };
     assert_eq!(peer(&node), (0, 4, PeerState::Probe));
-    node.refuse(2, 3, id(1, 1));
+    node.receive_rejection(2, 3, log_id(1, 1));
     assert_eq!(peer(&node), (0, 2, PeerState::Probe));
-    node.refuse(2, 3, id(1, 1));
+    node.receive_rejection(2, 3, log_id(1, 1));
     let same = (0, 2, PeerState::Probe);
     assert_eq!(peer(&node), same, "the same refusal again is late");
     node.acknowledge(2, 4);
     assert_eq!(peer(&node), (4, 5, PeerState::Replicate));
     node.acknowledge(2, 1);
     for late in [1, 4, 5, 9] {
-        node.refuse(2, late, LogId::ZERO);
+        node.receive_rejection(2, late, LogId::ZERO);
     }
     assert_eq!(peer(&node), (4, 5, PeerState::Replicate));
 }
@@ -364,17 +379,17 @@ fn a_late_response_lowers_no_index() {
 /// Figure 2, leaders, last rule, for one to five voters: an entry is committed if a majority has it, including the
 /// leader's own disk, and if it is of the current term (§5.4.2).
 #[test]
-fn a_majority_with_an_entry_of_the_own_term_commits() {
+fn a_current_term_entry_on_a_majority_is_committed() {
     for voters in 2..=5 {
         let mut node = Node::leader(config(voters), 1, &[1, 1]);
         // Entries 1 and 2 are of term 1, and 3 is the no-op. All nodes have the first two.
         (2..=voters).for_each(|peer| drop(node.acknowledge(peer, 2)));
-        assert_eq!(node.commit(), 0);
+        assert_eq!(node.commit_index(), 0);
         let majority = voters / 2 + 1;
         (2..=majority).for_each(|peer| drop(node.acknowledge(peer, 3)));
-        assert_eq!(node.commit(), 0, "its own disk is not done");
-        node.persisted();
-        assert_eq!(node.commit(), 3);
+        assert_eq!(node.commit_index(), 0, "its own disk is not done");
+        node.confirm_writes();
+        assert_eq!(node.commit_index(), 3);
     }
 }
 
@@ -387,24 +402,25 @@ fn a_batch_needs_one_write_and_one_message_per_peer() {
     let commands = (0..100).map(|n| Bytes::from(format!("{n}"))).collect();
     let effects = node.step(Input::Propose(commands));
     let writes = effects.iter().filter(|e| matches!(e, Effect::Persist(_)));
-    assert_eq!((writes.count(), sent(&effects).len()), (1, 2));
+    assert_eq!((writes.count(), sent_messages(&effects).len()), (1, 2));
 }
 
-/// Thesis §10.2.1: a leader replicates while its own disk writes. It needs the confirmation of this disk only if it
-/// completes a majority. A candidate needs it for its own vote, and a follower for committed entries.
+/// Thesis §10.2.1: a leader replicates while it writes to its own disk, and waits for the write only if the write
+/// completes a majority. A candidate waits for the write of its own vote, and a follower for the write of committed
+/// entries.
 #[test]
-fn a_node_awaits_its_disk_if_the_confirmation_has_an_effect() {
+fn a_node_waits_for_its_disk_only_if_progress_depends_on_it() {
     let mut leader = Node::leader(config(3), 1, &[1]);
     assert!(!leader.raft.awaits_disk(), "no follower has answered");
     leader.acknowledge(2, 2);
     assert!(leader.raft.awaits_disk());
-    leader.persisted();
+    leader.confirm_writes();
     assert!(!leader.raft.awaits_disk(), "nothing is on its way");
 
     let mut follower = Node::new(1, None, &[]);
-    follower.append(2, 1, LogId::ZERO, &[entry(1, 1)], 0);
+    follower.receive_append(2, 1, LogId::ZERO, &[entry(1, 1)], 0);
     assert!(!follower.raft.awaits_disk(), "nothing is committed");
-    follower.open(2, heartbeat(1, 1));
+    follower.receive_open(2, heartbeat(1, 1));
     assert!(follower.raft.awaits_disk());
 
     let mut candidate = Node::new(1, None, &[]);
@@ -412,11 +428,11 @@ fn a_node_awaits_its_disk_if_the_confirmation_has_an_effect() {
     assert!(!candidate.raft.awaits_disk(), "a pre-vote writes nothing");
     let (term, granted) = (Term(2), true);
     let granted = PreVoteResponse { term, granted };
-    candidate.open(2, OpenMessage::PreVoteResponse(granted));
+    candidate.receive_open(2, OpenMessage::PreVoteResponse(granted));
     assert!(candidate.raft.awaits_disk());
 }
 
-fn snapshot(last: LogId) -> Input {
+fn snapshot_received(last: LogId) -> Input {
     let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
     Input::SnapshotReceived {
         from: NodeId(2),
@@ -435,23 +451,29 @@ fn snapshot(last: LogId) -> Input {
 #[test]
 fn a_snapshot_acknowledges_only_what_it_covers() {
     let mut node = Node::new(2, None, &[1, 1, 1]);
-    let effects = node.step(snapshot(id(1, 2)));
+    let effects = node.step(snapshot_received(log_id(1, 2)));
     let matched = LogIndex(2);
-    assert_eq!(outcome(&effects), AppendOutcome::Accepted { matched });
-    assert_eq!((node.raft.last(), node.commit()), (id(1, 3), 2));
+    assert_eq!(
+        append_outcome(&effects),
+        AppendOutcome::Accepted { matched }
+    );
+    assert_eq!((node.raft.last(), node.commit_index()), (log_id(1, 3), 2));
 }
 
-/// A late snapshot that ends before the node's own one changes nothing.
+/// A late snapshot that is older than the node's own snapshot changes nothing.
 #[test]
-fn a_snapshot_from_before_the_own_one_is_not_installed() {
+fn a_snapshot_older_than_the_local_one_is_not_installed() {
     let mut config = config(3);
     config.compaction_margin_entries = 0;
-    let mut node = Node::with(config, &disk(2, None, &[1, 1, 2]));
-    node.open(2, heartbeat(2, 3));
+    let mut node = Node::with_config(config, &disk(2, None, &[1, 1, 2]));
+    node.receive_open(2, heartbeat(2, 3));
     let own = node.raft.snapshot_at(LogIndex(3)).unwrap();
     node.step(Input::SnapshotTaken(own.clone()));
-    let effects = node.step(snapshot(id(1, 2)));
+    let effects = node.step(snapshot_received(log_id(1, 2)));
     let matched = LogIndex(3);
-    assert_eq!(outcome(&effects), AppendOutcome::Accepted { matched });
-    assert_eq!((node.raft.snapshot(), node.commit()), (Some(&own), 3));
+    assert_eq!(
+        append_outcome(&effects),
+        AppendOutcome::Accepted { matched }
+    );
+    assert_eq!((node.raft.snapshot(), node.commit_index()), (Some(&own), 3));
 }

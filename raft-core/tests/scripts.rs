@@ -12,7 +12,7 @@ mod support;
 
 use support::{diff, script};
 
-fn scripts() -> Vec<PathBuf> {
+fn script_paths() -> Vec<PathBuf> {
     if let Some(path) = std::env::var_os("SCRIPT") {
         return vec![path.into()];
     }
@@ -32,12 +32,12 @@ fn scripts() -> Vec<PathBuf> {
 fn scripts_have_the_recorded_output() {
     let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
     let mut failed = Vec::new();
-    let scripts = scripts();
+    let scripts = script_paths();
     for path in &scripts {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let expected =
             std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
-        let actual = std::panic::catch_unwind(|| script::run(&expected));
+        let actual = std::panic::catch_unwind(|| script::run_script(&expected));
         if let (Ok(Ok(actual)), true) = (&actual, std::env::var_os("SCRIPT").is_some()) {
             print!("{actual}");
         }

@@ -1,4 +1,4 @@
-//! What connections report to the node.
+//! The frames, events and errors that connections report to the node.
 //!
 //! Invariant: a connection waits until its event has been handled. So the recipient's mailbox holds at most one event
 //! per connection, possibly followed by a `Closed` event.
@@ -27,7 +27,7 @@ pub struct Inbound {
     pub frames: Vec<Frame>,
 }
 
-/// What a peer has sent about itself in a successful handshake.
+/// The information about itself that a peer sent in a successful handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
     /// The id of the peer's data folder.
@@ -50,7 +50,7 @@ pub enum PeerEvent {
     Connected {
         /// The id of the peer.
         peer: NodeId,
-        /// What the peer has sent about itself.
+        /// The information about itself that the peer sent in the handshake.
         hello: PeerHello,
     },
     /// The main connection to the peer was lost. This event follows `Connected`. All queued frames were dropped.
@@ -87,7 +87,7 @@ pub enum PeerEvent {
     Accepted {
         /// The id of the peer.
         peer: NodeId,
-        /// What the peer has sent about itself.
+        /// The information about itself that the peer sent in the handshake.
         hello: PeerHello,
     },
     /// The main connection from the peer has ended and delivers no more frames. If the peer closed the connection, all
@@ -125,15 +125,15 @@ pub enum DialError {
     /// The name cannot be looked up, or the host does not respond.
     #[error("cannot connect to {address}: {source}")]
     Connect {
-        /// The address (`host:port`) as it was given.
+        /// The address (`host:port`) that was dialled, before name resolution.
         address: String,
         /// The error of the operating system or of the lookup.
         source: io::Error,
     },
-    /// There was no response in time.
+    /// The host at the address did not respond within the timeout.
     #[error("no answer from {address} within {limit:?}")]
     TimedOut {
-        /// The address (`host:port`) as it was given.
+        /// The address (`host:port`) that was dialled, before name resolution.
         address: String,
         /// The timeout that was exceeded.
         limit: Duration,
@@ -141,7 +141,7 @@ pub enum DialError {
     /// The connection ended during the handshake.
     #[error("the handshake with {address} failed: {source}")]
     Handshake {
-        /// The address (`host:port`) as it was given.
+        /// The address (`host:port`) that was dialled, before name resolution.
         address: String,
         /// Why the connection ended.
         source: DisconnectReason,
@@ -160,10 +160,10 @@ pub enum DisconnectReason {
     /// The operating system has reported an error.
     #[error("the connection failed: {0}")]
     Io(io::Error),
-    /// No data could be sent for too long.
+    /// No data could be written to the connection for this long.
     #[error("the connection made no progress for {0:?}")]
     Stalled(Duration),
-    /// Nothing was received for too long, or a ping was not answered.
+    /// Nothing was received, or a ping was not answered, for this long.
     #[error("the other side was silent for {0:?}")]
     Idle(Duration),
     /// An invalid frame was received.

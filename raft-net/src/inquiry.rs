@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use crate::dial::{dial, resolve};
 use crate::frame::RawFrame;
-use crate::frame::field::take_body;
+use crate::frame::field::decode_array;
 use crate::handshake::{HandshakeError, read_frame, write_frame};
 use crate::limits::FRAME_OVERHEAD_LEN;
 use crate::transport::socket::close_gracefully;
@@ -163,7 +163,7 @@ async fn inquire_at(
     let frame: RawFrame = exchanged.map_err(failed)?;
     let malformed = |error: DecodeError| failed(error.into());
     match frame.kind {
-        FrameKind::VisitAnswer => decode(&frame).map_err(malformed),
+        FrameKind::VisitAnswer => decode_inquiry_frame(&frame).map_err(malformed),
         FrameKind::Refuse => match Refusal::decode(&frame).map_err(malformed)? {
             // The request is valid, so this refusal means that the other side does not support it.
             Refusal::Malformed { .. } => Err(InquiryError::NotUnderstood { address }),
@@ -177,20 +177,20 @@ pub(crate) fn encode(kind: FrameKind, data: &Bytes) -> Result<EncodedFrame, Enco
     FrameEncoder::for_inquiries().encode_body(kind, &(data.clone(),), data.len())
 }
 
-pub(crate) fn decode(frame: &RawFrame) -> Result<Bytes, DecodeError> {
-    let (data,) = take_body(frame.kind, &frame.body)?;
+pub(crate) fn decode_inquiry_frame(frame: &RawFrame) -> Result<Bytes, DecodeError> {
+    let (data,) = decode_array(frame.kind, &frame.body)?;
     Ok(data)
 }
 
 /// Forwards received inquiries to the node, and limits their number.
 #[derive(Debug)]
-pub(crate) struct Inquiries {
-    receiver: Receiver,
+pub(crate) struct InquiryDispatcher {
+    receiver: InquiryRecipient,
     permits: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
-enum Receiver {
+enum InquiryRecipient {
     Node(Recipient<Inquiry>),
     JoiningNode(mpsc::Sender<Inquiry>),
 }
@@ -201,28 +201,28 @@ pub(crate) struct Response {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Inquiries {
+impl InquiryDispatcher {
     pub(crate) fn to_node(node: Recipient<Inquiry>) -> Self {
-        Self::new(Receiver::Node(node))
+        Self::new(InquiryRecipient::Node(node))
     }
 
     pub(crate) fn to_joining_node(node: mpsc::Sender<Inquiry>) -> Self {
-        Self::new(Receiver::JoiningNode(node))
+        Self::new(InquiryRecipient::JoiningNode(node))
     }
 
-    fn new(receiver: Receiver) -> Self {
+    fn new(receiver: InquiryRecipient) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_INQUIRIES));
         Self { receiver, permits }
     }
 
     /// Forwards the inquiry in a connection's first frame to the node, and waits for the response.
-    pub(crate) async fn receive(
+    pub(crate) async fn dispatch(
         &self,
         frame: &RawFrame,
         remote: SocketAddr,
         certificate: Option<&CertificateDer<'static>>,
     ) -> Result<Response, HandshakeError> {
-        let data = decode(frame)?;
+        let data = decode_inquiry_frame(frame)?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| HandshakeError::Refused(Refusal::TooManyConnections))?;
         let (reply, replied) = oneshot::channel();
@@ -234,8 +234,8 @@ impl Inquiries {
         };
         // If the receiver is gone or busy, `reply` is dropped, and `replied` returns an error.
         match &self.receiver {
-            Receiver::Node(node) => node.do_send(inquiry),
-            Receiver::JoiningNode(node) => drop(node.try_send(inquiry)),
+            InquiryRecipient::Node(node) => node.do_send(inquiry),
+            InquiryRecipient::JoiningNode(node) => drop(node.try_send(inquiry)),
         }
         let answer = replied.await.map_err(|_| DisconnectReason::ReceiverGone)?;
         let answer = answer.map_err(HandshakeError::Refused)?;

@@ -48,7 +48,7 @@ pub struct Limits {
     pub urgent_frames_max: usize,
     /// The timeout for the lookup of a name, and for connecting to each of its addresses.
     pub connect_timeout: Duration,
-    /// The timeout for a handshake. The accepting node refuses the connection
+    /// The timeout for a handshake. When it expires, the accepting node refuses the connection
     /// ([`Refusal::Slow`](crate::Refusal::Slow)), and the connecting node closes it.
     pub handshake_timeout: Duration,
     /// How often the connecting node sends a ping, unless the last one is unanswered.
@@ -82,8 +82,8 @@ pub struct Limits {
     /// The largest snapshot that this node receives, in bytes. Larger ones are refused
     /// ([`WhyNotTaken::TooLarge`](crate::WhyNotTaken::TooLarge)).
     pub snapshot_bytes_max: u64,
-    /// The timeout for each chunk of a snapshot, and for the answer to an offer. Then the transfer is interrupted, and
-    /// can be resumed.
+    /// The timeout for each chunk of a snapshot, and for the answer to a snapshot offer. When it expires, the transfer
+    /// is interrupted, and can be resumed later.
     pub snapshot_chunk_timeout: Duration,
     /// How long the sender of a snapshot waits until the receiver has synced and installed it. The receiver can still
     /// install it later.

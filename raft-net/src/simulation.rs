@@ -5,20 +5,20 @@ use raft_core::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use crate::local::{Purpose, Registration, Side};
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::{LocalNode, PeerHello, Refusal};
 
 /// One end of a connection. It is registered until it is dropped.
 #[derive(Debug)]
 pub struct End {
-    /// What the other node has sent about itself.
+    /// The information about itself that the other node sent in the handshake.
     pub hello: PeerHello,
-    closer: Closer,
+    closer: CloseHandle,
     _registration: Registration,
 }
 
 impl End {
-    /// Whether this node has closed the connection, because it would not accept it any more.
+    /// Whether this node has closed the connection because its handshake would no longer be accepted.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closer.closed().now_or_never().is_some()
@@ -36,10 +36,10 @@ pub fn handshake(
     to: &LocalNode,
 ) -> Result<(End, Result<End, Refusal>), Refusal> {
     let register = |local: &LocalNode, side, theirs| {
-        let closer = Closer::child_of(&CancellationToken::new());
+        let closer = CloseHandle::child_of(&CancellationToken::new());
         Ok(End {
             _registration: local.register(side, Purpose::Main, theirs, None, &closer)?,
-            hello: theirs.hello(),
+            hello: theirs.to_peer_hello(),
             closer,
         })
     };

@@ -1,4 +1,4 @@
-//! Locks and random numbers.
+//! Helpers for locking mutexes regardless of poisoning, and for generating random numbers.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::{LockResult, Mutex, MutexGuard, PoisonError};

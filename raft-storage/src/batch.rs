@@ -10,16 +10,16 @@ use std::sync::Arc;
 
 use raft_core::{Entry, HardState, LogId, LogIndex, SnapshotMeta, SnapshotWrite};
 
-/// A single atomic, synced write.
+/// Changes to the log, the term, the vote and the snapshot that a store writes atomically, with one sync.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     hard_state: Option<HardState>,
-    /// The new start of the log, if a snapshot has replaced it.
-    replaced: Option<LogId>,
+    /// If a snapshot replaces the whole log, the entry after which the new log starts.
+    new_log_start: Option<LogId>,
     truncate_from: Option<LogIndex>,
-    /// The slices of appended entries, shared with `raft_core`. Each has the number of its entries that remain after
-    /// later truncations.
-    appended: Vec<(Arc<[Entry]>, usize)>,
+    /// The slices of appended entries, whose memory is shared with `raft_core`. Each slice is paired with the number of
+    /// its entries that later truncations have left.
+    appended_slices: Vec<(Arc<[Entry]>, usize)>,
     snapshot: Option<(SnapshotMeta, LogId)>,
 }
 
@@ -38,9 +38,9 @@ impl Batch {
             replaces_log,
         } = write;
         if replaces_log {
-            self.appended.clear();
+            self.appended_slices.clear();
             self.truncate_from = None;
-            self.replaced = Some(log_start);
+            self.new_log_start = Some(log_start);
         }
         self.snapshot = Some((snapshot, log_start));
     }
@@ -61,24 +61,24 @@ impl Batch {
         }
         if !append.is_empty() {
             let count = append.len();
-            self.appended.push((append, count));
+            self.appended_slices.push((append, count));
         }
     }
 
     fn truncate(&mut self, from: LogIndex) {
         let begins = self.entries().next().map(|entry| entry.id.index);
         if begins.is_none_or(|first| from <= first) {
-            self.appended.clear();
-            if self.replaced.is_none() {
+            self.appended_slices.clear();
+            if self.new_log_start.is_none() {
                 // After an earlier truncation in the same batch, there is nothing left to remove at a higher index.
                 self.truncate_from = Some(self.truncate_from.map_or(from, |cut| cut.min(from)));
             }
             return;
         }
-        for (entries, count) in &mut self.appended {
+        for (entries, count) in &mut self.appended_slices {
             *count = entries[..*count].partition_point(|entry| entry.id.index < from);
         }
-        self.appended.retain(|(_, count)| *count > 0);
+        self.appended_slices.retain(|(_, count)| *count > 0);
     }
 
     /// Returns the new term and vote.
@@ -87,10 +87,10 @@ impl Batch {
         self.hard_state
     }
 
-    /// If the whole log is replaced, returns the entry after which the new one starts.
+    /// If a snapshot replaces the whole log, returns the entry after which the new log starts.
     #[must_use]
     pub fn replaced(&self) -> Option<LogId> {
-        self.replaced
+        self.new_log_start
     }
 
     /// Returns the index of the first entry to remove. If the index is past the end of the log, nothing is removed.
@@ -101,14 +101,14 @@ impl Batch {
 
     /// Returns the entries to append, in order.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
-        self.appended
+        self.appended_slices
             .iter()
             .flat_map(|(entries, count)| &entries[..*count])
     }
 
     /// Returns the slices in which the entries arrived, each with the number of its entries that are to be appended.
-    pub(crate) fn runs(&self) -> impl Iterator<Item = (&Arc<[Entry]>, usize)> {
-        self.appended
+    pub(crate) fn entry_slices(&self) -> impl Iterator<Item = (&Arc<[Entry]>, usize)> {
+        self.appended_slices
             .iter()
             .map(|(entries, count)| (entries, *count))
     }
@@ -125,7 +125,7 @@ impl Batch {
     pub fn is_empty(&self) -> bool {
         self.hard_state.is_none()
             && self.truncate_from.is_none()
-            && self.appended.is_empty()
+            && self.appended_slices.is_empty()
             && self.snapshot.is_none()
     }
 }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_truncation_at_a_higher_index_has_no_effect_on_disk() {
+    fn the_lower_of_two_truncations_applies_to_the_stored_log() {
         let mut batch = Batch::new();
         batch.push(None, Some(LogIndex(3)), entries(1, 3..=3));
         batch.push(None, Some(LogIndex(3)), [].into());

@@ -8,8 +8,8 @@ use crate::{
     OpenedStore, WriteListener,
 };
 
-// These are re-exported under their old names, without a warning: the variants of an enum cannot be imported from a
-// type alias, and a tuple struct cannot be created with one.
+// The following types are re-exported under their old names, without a warning: the variants of an enum cannot be
+// imported from a type alias, and a tuple struct cannot be created with one.
 pub use crate::{InvalidWrite as Misfit, StoredItem as Item, WriteResult as Written};
 
 /// The old name of [`DurableState`].

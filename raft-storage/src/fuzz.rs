@@ -15,15 +15,15 @@ use crate::{
         manifest::{self, ScanResult, scan},
         segments::{
             FrameId,
-            frame::{self, Position, SECTOR},
-            replay::Replay,
+            frame::{self, Position, SECTOR_BYTES},
+            replay::ReplayState,
         },
     },
     folder::mark,
     format::{
-        Field, checksummed,
+        StoredField, checksummed,
         records::{
-            self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordCount,
+            self, CURSOR_PREFIX, FolderOwner, ForcedConfiguration, MemberFolderIds, RecordsSummary,
             SnapshotPointer,
         },
         run,
@@ -46,11 +46,11 @@ pub fn stored(data: &[u8]) {
     };
     let fix_checksums = flags & 1 != 0;
     match what % 5 {
-        0 => entries(bytes, fix_checksums),
-        1 => record(*flags, bytes, fix_checksums),
-        2 => slot(bytes, fix_checksums),
-        3 => snapshot(bytes, fix_checksums),
-        _ => list(*flags, bytes, fix_checksums),
+        0 => fuzz_entries(bytes, fix_checksums),
+        1 => fuzz_record(*flags, bytes, fix_checksums),
+        2 => fuzz_mark_file(bytes, fix_checksums),
+        3 => fuzz_snapshot(bytes, fix_checksums),
+        _ => fuzz_manifest(*flags, bytes, fix_checksums),
     }
 }
 
@@ -62,7 +62,8 @@ pub fn stored(data: &[u8]) {
 pub fn segments(data: &[u8]) {
     let mut files: Vec<Vec<u8>> = vec![Vec::new()];
     let (mut change, mut claim, mut is_intact) = (Change::new(), FrameId::default(), true);
-    // The first index and the size of each run. `written` covers the finished frames, and `log` also the pending items.
+    // Both lists hold the first index and the entry count of each run of entries. `written` covers the finished frames,
+    // and `log` also covers the frame that is being built.
     let (mut written, mut log) = (Vec::new(), Vec::<(u64, u64)>::new());
     let mut shortened = None;
     for &[step, a, b, c] in data.as_chunks().0.iter().take(200) {
@@ -80,15 +81,21 @@ pub fn segments(data: &[u8]) {
             }
             1 => {
                 let from = log.drain(usize::from(a).min(log.len())..).next();
-                change.delete_runs(LogIndex(from.map_or(next, |run| run.0)), LogIndex(next));
+                change.delete_entries(LogIndex(from.map_or(next, |run| run.0)), LogIndex(next));
             }
             2 => change.put_record(&[a], &vec![c; usize::from(b)]),
             3 | 4 => {
                 let at = Position::start_of(segment).plus(file.len());
-                let number = claim.number + 1;
+                let number = claim.frame_number + 1;
                 file.extend_from_slice(frame::encode(&mut change, 7, number, at));
                 change.clear();
-                (claim, written) = (FrameId { segment, number }, log.clone());
+                (claim, written) = (
+                    FrameId {
+                        segment,
+                        frame_number: number,
+                    },
+                    log.clone(),
+                );
             }
             5 if !file.is_empty() => files.push(Vec::new()),
             6 if place < file.len() && c != 0 => {
@@ -100,10 +107,10 @@ pub fn segments(data: &[u8]) {
                 let at = Position::start_of(segment).plus(file.len());
                 let mut bytes = [&[0; frame::HEADER_LEN], &data[place.min(data.len())..]].concat();
                 bytes.truncate(frame::HEADER_LEN + usize::from(c));
-                bytes.resize(SECTOR, 0);
-                frame::write_header(&mut bytes, 7, claim.number + 1, at);
+                bytes.resize(SECTOR_BYTES, 0);
+                frame::write_header(&mut bytes, 7, claim.frame_number + 1, at);
                 file.extend(bytes);
-                (claim.number, is_intact) = (claim.number + 1, false);
+                (claim.frame_number, is_intact) = (claim.frame_number + 1, false);
                 written.clear();
                 break;
             }
@@ -114,7 +121,7 @@ pub fn segments(data: &[u8]) {
         files[file].truncate(len);
         is_intact = false;
     }
-    let mut replay = Replay::default();
+    let mut replay = ReplayState::default();
     for (segment, file) in (1..).zip(&files) {
         replay.read_segment(segment, file);
     }
@@ -122,7 +129,7 @@ pub fn segments(data: &[u8]) {
     let mut found = Vec::new();
     for extent in replay.index.iter_from(LogIndex::ZERO) {
         let range = extent.bytes.start as usize..extent.bytes.end as usize;
-        for run in extent.runs(&files[extent.segment as usize - 1][range], LogIndex::ZERO) {
+        for run in extent.decode_runs(&files[extent.segment as usize - 1][range], LogIndex::ZERO) {
             found.push(run.map(|(run, _)| (run.first.index.0, run.count.into())));
         }
     }
@@ -136,18 +143,18 @@ pub fn segments(data: &[u8]) {
     }
 }
 
-/// The input is the index of the first entry, and the value of the run.
-fn entries(bytes: &[u8], fix_checksums: bool) {
+/// Fuzzes the decoding of a run of entries. The input is the index of the first entry, followed by the encoded run.
+fn fuzz_entries(bytes: &[u8], fix_checksums: bool) {
     let Some((first, value)) = bytes.split_first_chunk() else {
         return;
     };
     let first = LogIndex(u64::from_be_bytes(*first));
     let key = run::key(first);
     let value = Bytes::from(with_checksum(&key, value, fix_checksums));
-    let Ok(header) = run::header(first, &value) else {
+    let Ok(header) = run::decode_header(first, &value) else {
         return;
     };
-    assert_eq!(run::first_of(&key), Some(header.first.index));
+    assert_eq!(run::first_index_from_key(&key), Some(header.first.index));
     let read = |from: LogIndex| {
         let mut entries = Vec::new();
         let read = run::decode(header, &value, from, |entry| {
@@ -162,7 +169,7 @@ fn entries(bytes: &[u8], fix_checksums: bool) {
     };
     assert_eq!(entries.len(), header.count as usize);
     let last = entries.last().map(|entry| entry.id.index);
-    assert_eq!(last, Some(header.last()));
+    assert_eq!(last, Some(header.last_index()));
     let rest: Vec<Entry> = entries[entries.len() / 2..].to_vec();
     assert_eq!(read(rest[0].id.index), Ok(rest));
     let of_that_kind = |entry: &&Entry| entry.kind == EntryKind::Configuration;
@@ -177,7 +184,7 @@ fn entries(bytes: &[u8], fix_checksums: bool) {
     assert!(again[1..] == value[1..] || value[0] != again[0]);
 }
 
-fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
+fn fuzz_record(flags: u8, bytes: &[u8], fix_checksums: bool) {
     let name = match flags >> 1 & 15 {
         0 => "identity",
         1 => "hard_state",
@@ -191,26 +198,26 @@ fn record(flags: u8, bytes: &[u8], fix_checksums: bool) {
     };
     let key = records::key(name);
     let value = with_checksum(&key, bytes, fix_checksums);
-    let fine = records::check(&key, &value).is_ok();
+    let fine = records::check_record(&key, &value).is_ok();
     let read = match name {
         "identity" => round_trips::<FolderOwner>(&key, &value),
         "hard_state" => round_trips::<HardState>(&key, &value),
         "cluster" => round_trips::<ClusterId>(&key, &value),
         "known" => round_trips::<Configuration>(&key, &value),
-        "members" => round_trips::<MemberFolders>(&key, &value),
+        "members" => round_trips::<MemberFolderIds>(&key, &value),
         "snapshot" => round_trips::<SnapshotPointer>(&key, &value),
         "forced" => round_trips::<ForcedConfiguration>(&key, &value),
-        "records" => round_trips::<RecordCount>(&key, &value),
-        cursor => cursor.starts_with(CURSOR) && round_trips::<LogIndex>(&key, &value),
+        "records" => round_trips::<RecordsSummary>(&key, &value),
+        cursor => cursor.starts_with(CURSOR_PREFIX) && round_trips::<LogIndex>(&key, &value),
     };
     assert_eq!(fine, read);
-    // Keys are decoded, too, and can contain any bytes.
-    let _ = records::check(bytes, &value);
-    let _ = run::first_of(bytes);
+    // Also use the input as a key, because keys are decoded too, and can contain any bytes.
+    let _ = records::check_record(bytes, &value);
+    let _ = run::first_index_from_key(bytes);
 }
 
 /// Returns whether the record can be decoded, and checks that it is encoded as the same value again.
-fn round_trips<T: Field + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
+fn round_trips<T: StoredField + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
     let Ok(record) = records::decode::<T>(key, value) else {
         return false;
     };
@@ -221,9 +228,9 @@ fn round_trips<T: Field + Debug + PartialEq>(key: &[u8], value: &[u8]) -> bool {
     true
 }
 
-fn slot(bytes: &[u8], fix_checksums: bool) {
+fn fuzz_mark_file(bytes: &[u8], fix_checksums: bool) {
     let mut body = bytes.to_vec();
-    body.resize(mark::SLOT_LEN - mark::MAGIC.len(), 0);
+    body.resize(mark::COPY_LEN - mark::MAGIC.len(), 0);
     let value = with_checksum(mark::MAGIC, &body, fix_checksums);
     let slot = [mark::MAGIC, &value].concat();
     let slot = slot.try_into().expect("as long as a slot");
@@ -234,8 +241,9 @@ fn slot(bytes: &[u8], fix_checksums: bool) {
     }
 }
 
-/// The input is the length of the header, the header, a chunk, and the content of the trailer.
-fn snapshot(bytes: &[u8], fix_checksums: bool) {
+/// Fuzzes the reading of a snapshot file. The input is the length of the header, the header, a chunk, and the content
+/// of the trailer.
+fn fuzz_snapshot(bytes: &[u8], fix_checksums: bool) {
     let mut file = bytes.to_vec();
     if fix_checksums {
         fix_snapshot_checksums(&mut file);
@@ -257,11 +265,11 @@ fn snapshot(bytes: &[u8], fix_checksums: bool) {
     assert!(source.read_chunk(info.chunks()).is_err());
     assert!(source.read_chunk(u64::MAX).is_err());
     // Encoding the header and the trailer again gives the same bytes.
-    let header = format::header(&info);
+    let header = format::encode_header(&info);
     let read = format::read_header(&header[12..]).map(|read| (read.meta, read.cluster, read.id));
     assert_eq!(read, Ok((info.meta.clone(), info.cluster, info.id)));
     assert_eq!(
-        format::read_trailer(info.id, &format::trailer(&info)),
+        format::read_trailer(info.id, &format::encode_trailer(&info)),
         Ok(info.bytes)
     );
 }
@@ -274,7 +282,7 @@ fn open_from_bytes(bytes: &[u8]) -> Option<SnapshotReader> {
     SnapshotReader::from_file(file, Path::new("snapshot")).ok()
 }
 
-/// Corrects the checksums of a snapshot file with one chunk, if it has the parts that contain them.
+/// Corrects the checksums of a snapshot file with one chunk, as far as the file is long enough to contain them.
 fn fix_snapshot_checksums(file: &mut [u8]) {
     let Some((start, rest)) = file.split_first_chunk_mut::<12>() else {
         return;
@@ -288,7 +296,7 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
     if header.len() < checksummed::HEADER_LEN {
         return;
     }
-    checksummed::finish(format::MAGIC, header);
+    checksummed::write_checksum(format::MAGIC, header);
     let Ok(info) = format::read_header(header) else {
         return;
     };
@@ -296,7 +304,7 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
         return;
     };
     trailer[..4].fill(0xff);
-    let sum = format::checksum(info.id, u64::MAX, &trailer[8..]);
+    let sum = format::chunk_checksum(info.id, u64::MAX, &trailer[8..]);
     trailer[4..8].copy_from_slice(&sum.to_be_bytes());
     if let Some((header, data)) = chunk.split_first_chunk_mut::<CHUNK_HEADER_LEN>() {
         *header = format::chunk_header(info.id, 0, data);
@@ -307,20 +315,21 @@ fn fix_snapshot_checksums(file: &mut [u8]) {
 fn with_checksum(key: &[u8], bytes: &[u8], fix_checksums: bool) -> Vec<u8> {
     let mut value = bytes.to_vec();
     if fix_checksums && value.len() >= checksummed::HEADER_LEN {
-        checksummed::finish(key, &mut value);
+        checksummed::write_checksum(key, &mut value);
     }
     value
 }
 
-/// The input is RocksDB's list of files. Depending on `flags`, a record that fills most of a block comes before it.
-fn list(flags: u8, bytes: &[u8], fix_checksums: bool) {
+/// Fuzzes the scan of RocksDB's MANIFEST. Depending on `flags`, a record that fills most of a block is put before the
+/// input.
+fn fuzz_manifest(flags: u8, bytes: &[u8], fix_checksums: bool) {
     let mut list = Vec::new();
     if flags & 2 != 0 {
         let left = usize::from(flags >> 2);
-        let data = vec![flags; manifest::BLOCK_LEN - manifest::HEADER_LEN - left];
+        let data = vec![flags; manifest::BLOCK_LEN - manifest::RECORD_HEADER_LEN - left];
         list.extend_from_slice(&[0; 4]);
         list.extend_from_slice(&(data.len() as u16).to_le_bytes());
-        list.push(manifest::FULL);
+        list.push(manifest::FULL_RECORD);
         list.extend_from_slice(&data);
     }
     list.extend_from_slice(bytes);
@@ -328,26 +337,34 @@ fn list(flags: u8, bytes: &[u8], fix_checksums: bool) {
         fix_manifest_checksums(&mut list);
     }
     let scanned = |list: &[u8]| scan(list).expect("memory can be read");
-    let ScanResult { end, invalid_at } = scanned(&list);
+    let ScanResult {
+        valid_len: end,
+        invalid_at,
+    } = scanned(&list);
     let len = list.len() as u64;
     assert!(end <= len && invalid_at.is_none_or(|invalid_at| (end..len).contains(&invalid_at)));
-    // After it is truncated at its last complete record, the list contains no invalid data.
+    // After the MANIFEST is truncated at its last complete record, it must contain no invalid data.
     let invalid_at = None;
     assert_eq!(
         scanned(&list[..end as usize]),
-        ScanResult { end, invalid_at }
+        ScanResult {
+            valid_len: end,
+            invalid_at
+        }
     );
 }
 
 /// Corrects the checksums of the records, block by block.
 fn fix_manifest_checksums(list: &mut [u8]) {
     for mut block in list.chunks_mut(manifest::BLOCK_LEN) {
-        while let Some((header, rest)) = block.split_first_chunk_mut::<{ manifest::HEADER_LEN }>() {
+        while let Some((header, rest)) =
+            block.split_first_chunk_mut::<{ manifest::RECORD_HEADER_LEN }>()
+        {
             let len = usize::from(u16::from_le_bytes([header[4], header[5]]));
             let Some((data, behind)) = rest.split_at_mut_checked(len) else {
                 break;
             };
-            let sum = manifest::checksum(header[6], data);
+            let sum = manifest::masked_checksum(header[6], data);
             header[..4].copy_from_slice(&sum.to_le_bytes());
             block = behind;
         }

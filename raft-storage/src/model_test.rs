@@ -19,130 +19,139 @@ use crate::{
 const NODE: NodeId = NodeId(1);
 
 #[derive(Clone, Debug)]
-enum Op {
+enum StoreOperation {
     /// Writes several changes as one batch.
-    Write(Vec<Push>),
-    /// Sets or deletes the position of a named reader.
-    Cursor { name: u8, at: Option<u64> },
-    /// Sets the known members, and sometimes the owner of the store, which can only be set once.
-    Known { voters: u8, node: bool },
-    /// Reopens the store. `close` says whether it is closed properly first, or only dropped.
-    Reopen { close: bool },
+    Write(Vec<RandomWrite>),
+    /// Sets or deletes a cursor, the stored position of a named log reader.
+    SetCursor {
+        name_number: u8,
+        position: Option<u64>,
+    },
+    /// Stores the cluster members and, if `sets_owner` is true, the owner of the store. The owner can only be set once.
+    SetMembers { voter_count: u8, sets_owner: bool },
+    /// Reopens the store. `closes_cleanly` says whether the store is closed properly first, or only dropped.
+    Reopen { closes_cleanly: bool },
     /// Reads up to `bytes_max` bytes, from an index in the log or slightly outside of it.
     Read { from: Index, bytes_max: usize },
 }
 
 #[derive(Clone, Debug)]
-struct Push {
+struct RandomWrite {
     raises_term: bool,
-    vote: bool,
-    snapshot: Option<Snapshot>,
+    casts_vote: bool,
+    snapshot: Option<SnapshotOperation>,
     /// The index at which to truncate. It can be slightly after the end of the log.
     truncate_at: Option<Index>,
     /// The lengths of the entries to append.
-    append: Vec<usize>,
+    entry_lengths: Vec<usize>,
 }
 
 #[derive(Clone, Debug)]
-enum Snapshot {
-    /// A snapshot that ends at `last`. The log then starts after `start`.
-    Taken { last: Index, start: Index },
+enum SnapshotOperation {
+    /// A snapshot that the node takes itself, and that ends at `last_covered`. The log then starts after `log_start`.
+    Taken { last: Index, log_start: Index },
     /// A snapshot that replaces the log, and ends at an entry that the log lacks.
-    Installed { at: Index },
+    Installed { last_covered: Index },
 }
 
-fn push() -> impl Strategy<Value = Push> {
+fn arbitrary_write() -> impl Strategy<Value = RandomWrite> {
     let length = prop_oneof![8 => 0..40_usize, 1 => 1000..5000_usize, 1 => Just(40_000)];
-    let append = prop_oneof![
+    let entry_lengths = prop_oneof![
         4 => prop::collection::vec(length, 0..5),
         1 => prop::collection::vec(0..9_usize, 60..140),
     ];
     let snapshot = prop_oneof![
         3 => (any::<Index>(), any::<Index>())
-            .prop_map(|(last, start)| Snapshot::Taken { last, start }),
-        1 => any::<Index>().prop_map(|at| Snapshot::Installed { at }),
+            .prop_map(|(last, start)| SnapshotOperation::Taken { last, log_start: start }),
+        1 => any::<Index>().prop_map(|at| SnapshotOperation::Installed { last_covered: at }),
     ];
     (
         prop::bool::weighted(0.2),
         any::<bool>(),
         prop::option::weighted(0.15, snapshot),
         prop::option::weighted(0.25, any::<Index>()),
-        append,
+        entry_lengths,
     )
-        .prop_map(|(raises_term, vote, snapshot, truncate_at, append)| Push {
-            raises_term,
-            vote,
-            snapshot,
-            truncate_at,
-            append,
-        })
+        .prop_map(
+            |(raises_term, casts_vote, snapshot, truncate_at, entry_lengths)| RandomWrite {
+                raises_term,
+                casts_vote,
+                snapshot,
+                truncate_at,
+                entry_lengths,
+            },
+        )
 }
 
-fn op() -> impl Strategy<Value = Op> {
+fn arbitrary_operation() -> impl Strategy<Value = StoreOperation> {
     prop_oneof![
-        12 => prop::collection::vec(push(), 0..4).prop_map(Op::Write),
-        1 => (0..3_u8, prop::option::of(0..99_u64)).prop_map(|(name, at)| Op::Cursor { name, at }),
-        1 => (1..9_u8, any::<bool>()).prop_map(|(voters, node)| Op::Known { voters, node }),
-        2 => any::<bool>().prop_map(|close| Op::Reopen { close }),
+        12 => prop::collection::vec(arbitrary_write(), 0..4).prop_map(StoreOperation::Write),
+        1 => (0..3_u8, prop::option::of(0..99_u64)).prop_map(|(name, at)| StoreOperation::SetCursor { name_number: name, position: at }),
+        1 => (1..9_u8, any::<bool>()).prop_map(|(voters, node)| StoreOperation::SetMembers { voter_count: voters, sets_owner: node }),
+        2 => any::<bool>().prop_map(|close| StoreOperation::Reopen { closes_cleanly: close }),
         4 => (any::<Index>(), 0..9000_usize)
-            .prop_map(|(from, bytes_max)| Op::Read { from, bytes_max }),
+            .prop_map(|(from, bytes_max)| StoreOperation::Read { from, bytes_max }),
     ]
 }
 
-/// Returns the configuration in entry `index` of the model, if there is one.
+/// Returns the configuration that the model uses for the entry at `index`: a single node whose id is that index.
 fn configuration_at(index: u64) -> Configuration {
     Configuration::of([NodeId(index)])
 }
 
-/// Returns the bytes of a snapshot.
-fn state(last: LogId) -> Vec<u8> {
+/// Returns the test content of the snapshot that ends at `last`.
+fn snapshot_data(last: LogId) -> Vec<u8> {
     format!("the state as of {last}").into_bytes()
 }
 
 #[derive(Default)]
-struct Model {
+struct StoreModel {
     hard_state: HardState,
-    /// The last entry before `log`.
-    start: LogId,
+    /// The last compacted entry, which directly precedes the first entry of `log`.
+    log_start: LogId,
     log: Vec<Entry>,
     snapshot: Option<SnapshotMeta>,
     cursors: BTreeMap<String, LogIndex>,
-    node: Option<NodeId>,
-    known: Option<Configuration>,
-    starts: u64,
+    owner: Option<NodeId>,
+    known_members: Option<Configuration>,
+    start_count: u64,
 }
 
-impl Model {
+impl StoreModel {
     fn last(&self) -> LogId {
-        self.log.last().map_or(self.start, |entry| entry.id)
+        self.log.last().map_or(self.log_start, |entry| entry.id)
     }
 
-    fn covered(&self) -> u64 {
+    fn snapshot_index(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |meta| meta.last.index.0)
     }
 
     fn id_at(&self, index: u64) -> LogId {
-        let behind = index - self.start.index.0;
+        let behind = index - self.log_start.index.0;
         behind
             .checked_sub(1)
-            .map_or(self.start, |at| self.log[at as usize].id)
+            .map_or(self.log_start, |at| self.log[at as usize].id)
     }
 
-    /// Applies a snapshot, if it is possible.
-    fn snapshot(&mut self, snapshot: &Snapshot) -> Option<SnapshotWrite> {
+    /// Applies a snapshot to the model, and returns the write for the stores. Returns `None` if the snapshot is
+    /// impossible in the current state.
+    fn apply_snapshot(&mut self, snapshot: &SnapshotOperation) -> Option<SnapshotWrite> {
         let pick = |index: &Index, range: Range<u64>| {
             let len = (range.end - range.start) as usize;
             (len > 0).then(|| range.start + index.index(len) as u64)
         };
         let after = self.last().index.0 + 1;
         let (last, log_start) = match snapshot {
-            Snapshot::Taken { last, start } => {
-                let last = pick(last, self.covered() + 1..after)?;
-                let start = pick(start, self.start.index.0..last + 1)?;
+            SnapshotOperation::Taken {
+                last,
+                log_start: start,
+            } => {
+                let last = pick(last, self.snapshot_index() + 1..after)?;
+                let start = pick(start, self.log_start.index.0..last + 1)?;
                 (self.id_at(last), self.id_at(start))
             }
-            Snapshot::Installed { at } => {
-                let at = pick(at, self.covered() + 1..after + 50)?;
+            SnapshotOperation::Installed { last_covered: at } => {
+                let at = pick(at, self.snapshot_index() + 1..after + 50)?;
                 let last = LogId::new(self.hard_state.term, LogIndex(at));
                 if at < after && self.id_at(at) == last {
                     return None;
@@ -150,14 +159,14 @@ impl Model {
                 (last, last)
             }
         };
-        let replaces_log = matches!(snapshot, Snapshot::Installed { .. });
+        let replaces_log = matches!(snapshot, SnapshotOperation::Installed { .. });
         if replaces_log {
             self.log.clear();
         } else {
-            let gone = log_start.index.0 - self.start.index.0;
+            let gone = log_start.index.0 - self.log_start.index.0;
             self.log.drain(..gone as usize);
         }
-        self.start = log_start;
+        self.log_start = log_start;
         let meta = SnapshotMeta {
             last,
             configuration: configuration_at(last.index.0).into(),
@@ -170,32 +179,33 @@ impl Model {
         })
     }
 
-    /// Applies a write, adds it to the batch, and returns the snapshot that it needs.
-    fn push(&mut self, push: &Push, batch: &mut Batch) -> Option<SnapshotMeta> {
+    /// Applies a write to the model, and adds it to `batch`. Returns the snapshot that must exist before the batch is
+    /// written, if any.
+    fn apply_write(&mut self, push: &RandomWrite, batch: &mut Batch) -> Option<SnapshotMeta> {
         let before = self.hard_state;
         if push.raises_term || self.hard_state.term == Term(0) {
             self.hard_state.term = self.hard_state.term.next();
             self.hard_state.voted_for = None;
         }
-        if push.vote {
+        if push.casts_vote {
             self.hard_state.voted_for = Some(NODE);
         }
         let changed = (self.hard_state != before).then_some(self.hard_state);
-        let write = push.snapshot.as_ref().and_then(|s| self.snapshot(s));
+        let write = push.snapshot.as_ref().and_then(|s| self.apply_snapshot(s));
         let needed = write.as_ref().map(|write| write.snapshot.clone());
         if let Some(write) = write {
             batch.push_snapshot(write);
         }
         let truncate_at = push.truncate_at.map(|truncate_at| {
-            let may_go = self.last().index.0 - self.covered() + 3;
-            self.covered() + 1 + truncate_at.index(may_go as usize) as u64
+            let may_go = self.last().index.0 - self.snapshot_index() + 3;
+            self.snapshot_index() + 1 + truncate_at.index(may_go as usize) as u64
         });
         if let Some(from) = truncate_at {
-            let kept = from - self.start.index.0 - 1;
+            let kept = from - self.log_start.index.0 - 1;
             self.log.truncate(kept as usize);
         }
         let append: Arc<[Entry]> = push
-            .append
+            .entry_lengths
             .iter()
             .zip(self.last().index.0 + 1..)
             .map(|(&length, index)| {
@@ -215,13 +225,13 @@ impl Model {
 
     fn check_opened(&self, opened: &OpenedStore) {
         let recovered = &opened.recovered;
-        assert_eq!(opened.identity.starts, self.starts);
-        assert_eq!(opened.identity.node, self.node);
-        assert_eq!(opened.identity.known, self.known);
+        assert_eq!(opened.identity.starts, self.start_count);
+        assert_eq!(opened.identity.node, self.owner);
+        assert_eq!(opened.identity.known, self.known_members);
         assert_eq!(opened.cursors, self.cursors);
         assert_eq!(recovered.hard_state, self.hard_state);
         assert_eq!(recovered.snapshot, self.snapshot);
-        assert_eq!(recovered.log_start, self.start);
+        assert_eq!(recovered.log_start, self.log_start);
         assert_eq!(recovered.last, self.last());
         let mut terms = self.log.iter().map(|entry| entry.id).collect::<Vec<_>>();
         terms.dedup_by_key(|id| id.term);
@@ -232,11 +242,11 @@ impl Model {
             .map(|(_, index)| (index, configuration_at(index.0)));
         assert_eq!(recovered.configurations, configurations.collect::<Vec<_>>());
         assert!(self.log.ends_with(&recovered.tail));
-        self.check_read(opened, self.start.index.next(), usize::MAX);
+        self.check_read(opened, self.log_start.index.next(), usize::MAX);
         if let Some(meta) = &self.snapshot {
             let source = opened.store.snapshots().open(meta.last).unwrap();
             assert_eq!(source.info().meta, *meta);
-            assert_eq!(source.read_chunk(0).unwrap(), state(meta.last));
+            assert_eq!(source.read_chunk(0).unwrap(), snapshot_data(meta.last));
         }
     }
 
@@ -244,7 +254,7 @@ impl Model {
         let through = LogIndex(u64::MAX);
         match opened.store.reader().read(from, through, bytes_max) {
             Ok(entries) => {
-                let at = (from.0 - self.start.index.0) as usize - 1;
+                let at = (from.0 - self.log_start.index.0) as usize - 1;
                 assert_eq!(entries, self.log[at..at + entries.len()]);
                 let bytes =
                     |entries: &[Entry]| entries.iter().map(Entry::size_bytes).sum::<usize>();
@@ -259,17 +269,17 @@ impl Model {
             }
             Err(StorageError::Compacted { first }) => {
                 assert!(from < first);
-                assert_eq!(first, self.start.index.next());
+                assert_eq!(first, self.log_start.index.next());
             }
             Err(error) => panic!("{error}"),
         }
     }
 }
 
-fn check(disks: &[Disk], ops: &[Op]) {
-    let mut model = Model {
-        starts: 1,
-        ..Model::default()
+fn check_against_model(disks: &[Disk], ops: &[StoreOperation]) {
+    let mut model = StoreModel {
+        start_count: 1,
+        ..StoreModel::default()
     };
     let open = || -> Vec<OpenedStore> { disks.iter().map(|disk| disk(None).unwrap()).collect() };
     let mut opened = open();
@@ -278,15 +288,15 @@ fn check(disks: &[Disk], ops: &[Op]) {
     }
     for op in ops {
         match op {
-            Op::Write(pushes) => {
+            StoreOperation::Write(pushes) => {
                 let mut batch = Batch::new();
                 for push in pushes {
-                    let Some(meta) = model.push(push, &mut batch) else {
+                    let Some(meta) = model.apply_write(push, &mut batch) else {
                         continue;
                     };
                     for opened in &opened {
                         let mut sink = opened.store.snapshots().create(&meta).unwrap();
-                        sink.write(&state(meta.last)).unwrap();
+                        sink.write(&snapshot_data(meta.last)).unwrap();
                         sink.finish().unwrap();
                     }
                 }
@@ -294,46 +304,52 @@ fn check(disks: &[Disk], ops: &[Op]) {
                     opened.store.write(&batch).unwrap();
                 }
             }
-            Op::Cursor { name, at } => {
-                let (name, at) = (format!("reader {name}"), at.map(LogIndex));
-                match at {
-                    Some(at) => model.cursors.insert(name.clone(), at),
+            StoreOperation::SetCursor {
+                name_number: name,
+                position,
+            } => {
+                let (name, position) = (format!("reader {name}"), position.map(LogIndex));
+                match position {
+                    Some(position) => model.cursors.insert(name.clone(), position),
                     None => model.cursors.remove(&name),
                 };
                 let record = MetadataUpdate {
-                    cursors: [(name, at)].into(),
+                    cursors: [(name, position)].into(),
                     ..MetadataUpdate::default()
                 };
                 for opened in &mut opened {
                     opened.store.record(&record).unwrap();
                 }
             }
-            Op::Known { voters, node } => {
+            StoreOperation::SetMembers {
+                voter_count,
+                sets_owner,
+            } => {
                 let folder = |id: u64| (NodeId(id), Incarnation(id.into()));
-                let known = Configuration::of_folders((1..=u64::from(*voters)).map(folder));
-                model.known = Some(known);
+                let known = Configuration::of_folders((1..=u64::from(*voter_count)).map(folder));
+                model.known_members = Some(known);
                 let record = MetadataUpdate {
-                    node: node.then_some(NODE),
-                    known: model.known.clone(),
+                    node: sets_owner.then_some(NODE),
+                    known: model.known_members.clone(),
                     ..MetadataUpdate::default()
                 };
-                model.node = model.node.or(record.node);
+                model.owner = model.owner.or(record.node);
                 for opened in &mut opened {
                     opened.store.record(&record).unwrap();
                 }
             }
-            Op::Reopen { close } => {
-                for opened in opened.iter_mut().filter(|_| *close) {
+            StoreOperation::Reopen { closes_cleanly } => {
+                for opened in opened.iter_mut().filter(|_| *closes_cleanly) {
                     opened.store.close().unwrap();
                 }
                 drop(opened);
                 opened = open();
-                model.starts += 1;
+                model.start_count += 1;
                 for opened in &opened {
                     model.check_opened(opened);
                 }
             }
-            Op::Read { from, bytes_max } => {
+            StoreOperation::Read { from, bytes_max } => {
                 let from = from.index(model.last().index.0 as usize + 3) as u64;
                 for opened in &opened {
                     model.check_read(opened, LogIndex(from), *bytes_max);
@@ -342,19 +358,19 @@ fn check(disks: &[Disk], ops: &[Op]) {
         }
     }
     drop(opened);
-    model.starts += 1;
+    model.start_count += 1;
     for opened in open() {
         model.check_opened(&opened);
     }
 }
 
-fn memory() -> Disk {
+fn memory_disk() -> Disk {
     let disk = MemoryDisk::new();
     Box::new(move |node| disk.open(node))
 }
 
 /// Returns a segment store whose segment size changes with each restart, so that the segment boundaries vary.
-fn segments() -> Disk {
+fn segment_disk() -> Disk {
     let dir = tempfile::tempdir().unwrap();
     let sizes = RefCell::new([SEGMENT_BYTES, 64 << 10, 512].into_iter().cycle());
     Box::new(move |node| {
@@ -364,22 +380,23 @@ fn segments() -> Disk {
 }
 
 #[cfg(feature = "rocksdb")]
-fn rocksdb() -> Disk {
+fn rocksdb_disk() -> Disk {
     let dir = tempfile::tempdir().unwrap();
     Box::new(move |node| crate::open_rocksdb(dir.path(), node))
 }
 
-/// Runs one part of all sequences. The parts run in parallel.
-fn sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
+/// Runs one share of the random operation sequences. They are divided into `parts` shares, so that tests can run them
+/// in parallel.
+fn run_sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
     let all = std::env::var("SEQUENCES").map_or(500, |all| all.parse().unwrap());
     let config = ProptestConfig {
         cases: all / parts + u32::from(part < all % parts),
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    let ops = prop::collection::vec(op(), 0..30);
+    let ops = prop::collection::vec(arbitrary_operation(), 0..30);
     let tested = TestRunner::new(config).run(&ops, |ops| {
-        check(&disks(), &ops);
+        check_against_model(&disks(), &ops);
         Ok(())
     });
     if let Err(failure) = tested {
@@ -388,23 +405,23 @@ fn sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
 }
 
 #[test]
-fn the_memory_disk_equals_the_model() {
-    sequences(0, 1, || vec![memory()]);
+fn the_memory_disk_behaves_like_the_model() {
+    run_sequences(0, 1, || vec![memory_disk()]);
 }
 
 #[test]
-fn segments_equal_the_model() {
-    sequences(0, 1, || vec![segments()]);
+fn the_segment_store_behaves_like_the_model() {
+    run_sequences(0, 1, || vec![segment_disk()]);
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
 fn rocksdb_and_the_memory_disk_equal_the_model() {
-    sequences(0, 2, || vec![memory(), rocksdb()]);
+    run_sequences(0, 2, || vec![memory_disk(), rocksdb_disk()]);
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
 fn rocksdb_and_the_memory_disk_equal_the_model_part_2() {
-    sequences(1, 2, || vec![memory(), rocksdb()]);
+    run_sequences(1, 2, || vec![memory_disk(), rocksdb_disk()]);
 }

@@ -1,11 +1,12 @@
-//! What a store knows about its log without reading it: the start, the first entry of each term, the end, and what the
-//! snapshot covers.
+//! The summary that a store keeps of its log: the start, the first entry of each term, the end, and the last entry that
+//! the snapshot covers.
 //!
 //! Invariants:
-//! - The log contains the entries after `start`, and `start <= covered <= last`. So the last entry that the snapshot
-//!   covers is either in the log or equal to `start`.
-//! - `terms` contains the first entry of each term in the log. Both terms and indexes increase.
-//! - `last` has the term of the last item of `terms`. If the log is empty, `last` is `start`, and `terms` is empty.
+//! - The log contains the entries after `start`, and `last_compacted <= snapshot_last <= last_entry`. So the
+//!   last entry that the snapshot covers is either in the log or equal to `start`.
+//! - `term_starts` contains the first entry of each term in the log. Both terms and indexes increase.
+//! - `last` has the term of the last item of `term_starts`. If the log is empty, `last` is
+//!   `start`, and `term_starts` is empty.
 
 use raft_core::{HardState, LogId, LogIndex, Term};
 
@@ -13,21 +14,21 @@ use crate::{Batch, InvalidWrite};
 
 /// A summary of a log: its bounds, the first entry of each term, and the last entry that the snapshot covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogOutline {
+pub(crate) struct LogSummary {
     start: LogId,
-    terms: Vec<LogId>,
+    term_starts: Vec<LogId>,
     last: LogId,
-    covered: LogId,
+    snapshot_last: LogId,
 }
 
-impl LogOutline {
-    /// Creates the outline of an empty log after `start`, with a snapshot that ends at `covered`.
+impl LogSummary {
+    /// Creates the summary of an empty log that starts after `start`, with a snapshot that ends at `covered`.
     pub(crate) fn new(start: LogId, covered: LogId) -> Self {
         Self {
             start,
-            terms: Vec::new(),
+            term_starts: Vec::new(),
             last: start,
-            covered,
+            snapshot_last: covered,
         }
     }
 
@@ -37,19 +38,20 @@ impl LogOutline {
     }
 
     /// Returns the last entry that the snapshot covers.
-    pub(crate) fn covered(&self) -> LogId {
-        self.covered
+    pub(crate) fn snapshot_last(&self) -> LogId {
+        self.snapshot_last
     }
 
-    pub(crate) fn terms(&self) -> &[LogId] {
-        &self.terms
+    pub(crate) fn term_starts(&self) -> &[LogId] {
+        &self.term_starts
     }
 
     pub(crate) fn last(&self) -> LogId {
         self.last
     }
 
-    /// Returns the id of the entry at `index`, or `None` if that entry is neither `start` nor in the log.
+    /// Returns the id of the entry at `index`, or `None` if that entry is neither in the log nor the last compacted
+    /// entry.
     pub(crate) fn id_at(&self, index: LogIndex) -> Option<LogId> {
         if index == self.start.index {
             return Some(self.start);
@@ -57,8 +59,10 @@ impl LogOutline {
         if index < self.start.index || index > self.last.index {
             return None;
         }
-        let after = self.terms.partition_point(|first| first.index <= index);
-        let term = self.terms.get(after.checked_sub(1)?)?.term;
+        let after = self
+            .term_starts
+            .partition_point(|first| first.index <= index);
+        let term = self.term_starts.get(after.checked_sub(1)?)?.term;
         Some(LogId::new(term, index))
     }
 
@@ -68,7 +72,7 @@ impl LogOutline {
     }
 
     /// Returns the last entry that remains if the log is truncated at `from`.
-    pub(crate) fn last_below(&self, from: LogIndex) -> LogId {
+    pub(crate) fn last_entry_before(&self, from: LogIndex) -> LogId {
         if from > self.last.index {
             return self.last;
         }
@@ -77,14 +81,15 @@ impl LogOutline {
 
     /// Removes the entry at `from` and all later ones, without further checks.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
-        self.last = self.last_below(from);
-        self.terms.retain(|first| first.index <= self.last.index);
+        self.last = self.last_entry_before(from);
+        self.term_starts
+            .retain(|first| first.index <= self.last.index);
     }
 
     /// Appends consecutive entries of the same term.
     pub(crate) fn append(&mut self, first: LogId, last: LogIndex) {
-        if self.terms.is_empty() || first.term != self.last.term {
-            self.terms.push(first);
+        if self.term_starts.is_empty() || first.term != self.last.term {
+            self.term_starts.push(first);
         }
         self.last = LogId::new(first.term, last);
     }
@@ -92,21 +97,22 @@ impl LogOutline {
     /// Removes all entries up to and including `start`, which must be in the log.
     fn compact(&mut self, start: LogId) {
         let after = self
-            .terms
+            .term_starts
             .partition_point(|first| first.index <= start.index);
         if let Some(of_start) = after.checked_sub(1) {
-            let next = self.terms.get(after).map(|next| next.index);
-            self.terms.drain(..of_start);
+            let next = self.term_starts.get(after).map(|next| next.index);
+            self.term_starts.drain(..of_start);
             if next.unwrap_or(self.last.index.next()) == start.index.next() {
-                self.terms.remove(0);
+                self.term_starts.remove(0);
             } else {
-                self.terms[0].index = start.index.next();
+                self.term_starts[0].index = start.index.next();
             }
         }
         self.start = start;
     }
 
-    /// Returns the outline after `batch`, or an error if the batch contradicts the log, or the `stored` term and vote.
+    /// Returns the summary of the log after `batch` is applied. Fails if the batch contradicts the log, or the `stored`
+    /// term and vote.
     pub(crate) fn after_batch(
         &self,
         stored: HardState,
@@ -126,8 +132,8 @@ impl LogOutline {
             None => self.clone(),
         };
         if let Some(from) = batch.truncate_from() {
-            if from <= outline.covered.index {
-                let covered = outline.covered;
+            if from <= outline.snapshot_last.index {
+                let covered = outline.snapshot_last;
                 return Err(InvalidWrite::CutOfCovered { from, covered });
             }
             outline.truncate(from);
@@ -145,8 +151,8 @@ impl LogOutline {
         }
         if let Some((snapshot, log_start)) = batch.snapshot() {
             let last = snapshot.last;
-            if last.index <= self.covered.index {
-                let stored = self.covered;
+            if last.index <= self.snapshot_last.index {
+                let stored = self.snapshot_last;
                 return Err(InvalidWrite::SnapshotBack { last, stored });
             }
             for named in [log_start, last] {
@@ -160,7 +166,7 @@ impl LogOutline {
                 }
             }
             outline.compact(log_start);
-            outline.covered = last;
+            outline.snapshot_last = last;
         }
         Ok(outline)
     }
@@ -170,60 +176,60 @@ impl LogOutline {
 mod tests {
     use super::*;
 
-    fn id(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), LogIndex(index))
     }
 
-    fn outline() -> LogOutline {
-        let mut outline = LogOutline::default();
-        outline.append(id(1, 1), LogIndex(3));
-        outline.append(id(1, 4), LogIndex(4));
-        outline.append(id(3, 5), LogIndex(9));
+    fn sample_summary() -> LogSummary {
+        let mut outline = LogSummary::default();
+        outline.append(log_id(1, 1), LogIndex(3));
+        outline.append(log_id(1, 4), LogIndex(4));
+        outline.append(log_id(3, 5), LogIndex(9));
         outline
     }
 
     #[test]
-    fn runs_of_the_same_term_are_combined() {
-        assert_eq!(outline().terms(), [id(1, 1), id(3, 5)]);
-        assert_eq!(outline().last(), id(3, 9));
+    fn appends_in_the_same_term_share_one_term_start() {
+        assert_eq!(sample_summary().term_starts(), [log_id(1, 1), log_id(3, 5)]);
+        assert_eq!(sample_summary().last(), log_id(3, 9));
     }
 
     #[test]
-    fn every_position_has_its_term() {
-        let outline = outline();
+    fn id_at_returns_the_term_of_every_index() {
+        let outline = sample_summary();
         assert_eq!(outline.id_at(LogIndex(0)), Some(LogId::ZERO));
-        assert_eq!(outline.id_at(LogIndex(4)), Some(id(1, 4)));
-        assert_eq!(outline.id_at(LogIndex(5)), Some(id(3, 5)));
+        assert_eq!(outline.id_at(LogIndex(4)), Some(log_id(1, 4)));
+        assert_eq!(outline.id_at(LogIndex(5)), Some(log_id(3, 5)));
         assert_eq!(outline.id_at(LogIndex(10)), None);
     }
 
     #[test]
     fn a_truncation_removes_whole_terms() {
-        let mut outline = outline();
+        let mut outline = sample_summary();
         outline.truncate(LogIndex(20));
-        assert_eq!(outline.last(), id(3, 9));
+        assert_eq!(outline.last(), log_id(3, 9));
         outline.truncate(LogIndex(5));
         assert_eq!(
-            (outline.last(), outline.terms()),
-            (id(1, 4), &[id(1, 1)][..])
+            (outline.last(), outline.term_starts()),
+            (log_id(1, 4), &[log_id(1, 1)][..])
         );
         outline.truncate(LogIndex(0));
-        assert_eq!(outline, LogOutline::default());
+        assert_eq!(outline, LogSummary::default());
     }
 
     #[test]
     fn a_compaction_keeps_the_terms_of_the_remaining_entries() {
         let compacted = |start| {
-            let mut outline = outline();
+            let mut outline = sample_summary();
             outline.compact(start);
             assert_eq!(outline.id_at(start.index), Some(start));
             assert_eq!(outline.id_at(start.index.prev()), None);
-            assert_eq!(outline.last(), id(3, 9));
-            outline.terms().to_vec()
+            assert_eq!(outline.last(), log_id(3, 9));
+            outline.term_starts().to_vec()
         };
-        assert_eq!(compacted(id(1, 2)), [id(1, 3), id(3, 5)]);
-        assert_eq!(compacted(id(1, 4)), [id(3, 5)]);
-        assert_eq!(compacted(id(3, 5)), [id(3, 6)]);
-        assert_eq!(compacted(id(3, 9)), []);
+        assert_eq!(compacted(log_id(1, 2)), [log_id(1, 3), log_id(3, 5)]);
+        assert_eq!(compacted(log_id(1, 4)), [log_id(3, 5)]);
+        assert_eq!(compacted(log_id(3, 5)), [log_id(3, 6)]);
+        assert_eq!(compacted(log_id(3, 9)), []);
     }
 }

@@ -77,12 +77,13 @@ pub trait LogReader: Send + Sync + 'static {
 #[derive(Clone, Debug, Default, PartialEq, Eq, actix::Message)]
 #[rtype(result = "Result<(), StorageError>")]
 pub struct MetadataUpdate {
-    /// The node to which the store belongs. It can only be set once, except if its id comes from a list of peers and
-    /// the node has never taken part in a cluster.
+    /// The node that owns the store. The owner can only be set once, unless the stored id comes from a list of peers
+    /// and that node has never taken part in a cluster.
     pub node: Option<NodeId>,
-    /// The known members. If this node is not among them, it [has departed](Identity::has_departed).
+    /// The cluster members to store. If this node is not among them, it [was removed](Identity::has_departed) from the
+    /// cluster.
     pub known: Option<Configuration>,
-    /// The cluster, which can only be set once.
+    /// The id of the cluster to which the node belongs. The id can only be set once.
     pub cluster: Option<ClusterId>,
     /// The positions of named readers of the log. `None` deletes a cursor. A name has 1 to 255 bytes, and a store has
     /// at most 1,000 cursors.
@@ -95,12 +96,12 @@ impl MetadataUpdate {
 
     /// Checks whether a store that belongs to `node` and `cluster` can accept this update. It does not check the
     /// cursors.
-    pub(crate) fn check(
+    pub(crate) fn check_allowed(
         &self,
         node: Option<NodeId>,
         cluster: Option<ClusterId>,
     ) -> Result<(), InvalidWrite> {
-        check_id(self.node)?;
+        check_id_not_zero(self.node)?;
         if let (Some(is), Some(asked)) = (node, self.node)
             && is != asked
         {
@@ -113,7 +114,7 @@ impl MetadataUpdate {
         wrong.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Returns the cursors after this update of `stored`.
+    /// Returns the cursors that result from applying this update to the `stored` cursors.
     pub(crate) fn updated_cursors(
         &self,
         stored: &BTreeMap<String, LogIndex>,
@@ -148,8 +149,9 @@ pub struct Identity {
     pub starts: u64,
     /// The cluster, if the node belongs to one.
     pub cluster: Option<ClusterId>,
-    /// The members that were stored last, or `None` if none were. The node uses them until its log contains newer ones.
-    /// If an earlier version has written the store, they have no addresses.
+    /// The most recently stored cluster members, or `None` if no members were stored. The node uses these members until
+    /// its log contains a newer configuration. If an earlier version has written the store, the members have no
+    /// addresses.
     pub known: Option<Configuration>,
 }
 
@@ -158,18 +160,18 @@ impl Identity {
     /// not start again.
     #[must_use]
     pub fn has_departed(&self) -> bool {
-        has_departed(self.node, self.known.as_ref())
+        was_removed(self.node, self.known.as_ref())
     }
 }
 
 /// Returns whether the `known` members show that `node` was removed.
-pub(crate) fn has_departed(node: Option<NodeId>, known: Option<&Configuration>) -> bool {
+pub(crate) fn was_removed(node: Option<NodeId>, known: Option<&Configuration>) -> bool {
     node.zip(known)
         .is_some_and(|(node, known)| known.has_departed(node))
 }
 
 /// Rejects the node id 0, which is stored to mean "no node".
-pub(crate) fn check_id(node: Option<NodeId>) -> Result<(), InvalidWrite> {
+pub(crate) fn check_id_not_zero(node: Option<NodeId>) -> Result<(), InvalidWrite> {
     match node {
         Some(NodeId(0)) => Err(ChangeError::NodeIdZero.into()),
         _ => Ok(()),
@@ -177,7 +179,7 @@ pub(crate) fn check_id(node: Option<NodeId>) -> Result<(), InvalidWrite> {
 }
 
 /// Fails if the store at `dir` belongs to another node than the requested one.
-pub(crate) fn check_node(
+pub(crate) fn check_store_owner(
     dir: &Path,
     belongs_to: Option<NodeId>,
     asked: Option<NodeId>,
@@ -192,13 +194,13 @@ pub(crate) fn check_node(
     }
 }
 
-/// A store after it was opened.
+/// A newly opened log store, with the state that was recovered from it.
 pub struct OpenedStore {
     /// The open store, ready for writes.
     pub store: Box<dyn LogStore>,
-    /// The state for [`raft_core`].
+    /// The recovered term, vote and log state with which [`raft_core`] starts.
     pub recovered: Recovered,
-    /// The identity of the store.
+    /// The store's owner, its random id, and what it knows about the cluster.
     pub identity: Identity,
     /// The positions of the named readers of the log.
     pub cursors: BTreeMap<String, LogIndex>,

@@ -1,4 +1,4 @@
-//! The rules of a log store, without a disk: [`StoreState`].
+//! [`StoreState`] holds and validates the metadata of a log store, without doing any I/O.
 //!
 //! Invariants:
 //! - A call that returns an error changes nothing.
@@ -16,11 +16,11 @@ use crate::{
     Batch, Damage, Identity, LogStore, MetadataUpdate, OpenError, OpenedStore, StorageError,
     StoredItem,
     format::{
-        Field, read,
+        StoredField, read,
         records::{self, FolderOwner, put_bytes},
     },
-    outline::LogOutline,
-    store::{check_id, check_node, random_incarnation},
+    outline::LogSummary,
+    store::{check_id_not_zero, check_store_owner, random_incarnation},
 };
 
 /// The name of the encoded state. It is included in the checksum, and appears in error messages.
@@ -35,13 +35,13 @@ const RECORD: &str = "state";
 pub struct StoreState {
     /// The path of the store, for error messages.
     pub(crate) path: PathBuf,
-    node: Option<NodeId>,
+    owner: Option<NodeId>,
     pub(crate) incarnation: Option<Incarnation>,
-    pub(crate) starts: u64,
+    pub(crate) start_count: u64,
     pub(crate) cluster: Option<ClusterId>,
-    known: Option<Configuration>,
+    known_members: Option<Configuration>,
     hard_state: HardState,
-    outline: LogOutline,
+    outline: LogSummary,
     pub(crate) snapshot: Option<SnapshotMeta>,
     configurations: Vec<(LogIndex, Bytes)>,
     cursors: BTreeMap<String, LogIndex>,
@@ -80,8 +80,8 @@ impl StoreState {
     /// [`WrongNode`](OpenError::WrongNode) if the store belongs to another node, [`Damaged`](OpenError::Damaged) if the
     /// log contains an invalid list of members, and [`Storage`](OpenError::Storage) if the id is 0.
     pub fn start(&mut self, node: Option<NodeId>) -> Result<(), OpenError> {
-        check_id(node).map_err(StorageError::Refused)?;
-        check_node(&self.path, self.node, node)?;
+        check_id_not_zero(node).map_err(StorageError::Refused)?;
+        check_store_owner(&self.path, self.owner, node)?;
         let dir = self.path.clone();
         for (index, data) in &self.configurations {
             if let Err(error) = Configuration::decode(data) {
@@ -92,12 +92,12 @@ impl StoreState {
         if self.incarnation.is_none() {
             self.incarnation = Some(random_incarnation()?);
         }
-        self.node = self.node.or(node);
-        self.starts += 1;
+        self.owner = self.owner.or(node);
+        self.start_count += 1;
         Ok(())
     }
 
-    /// Returns what a node needs to run with `store`. Call this after [`start`](Self::start).
+    /// Combines `store` with the state that a node needs to start. Call this after [`start`](Self::start).
     pub fn opened(&self, store: impl LogStore) -> OpenedStore {
         let decode = |(index, data): &(_, Bytes)| Some((*index, Configuration::decode(data).ok()?));
         OpenedStore {
@@ -107,16 +107,16 @@ impl StoreState {
                 snapshot: self.snapshot.clone(),
                 log_start: self.outline.start(),
                 last: self.outline.last(),
-                terms: self.outline.terms().to_vec(),
+                terms: self.outline.term_starts().to_vec(),
                 configurations: self.configurations.iter().filter_map(decode).collect(),
                 ..Recovered::default()
             },
             identity: Identity {
-                node: self.node,
-                incarnation: self.owner().incarnation,
-                starts: self.starts,
+                node: self.owner,
+                incarnation: self.identity_record().incarnation,
+                starts: self.start_count,
                 cluster: self.cluster,
-                known: self.known.clone(),
+                known: self.known_members.clone(),
             },
             cursors: self.cursors.clone(),
         }
@@ -155,16 +155,17 @@ impl StoreState {
     /// # Errors
     /// [`Refused`](StorageError::Refused) if the update is invalid, or contradicts the stored node or cluster.
     pub fn record(&mut self, update: &MetadataUpdate) -> Result<(), StorageError> {
-        // The id from a list of peers can change until the node has taken part in a cluster.
-        let is_unused = self.known.is_none()
+        // A node id that comes from a list of peers may still be replaced, as long as the node has never taken part in
+        // a cluster.
+        let is_unused = self.known_members.is_none()
             && self.cluster.is_none()
             && self.hard_state == HardState::default()
-            && self.outline == LogOutline::default();
-        let checked = update.check(self.node.filter(|_| !is_unused), self.cluster);
+            && self.outline == LogSummary::default();
+        let checked = update.check_allowed(self.owner.filter(|_| !is_unused), self.cluster);
         let cursors = checked.and_then(|()| update.updated_cursors(&self.cursors));
         self.cursors = cursors.map_err(StorageError::Refused)?;
-        self.node = update.node.or(self.node);
-        self.known = update.known.clone().or(self.known.take());
+        self.owner = update.node.or(self.owner);
+        self.known_members = update.known.clone().or(self.known_members.take());
         self.cluster = self.cluster.or(update.cluster);
         Ok(())
     }
@@ -205,23 +206,24 @@ impl StoreState {
         Ok(entries)
     }
 
-    /// Returns the indexes of the entries in the log. If it is empty, the start is one more than the end.
+    /// Returns the range of indexes of the entries in the log. If the log is empty, the range's start is one more than
+    /// its end.
     #[must_use]
     pub fn indexes(&self) -> std::ops::RangeInclusive<LogIndex> {
         self.outline.start().index.next()..=self.outline.last().index
     }
 
-    /// Forgets the entries from `from` on, without any check.
+    /// Removes the entries at the index `from` and later from the state, without any check.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
         self.outline.truncate(from);
         self.configurations.retain(|(index, _)| *index < from);
     }
 
-    fn owner(&self) -> FolderOwner {
+    fn identity_record(&self) -> FolderOwner {
         FolderOwner {
-            node: self.node,
+            node: self.owner,
             incarnation: self.incarnation.unwrap_or(Incarnation(0)),
-            starts: self.starts,
+            start_count: self.start_count,
         }
     }
 
@@ -231,13 +233,13 @@ impl StoreState {
     }
 }
 
-/// A list begins with its length, and an `Option` is a list of at most one item.
-impl Field for StoreState {
+/// Appends a list to `out`: its length, followed by its items. An `Option` is encoded as a list of at most one item.
+impl StoredField for StoreState {
     fn write(&self, out: &mut Vec<u8>) {
-        self.owner().write(out);
+        self.identity_record().write(out);
         self.hard_state.write(out);
         put_list(out, self.cluster.iter(), |out, id| id.write(out));
-        put_list(out, self.known.iter(), |out, known| {
+        put_list(out, self.known_members.iter(), |out, known| {
             put_bytes(out, &known.encode());
         });
         put_list(out, self.snapshot.iter(), |out, meta| {
@@ -245,7 +247,9 @@ impl Field for StoreState {
             put_bytes(out, &meta.configuration.encode());
         });
         self.outline.start().write(out);
-        put_list(out, self.outline.terms().iter(), |out, id| id.write(out));
+        put_list(out, self.outline.term_starts().iter(), |out, id| {
+            id.write(out)
+        });
         out.put_u64(self.outline.last().index.0);
         put_list(out, self.configurations.iter(), |out, (index, data)| {
             out.put_u64(index.0);
@@ -262,7 +266,7 @@ impl Field for StoreState {
         let owner = FolderOwner::read(input)?;
         let hard_state = HardState::read(input)?;
         let cluster = read_list(input, ClusterId::read)?.pop();
-        let known = read_list(input, members)?.pop();
+        let known_members = read_list(input, members)?.pop();
         let mut snapshot = read_list(input, |input| {
             Ok(SnapshotMeta {
                 last: read(input)?,
@@ -270,7 +274,7 @@ impl Field for StoreState {
             })
         })?;
         let covered = snapshot.last().map(|meta| meta.last).unwrap_or_default();
-        let mut outline = LogOutline::new(read(input)?, covered);
+        let mut outline = LogSummary::new(read(input)?, covered);
         let (terms, last) = (read_list(input, read)?, read(input)?);
         for first in terms {
             outline.append(first, last);
@@ -282,11 +286,11 @@ impl Field for StoreState {
         })?;
         Ok(Self {
             path: PathBuf::new(),
-            node: owner.node,
-            incarnation: (owner.starts > 0).then_some(owner.incarnation),
-            starts: owner.starts,
+            owner: owner.node,
+            incarnation: (owner.start_count > 0).then_some(owner.incarnation),
+            start_count: owner.start_count,
             cluster,
-            known,
+            known_members,
             hard_state,
             outline,
             snapshot: snapshot.pop(),
@@ -325,7 +329,7 @@ mod tests {
     use super::*;
     use crate::suite::batch_of;
 
-    fn used_state() -> StoreState {
+    fn populated_state() -> StoreState {
         let mut state = StoreState::load("here", None).unwrap();
         state.incarnation = Some(Incarnation(7));
         state.start(Some(NodeId(2))).unwrap();
@@ -356,10 +360,10 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable_and_detects_damage() {
-        let mut bytes = used_state().encode();
+        let mut bytes = populated_state().encode();
         assert_eq!(
             StoreState::load("here", Some(&bytes)).unwrap(),
-            used_state()
+            populated_state()
         );
         assert_eq!(
             crc32c::crc32c(&bytes),
@@ -377,7 +381,8 @@ mod tests {
         for kept in [&[3, 5][..], &[3]] {
             let all = batch_of(1, 3..=5);
             let stored = all.entries().filter(|e| kept.contains(&e.id.index.0));
-            let read = used_state().read(LogIndex(3), LogIndex(5), 1000, stored.cloned().map(Ok));
+            let read =
+                populated_state().read(LogIndex(3), LogIndex(5), 1000, stored.cloned().map(Ok));
             let error = read.unwrap_err().to_string();
             assert!(error.starts_with("here: entry 4 is missing"), "{error}");
         }

@@ -1,4 +1,4 @@
-//! Runs a test with each kind of store.
+//! Helpers that run a test once with each kind of store (RocksDB and segments).
 
 use std::{cell::Cell, path::Path};
 
@@ -6,11 +6,11 @@ use raft_core::NodeId;
 
 use crate::{
     OpenError, OpenedStore, StoreKind,
-    database::{self, Change, Database, Purpose},
+    database::{self, Change, Database, OpenMode},
     folder::mark::Mark,
 };
 
-/// The size of segments in tests, so that even short logs have several.
+/// The size of segment files in tests. It is small, so that even short logs have several segments.
 pub(crate) const SEGMENT_BYTES: u64 = 4 << 10;
 
 thread_local! {
@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// Iterates over the kinds of store in this build. In each iteration, [`open`] creates folders of the current kind.
-pub(crate) fn each_store() -> impl Iterator<Item = StoreKind> {
+pub(crate) fn each_store_kind() -> impl Iterator<Item = StoreKind> {
     let stores = [StoreKind::Segments, StoreKind::RocksDb].into_iter();
     let stores = stores.filter(|store| store.check_available(Path::new("")).is_ok());
     stores.inspect(|store| {
@@ -35,9 +35,9 @@ pub(crate) fn open(dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, Open
 }
 
 /// Edits the database of a closed folder directly, bypassing the store's checks and the mark file.
-pub(crate) fn rewrite(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
+pub(crate) fn edit_database(dir: &Path, edit: impl FnOnce(&dyn Database, &mut Change)) {
     let mark = Mark::read(dir).unwrap().unwrap();
-    let db = database::open(dir, &mark, Purpose::Start).unwrap();
+    let db = database::open(dir, &mark, OpenMode::WriteExisting).unwrap();
     let (db, mut change) = (db.into_writable().unwrap(), Change::new());
     edit(&*db, &mut change);
     db.write(&mut change).unwrap();

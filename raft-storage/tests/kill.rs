@@ -1,5 +1,5 @@
-//! A real process that is repeatedly killed with -9 while it writes. Everything that it has acknowledged must be there,
-//! and everything that is there must be what it wrote.
+//! Tests a real process that is repeatedly killed with `kill -9` while it writes. The store must contain everything
+//! that the process has acknowledged, and nothing other than what the process wrote.
 //!
 //! The test binary starts itself as the writer.
 #![cfg(feature = "rocksdb")]
@@ -19,24 +19,24 @@ use raft_core::{Entry, EntryKind, HardState, LogIndex, NodeId, Term};
 use raft_storage::{Batch, open_rocksdb};
 
 const NODE: NodeId = NodeId(1);
-const DIR: &str = "RAFT_STORAGE_KILL_DIR";
-const ROUNDS: u64 = 10;
+const DIR_ENV_VAR: &str = "RAFT_STORAGE_KILL_DIR";
+const KILL_COUNT: u64 = 10;
 
 /// Returns the n-th of a sequence of pseudo-random numbers.
-fn mix(n: u64) -> u64 {
+fn pseudo_random(n: u64) -> u64 {
     let mut z = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z ^ (z >> 27)
 }
 
 fn entry(term: u64, index: u64) -> Entry {
-    let length = (mix(index) % 2000) as usize;
+    let length = (pseudo_random(index) % 2000) as usize;
     let data = vec![(term + index) as u8; length].into();
     Entry::new(Term(term), LogIndex(index), EntryKind::Command, data)
 }
 
-/// Writes until it is killed. It prints each truncation before carrying it out, and everything that is durable
-/// afterwards.
+/// Writes to the store until the process is killed. Prints each truncation before carrying it out, and prints what is
+/// durable after each write.
 fn write_until_killed(dir: &Path) {
     let mut opened = open_rocksdb(dir, Some(NODE)).unwrap();
     let mut term = opened.recovered.hard_state.term.0;
@@ -45,21 +45,21 @@ fn write_until_killed(dir: &Path) {
     for step in (opened.identity.starts << 32).. {
         let mut batch = Batch::new();
         let mut cut = None;
-        if mix(step).is_multiple_of(10) || term == 0 {
+        if pseudo_random(step).is_multiple_of(10) || term == 0 {
             term += 1;
             let voted_for = Some(NODE);
             let hard_state = HardState {
                 term: Term(term),
                 voted_for,
             };
-            cut = (last > 0).then(|| last - mix(step + 1) % last.min(50));
+            cut = (last > 0).then(|| last - pseudo_random(step + 1) % last.min(50));
             batch.push(Some(hard_state), cut.map(LogIndex), [].into());
         }
         if let Some(from) = cut {
             last = from - 1;
             writeln!(out, "cut {last}").unwrap();
         }
-        let count = 1 + mix(step + 2) % 150;
+        let count = 1 + pseudo_random(step + 2) % 150;
         let entries: Arc<[Entry]> = (last + 1..=last + count)
             .map(|index| entry(term, index))
             .collect();
@@ -72,19 +72,19 @@ fn write_until_killed(dir: &Path) {
 
 #[test]
 fn acknowledged_writes_survive_kill_9() {
-    if let Some(dir) = env::var_os(DIR) {
+    if let Some(dir) = env::var_os(DIR_ENV_VAR) {
         return write_until_killed(dir.as_ref());
     }
     let dir = tempfile::tempdir().unwrap();
     let (mut acknowledged, mut acknowledged_term) = (0, 0);
-    for round in 1..=ROUNDS {
+    for round in 1..=KILL_COUNT {
         let mut writer = Command::new(env::current_exe().unwrap())
             .args([
                 "acknowledged_writes_survive_kill_9",
                 "--exact",
                 "--nocapture",
             ])
-            .env(DIR, dir.path())
+            .env(DIR_ENV_VAR, dir.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -92,7 +92,8 @@ fn acknowledged_writes_survive_kill_9() {
         let listener = thread::spawn(move || {
             let (mut ack, mut term, mut count) = (None, None, 0);
             for line in lines.map_while(Result::ok) {
-                // The test harness prints a text without a line break before the first line.
+                // The test harness prints its own text, without a line break, before the writer's first line. So match
+                // only the last words of a line.
                 let words = line.split_whitespace().collect::<Vec<_>>();
                 match words[..] {
                     [.., "ack", index, of] => {
@@ -105,7 +106,7 @@ fn acknowledged_writes_survive_kill_9() {
             }
             (ack, term, count)
         });
-        thread::sleep(Duration::from_millis(300 + mix(round) % 400));
+        thread::sleep(Duration::from_millis(300 + pseudo_random(round) % 400));
         writer.kill().unwrap();
         writer.wait().unwrap();
         let (ack, term, count) = listener.join().unwrap();

@@ -21,23 +21,23 @@ use raft_core::{Entry, EntryKind, HardState, LogIndex, NodeId, Term};
 use raft_storage::{Batch, LogStore, OpenError, open_rocksdb};
 
 const NODE: NodeId = NodeId(1);
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
 /// Returns the n-th of a sequence of pseudo-random numbers.
-fn mix(n: u64) -> u64 {
+fn pseudo_random(n: u64) -> u64 {
     let mut z = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z ^ (z >> 27)
 }
 
 fn entry(index: u64) -> Entry {
-    let words = (0..32).flat_map(|word| mix(index << 8 | word).to_le_bytes());
+    let words = (0..32).flat_map(|word| pseudo_random(index << 8 | word).to_le_bytes());
     let data = words.collect::<Vec<_>>().into();
     Entry::new(Term(1), LogIndex(index), EntryKind::Command, data)
 }
 
 /// Writes entries after `last`, and returns the new last index.
-fn write(store: &mut dyn LogStore, last: u64, count: u64) -> u64 {
+fn append_entries(store: &mut dyn LogStore, last: u64, count: u64) -> u64 {
     let mut batch = Batch::new();
     let hard_state = HardState {
         term: Term(1),
@@ -49,8 +49,8 @@ fn write(store: &mut dyn LogStore, last: u64, count: u64) -> u64 {
     last + count
 }
 
-/// Returns the current log file, which has the highest number.
-fn log_file(dir: &Path) -> PathBuf {
+/// Returns the current write-ahead log file, which is the one with the highest number.
+fn current_wal_file(dir: &Path) -> PathBuf {
     let files = fs::read_dir(dir.join("db")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let logs = files.filter(|path| path.extension().is_some_and(|e| e == "log"));
@@ -58,13 +58,13 @@ fn log_file(dir: &Path) -> PathBuf {
 }
 
 /// Copies a folder. Table files never change, so they are linked.
-fn copy(from: &Path, to: &Path) {
+fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let (from, kind) = file.map(|f| (f.path(), f.file_type())).unwrap();
         let to = to.join(from.file_name().unwrap());
         if kind.unwrap().is_dir() {
-            copy(&from, &to);
+            copy_folder(&from, &to);
         } else if from.extension().is_some_and(|e| e == "sst") {
             fs::hard_link(&from, &to).unwrap();
         } else {
@@ -73,8 +73,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Returns sets of pages that can be the old ones after a power failure.
-fn losses(pages: usize) -> BTreeSet<Vec<usize>> {
+/// Returns the power failures to simulate. Each one is the set of pages that keep their old content.
+fn lost_page_sets(pages: usize) -> BTreeSet<Vec<usize>> {
     let mut losses = BTreeSet::from([(0..pages).collect()]);
     let step = pages.div_ceil(9);
     for page in (0..pages).step_by(step) {
@@ -83,7 +83,7 @@ fn losses(pages: usize) -> BTreeSet<Vec<usize>> {
         losses.insert((0..page.max(1)).collect());
     }
     for seed in 0..8 {
-        let lost = |page: &usize| mix(seed << 32 | *page as u64).is_multiple_of(2);
+        let lost = |page: &usize| pseudo_random(seed << 32 | *page as u64).is_multiple_of(2);
         losses.insert((0..pages).filter(lost).collect());
     }
     losses.remove(&Vec::new());
@@ -92,7 +92,7 @@ fn losses(pages: usize) -> BTreeSet<Vec<usize>> {
 
 /// Opens the folder, and checks that it contains everything that was acknowledged, and the incomplete write either
 /// completely or not at all.
-fn check(dir: &Path, before: u64, after: u64, case: &str) -> u64 {
+fn check_write_is_atomic(dir: &Path, before: u64, after: u64, case: &str) -> u64 {
     let mut opened = match open_rocksdb(dir, Some(NODE)) {
         Ok(opened) => opened,
         Err(error) => panic!("{case}: an ordinary power loss was refused: {error}"),
@@ -118,38 +118,38 @@ fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
     let dir = temp.path().join("node");
     let mut store = open_rocksdb(&dir, Some(NODE)).unwrap().store;
     let mut last = 0;
-    // The first two log files are new, so continue until the fourth one is in use.
+    // The first two write-ahead log files are new and not recycled, so keep writing until the fourth file is in use.
     let mut names = BTreeSet::new();
     while names.len() < 4 {
-        last = write(&mut *store, last, 1_024);
-        names.insert(log_file(&dir));
+        last = append_entries(&mut *store, last, 1_024);
+        names.insert(current_wal_file(&dir));
     }
-    // Write more, while background tasks finish.
+    // Write more entries with pauses in between, so that RocksDB's background tasks can finish.
     for count in [64, 1, 7, 64, 300] {
         thread::sleep(Duration::from_millis(100));
-        last = write(&mut *store, last, count);
+        last = append_entries(&mut *store, last, count);
     }
-    let log = log_file(&dir);
+    let log = current_wal_file(&dir);
     let recycled = fs::metadata(&log).unwrap().len();
     assert!(recycled > 16 << 20, "not recycled: {recycled} bytes");
 
     let mut cases = 0;
     for count in [1, 64, 1_024] {
         let was = temp.path().join("was");
-        copy(&dir, &was);
+        copy_folder(&dir, &was);
         let before = last;
-        last = write(&mut *store, last, count);
+        last = append_entries(&mut *store, last, count);
         let old = fs::read(was.join("db").join(log.file_name().unwrap())).unwrap();
         let new = fs::read(&log).unwrap();
         assert_eq!(old.len(), new.len(), "it was overwritten, and did not grow");
-        let at = |page: usize| page * PAGE..((page + 1) * PAGE).min(new.len());
-        let changed: Vec<_> = (0..new.len().div_ceil(PAGE))
+        let at = |page: usize| page * PAGE_BYTES..((page + 1) * PAGE_BYTES).min(new.len());
+        let changed: Vec<_> = (0..new.len().div_ceil(PAGE_BYTES))
             .filter(|page| old[at(*page)] != new[at(*page)])
             .collect();
-        for lost in losses(changed.len()) {
+        for lost in lost_page_sets(changed.len()) {
             let case = format!("{count} entries, pages {lost:?} of {} lost", changed.len());
             let torn = temp.path().join("torn");
-            copy(&was, &torn);
+            copy_folder(&was, &torn);
             let file = torn.join("db").join(log.file_name().unwrap());
             let file = OpenOptions::new().write(true).open(file).unwrap();
             for (number, page) in changed.iter().enumerate() {
@@ -168,15 +168,18 @@ fn an_incomplete_write_to_a_recycled_log_file_is_atomic() {
                     "{case}: {error}"
                 );
             } else {
-                let left = check(&torn, before, last, &case);
+                let left = check_write_is_atomic(&torn, before, last, &case);
                 assert_eq!(left, before, "{case}: a page is missing and nothing is");
             }
             cases += 1;
             fs::remove_dir_all(&torn).unwrap();
         }
         let whole = temp.path().join("whole");
-        copy(&dir, &whole);
-        assert_eq!(check(&whole, before, last, "nothing is lost"), last);
+        copy_folder(&dir, &whole);
+        assert_eq!(
+            check_write_is_atomic(&whole, before, last, "nothing is lost"),
+            last
+        );
         fs::remove_dir_all(&whole).unwrap();
         fs::remove_dir_all(&was).unwrap();
     }

@@ -150,7 +150,7 @@ fn a_status_tells_people_and_scripts_the_same() {
 /// Runs it with a limit of the shell: its exit code, and all that it wrote.
 fn limited(limit: &str, args: &[&str]) -> (i32, String) {
     let ended = run(limit, args);
-    (ended.status.code().unwrap(), ended.output + &ended.errors)
+    (ended.status.code().unwrap(), ended.stdout + &ended.stderr)
 }
 
 #[test]

@@ -4,8 +4,8 @@
 //! - [`Responses`]: latencies and errors, as the clients record them
 //! - [`UsageSample`]: CPU time and other resource usage, from /proc
 //! - [`Rounds`]: runs groups of measurements in several rounds, and resumes an interrupted run
-//! - [`Repeater`]: repeats a measurement that other processes disturbed
-//! - [`Series`], [`tables`], [`plot()`]: the report, with medians by number of clients
+//! - [`RetryPolicy`]: repeats a measurement that other processes disturbed
+//! - [`Series`], [`format_tables`], [`plot_svg`]: the report, with medians by number of clients
 //! - [`Machine`]: the hardware and build that a result applies to
 
 mod machine;
@@ -24,13 +24,13 @@ use std::{env, fs};
 use anyhow::{Context as _, Result};
 
 pub use machine::Machine;
-pub use plot::plot;
-pub use repeat::Repeater;
-pub use report::{Medians, Series, tables};
+pub use plot::plot_svg;
+pub use repeat::RetryPolicy;
+pub use report::{Medians, Series, format_tables};
 pub use responses::{MeasurementWindow, Responses};
 pub use rounds::{Rounds, Trial};
 pub use row::{ClientLocation, Measurement, Operation, ProcessCost, Row, Workload};
-pub use usage::{UsageSample, proc_field};
+pub use usage::{UsageSample, read_proc_field};
 
 /// Returns the median, which for an even number of values is the mean of the middle two.
 pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
@@ -52,8 +52,9 @@ pub fn target_folder() -> Result<PathBuf> {
     folder.context("this program is not in a cargo target folder")
 }
 
-/// Creates and returns the folder for the measured systems' data: `chosen`, or by default the target folder.
-pub fn data_folder(chosen: Option<&Path>) -> Result<PathBuf> {
+/// Creates and returns the folder in which the benchmarked systems store their data. This is `chosen` if it is set, and
+/// otherwise the cargo target folder.
+pub fn create_data_folder(chosen: Option<&Path>) -> Result<PathBuf> {
     let folder = chosen.map_or_else(target_folder, |path| Ok(path.to_path_buf()))?;
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     Ok(folder)

@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-/// The hardware and build that a result applies to.
+/// A description of the hardware and the build with which a benchmark ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// The model name of the processor.
@@ -18,7 +18,7 @@ pub struct Machine {
     pub cores: usize,
     /// The date of the measurement, in UTC.
     pub date: String,
-    /// The median time to append and sync 256 bytes on the data disk, over 200 writes, in microseconds.
+    /// The median time to append 256 bytes to a file on the data disk and sync them, in microseconds (200 samples).
     pub fsync_us: u64,
     /// The git commit, with a `+` if there are uncommitted changes; `None` if git fails.
     pub commit: Option<String>,
@@ -30,13 +30,13 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Describes this machine, and measures fsync in `folder`.
+    /// Collects the description of the current machine. The fsync latency is measured in `folder`.
     pub fn detect(folder: &Path) -> Result<Self> {
         Ok(Self {
             cpu: cpu_model(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
-            date: date(SystemTime::now()),
-            fsync_us: fsync_us(folder).context("cannot measure fsync")?,
+            date: format_date(SystemTime::now()),
+            fsync_us: measure_fsync_us(folder).context("cannot measure fsync")?,
             commit: git_commit(),
             release: !cfg!(debug_assertions),
             preloaded: std::env::var("LD_PRELOAD")
@@ -84,7 +84,7 @@ fn cpu_model() -> String {
     name.unwrap_or_else(|| std::env::consts::ARCH.to_owned())
 }
 
-fn fsync_us(folder: &Path) -> Result<u64> {
+fn measure_fsync_us(folder: &Path) -> Result<u64> {
     let path = folder.join("fsync");
     let mut file = File::create(&path)?;
     let mut times = Vec::new();
@@ -116,7 +116,7 @@ fn git_commit() -> Option<String> {
 }
 
 /// Formats a time as `YYYY-MM-DD` in UTC (Howard Hinnant's civil_from_days).
-fn date(time: SystemTime) -> String {
+fn format_date(time: SystemTime) -> String {
     let days = time
         .duration_since(UNIX_EPOCH)
         .map_or(0, |d| d.as_secs() / 86_400)
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn dates_include_leap_days_and_year_ends() {
-        let day = |days: u64| date(UNIX_EPOCH + Duration::from_secs(days * 86_400 + 86_399));
+        let day = |days: u64| format_date(UNIX_EPOCH + Duration::from_secs(days * 86_400 + 86_399));
         assert_eq!(day(0), "1970-01-01");
         assert_eq!(day(11_016), "2000-02-29");
         assert_eq!(day(20_453), "2025-12-31");

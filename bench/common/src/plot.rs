@@ -6,14 +6,14 @@ use plotters::prelude::*;
 
 use crate::report::{Medians, Series, format_thousands};
 
-const WIDTH: u32 = 860;
-const HEIGHT: u32 = 820;
+const PLOT_WIDTH_PX: u32 = 860;
+const PLOT_HEIGHT_PX: u32 = 820;
 const FONT: &str = "sans-serif";
 const TEXT_COLOUR: RGBColor = RGBColor(50, 50, 50);
 const GRID_COLOUR: RGBColor = RGBColor(225, 225, 225);
 
 /// The palette of Okabe and Ito, which colour-blind readers can distinguish.
-const COLOURS: [RGBColor; 8] = [
+const SERIES_COLOURS: [RGBColor; 8] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
@@ -24,18 +24,19 @@ const COLOURS: [RGBColor; 8] = [
     RGBColor(0, 0, 0),
 ];
 
-/// Returns the plot as SVG.
-pub fn plot(title: &str, series: &[Series]) -> Result<String> {
+/// Plots the throughput and the median latency of each series, and returns the image as SVG text.
+pub fn plot_svg(title: &str, series: &[Series]) -> Result<String> {
     let mut svg = String::new();
-    let area = SVGBackend::with_string(&mut svg, (WIDTH, HEIGHT)).into_drawing_area();
-    draw(title, series, area).map_err(|error| anyhow!("cannot draw: {error}"))?;
+    let area =
+        SVGBackend::with_string(&mut svg, (PLOT_WIDTH_PX, PLOT_HEIGHT_PX)).into_drawing_area();
+    draw_plot(title, series, area).map_err(|error| anyhow!("cannot draw: {error}"))?;
     Ok(svg)
 }
 
-type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+type SvgArea<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 type DrawError = DrawingAreaErrorKind<std::io::Error>;
 
-fn draw(title: &str, series: &[Series], area: Area<'_>) -> Result<(), DrawError> {
+fn draw_plot(title: &str, series: &[Series], area: SvgArea<'_>) -> Result<(), DrawError> {
     area.fill(&WHITE)?;
     let area = area.titled(title, (FONT, 18).into_font().color(&TEXT_COLOUR))?;
     let (upper, lower) = area.split_vertically(area.dim_in_pixel().1 as i32 * 11 / 20);
@@ -47,7 +48,7 @@ fn draw(title: &str, series: &[Series], area: Area<'_>) -> Result<(), DrawError>
 }
 
 fn draw_panel(
-    area: &Area<'_>,
+    area: &SvgArea<'_>,
     y_label: &str,
     series: &[Series],
     value: impl Fn(&Medians) -> f64,
@@ -73,11 +74,11 @@ fn draw_panel(
         .y_desc(y_label)
         .x_labels(16)
         .label_style((FONT, 13).into_font().color(&TEXT_COLOUR))
-        .x_label_formatter(&|clients| axis_label(*clients))
-        .y_label_formatter(&|value| axis_label(*value))
+        .x_label_formatter(&|clients| format_axis_label(*clients))
+        .y_label_formatter(&|value| format_axis_label(*value))
         .draw()?;
     for (number, line) in series.iter().enumerate() {
-        let colour = COLOURS[number % COLOURS.len()];
+        let colour = SERIES_COLOURS[number % SERIES_COLOURS.len()];
         let point = |(clients, cell): (&usize, _)| (*clients as f64, value(cell));
         // A logarithmic scale cannot show zero.
         let points = line.cells.iter().map(point).filter(|(_, y)| *y > 0.0);
@@ -98,7 +99,7 @@ fn draw_panel(
     Ok(())
 }
 
-/// Returns a range that contains all positive values, with a margin.
+/// Returns the lower and upper end of a plot axis that covers all positive `values`, plus a margin.
 fn axis_range(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let positive = values.filter(|value| *value > 0.0);
     let (low, high) = positive.fold((f64::INFINITY, 0.0_f64), |(low, high), value| {
@@ -110,7 +111,7 @@ fn axis_range(values: impl Iterator<Item = f64>) -> (f64, f64) {
     (low / 1.4, high * 1.4)
 }
 
-fn axis_label(value: f64) -> String {
+fn format_axis_label(value: f64) -> String {
     if value >= 10.0 {
         format_thousands(value)
     } else {
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn axis_labels_are_rounded() {
-        let labels = [0.05, 0.1 + 0.2, 1.0, 4096.0].map(axis_label);
+        let labels = [0.05, 0.1 + 0.2, 1.0, 4096.0].map(format_axis_label);
         assert_eq!(labels, ["0.05", "0.3", "1", "4,096"]);
     }
 
@@ -144,12 +145,13 @@ mod tests {
             series("stalled", &[1], 0),
             series("empty", &[], 0),
         ];
-        let svg = plot("a title", &all).unwrap();
+        let svg = plot_svg("a title", &all).unwrap();
         for text in ["a title", "ours", "stalled", "commits/s", "median latency"] {
             assert!(svg.contains(text), "{text}");
         }
-        // Each measurement has a point in both panels, except for the throughput of zero.
+        // Each measurement is drawn as one point in the throughput panel and one in the latency panel. A throughput of
+        // zero is not drawn.
         assert_eq!(svg.matches("<circle").count(), 2 * 4 - 1);
-        assert!(plot("nothing", &[]).unwrap().contains("<svg"));
+        assert!(plot_svg("nothing", &[]).unwrap().contains("<svg"));
     }
 }

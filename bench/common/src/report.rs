@@ -1,4 +1,4 @@
-//! Reduces the rows of all rounds to medians, and formats them as Markdown tables.
+//! Computes the median results over all benchmark rounds, and formats them as Markdown tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,12 +32,12 @@ impl Medians {
     }
 }
 
-/// One line of a table or plot.
+/// The results of one system for different numbers of clients, shown as one table row or as one curve in a plot.
 #[derive(Clone, Debug, Serialize)]
 pub struct Series {
-    /// The label of the line.
+    /// The label of this series in tables and plots.
     pub name: String,
-    /// The medians by number of clients.
+    /// The median results, keyed by the number of clients.
     pub cells: BTreeMap<usize, Medians>,
 }
 
@@ -57,17 +57,17 @@ impl Series {
 }
 
 /// Returns Markdown tables of throughput, latency and CPU time, with one column per number of clients.
-pub fn tables(series: &[Series]) -> String {
-    let throughput = table("commits/s (median ms)", series, |cell| {
+pub fn format_tables(series: &[Series]) -> String {
+    let throughput = format_table("commits/s (median ms)", series, |cell| {
         format!(
             "{} ({})",
             format_thousands(cell.commits_per_s),
             format_ms(cell.median_us)
         )
     });
-    let p99 = table("p99 ms", series, |cell| format_ms(cell.p99_us));
+    let p99 = format_table("p99 ms", series, |cell| format_ms(cell.p99_us));
     let title = "CPU µs per commit, with the clients (without them); errors";
-    let cpu = table(title, series, |cell| {
+    let cpu = format_table(title, series, |cell| {
         let mut text = format!("{:.1}", cell.cpu_us);
         text.extend(cell.servers_cpu_us.map(|us| format!(" ({us:.1})")));
         text.extend((cell.errors > 0).then(|| format!("; {} errors", cell.errors)));
@@ -76,7 +76,7 @@ pub fn tables(series: &[Series]) -> String {
     format!("\n{throughput}\n\n{p99}\n\n{cpu}\n")
 }
 
-fn table(title: &str, series: &[Series], format_cell: fn(&Medians) -> String) -> String {
+fn format_table(title: &str, series: &[Series], format_cell: fn(&Medians) -> String) -> String {
     let columns: BTreeSet<_> = series.iter().flat_map(|line| line.cells.keys()).collect();
     let mut text = format!("| {title}, clients: |");
     text.extend(columns.iter().map(|clients| format!(" {clients} |")));
@@ -118,7 +118,7 @@ mod tests {
             (row.measured.median_us, row.measured.errors) = (1_500, 1);
             row
         });
-        let text = tables(&[
+        let text = format_tables(&[
             Series::new("all", rows.iter()),
             Series::new("first", rows[..1].iter()),
         ]);

@@ -1,4 +1,5 @@
-//! The results of the clients: a latency histogram, counts and the first error.
+//! Records the responses that benchmark clients receive: a latency histogram, success and error counts, and the first
+//! error message.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use hdrhistogram::Histogram;
 
 use crate::{Measurement, Workload};
 
-/// An open-loop workload counts as sustained if it reaches this fraction of the requested rate.
+/// A fixed-rate (open-loop) workload counts as sustained if it reaches this fraction of the requested rate.
 const MIN_RATE_FRACTION: f64 = 0.99;
 
 /// The measurement window: the period in which responses are counted. It is fixed before the clients start.
@@ -40,8 +41,8 @@ pub struct Responses {
     /// Latencies from 1 µs to two minutes, with three significant digits.
     latencies: Histogram<u64>,
     successes_in_window: u64,
-    successes: u64,
-    errors: u64,
+    success_count: u64,
+    error_count: u64,
     first_error: Option<String>,
 }
 
@@ -52,8 +53,8 @@ impl Responses {
             latencies: Histogram::new_with_bounds(1, 120_000_000, 3)
                 .context("cannot create a histogram")?,
             successes_in_window: 0,
-            successes: 0,
-            errors: 0,
+            success_count: 0,
+            error_count: 0,
             first_error: None,
         })
     }
@@ -61,11 +62,12 @@ impl Responses {
     /// Counts successful responses.
     #[inline]
     pub fn record_successes(&mut self, count: u64, in_window: bool) {
-        self.successes += count;
+        self.success_count += count;
         self.successes_in_window += if in_window { count } else { 0 };
     }
 
-    /// Records the latency of `count` requests, capped at two minutes. Proposals time out before that.
+    /// Records the same latency for `count` requests. The latency is capped at two minutes, which is longer than a
+    /// proposal's timeout.
     #[inline]
     pub fn record_latency(&mut self, count: u64, latency: Duration) {
         let us = latency.as_micros().max(1) as u64;
@@ -87,7 +89,7 @@ impl Responses {
 
     /// Counts a failed request. Only the first error message is kept.
     pub fn record_error(&mut self, error: String) {
-        self.errors += 1;
+        self.error_count += 1;
         self.first_error.get_or_insert(error);
     }
 
@@ -97,8 +99,8 @@ impl Responses {
             .add(&other.latencies)
             .context("cannot merge histograms with different bounds")?;
         self.successes_in_window += other.successes_in_window;
-        self.successes += other.successes;
-        self.errors += other.errors;
+        self.success_count += other.success_count;
+        self.error_count += other.error_count;
         self.first_error = self.first_error.take().or(other.first_error.clone());
         Ok(())
     }
@@ -112,7 +114,7 @@ impl Responses {
         });
         Measurement {
             commits: self.successes_in_window,
-            commits_in_all: self.successes,
+            commits_in_all: self.success_count,
             seconds,
             mean_us: self.latencies.mean(),
             median_us: at(0.5),
@@ -121,7 +123,7 @@ impl Responses {
             p999_us: at(0.999),
             max_us: self.latencies.max(),
             held,
-            errors: self.errors,
+            errors: self.error_count,
             first_error: self.first_error.clone(),
         }
     }
@@ -131,7 +133,7 @@ impl Responses {
 mod tests {
     use super::*;
 
-    fn responses(latencies: impl IntoIterator<Item = u64>) -> Responses {
+    fn responses_with_latencies(latencies: impl IntoIterator<Item = u64>) -> Responses {
         let mut responses = Responses::new().unwrap();
         for us in latencies {
             responses.record(Ok(1), Duration::from_micros(us), true);
@@ -141,9 +143,10 @@ mod tests {
 
     #[test]
     fn percentiles_cover_all_merged_responses() {
-        // One fast thread and one slow one, so that averaging their percentiles would give a wrong result.
-        let mut both = responses(1..=900);
-        both.merge(&responses((1..=100).map(|n| 10_000 + n)))
+        // The test merges the responses of a fast and a slow thread. Averaging their percentiles would give a wrong
+        // result.
+        let mut both = responses_with_latencies(1..=900);
+        both.merge(&responses_with_latencies((1..=100).map(|n| 10_000 + n)))
             .unwrap();
         let measured = both.summarize(Duration::from_secs(2), None);
         let near = |value: u64, wanted: u64| value.abs_diff(wanted) * 1_000 <= wanted;
@@ -156,9 +159,9 @@ mod tests {
 
     #[test]
     fn the_first_error_is_kept_and_all_are_counted() {
-        let mut first = responses([]);
+        let mut first = responses_with_latencies([]);
         first.record_error("one".into());
-        let mut second = responses([]);
+        let mut second = responses_with_latencies([]);
         second.record_error("two".into());
         second.record_error("three".into());
         first.merge(&second).unwrap();
@@ -168,8 +171,8 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_sustained_from_99_percent() {
-        let responses = responses(std::iter::repeat_n(5, 990));
+    fn reaching_99_percent_of_the_rate_counts_as_sustained() {
+        let responses = responses_with_latencies(std::iter::repeat_n(5, 990));
         let held = |rate| responses.summarize(Duration::from_secs(1), rate).held;
         assert!(held(None));
         assert!(held(Some(1_000)));

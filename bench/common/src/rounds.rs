@@ -1,4 +1,5 @@
-//! The runner: measures each group once per round, and saves the results so that an interrupted run can resume.
+//! Runs a benchmark in several rounds. Runs each group of measurements once per round, and saves the results so that an
+//! interrupted run can resume.
 //!
 //! Invariants:
 //! - Groups never run concurrently.
@@ -19,13 +20,13 @@ use crate::{Row, current_executable};
 /// The results of one group in one round. A group is a list of measurements on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
-    /// The round, counted from 0. [`Rounds::run`] sets it.
+    /// The number of the benchmark round, starting at 0. [`Rounds::run`] sets this field.
     pub round: usize,
-    /// The name of the group. [`Rounds::run`] sets it.
+    /// The name of the group of measurements. [`Rounds::run`] sets this field.
     pub group: String,
-    /// One row per workload.
+    /// The result of each workload that was measured.
     pub rows: Vec<Row>,
-    /// Other results by name, such as the duration of a restart.
+    /// Additional measured values by name, such as the duration of a restart.
     pub numbers: BTreeMap<String, f64>,
     /// Whether every subscriber received all commands.
     pub delivered: bool,
@@ -35,7 +36,7 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// Returns a successful trial that consists of these rows.
+    /// Creates a successful trial from the results of its workloads.
     pub fn new(rows: Vec<Row>) -> Self {
         Self {
             round: 0,
@@ -48,7 +49,7 @@ impl Trial {
     }
 }
 
-/// The completed trials of a run.
+/// The results of a benchmark run so far: one [`Trial`] for each group of measurements in each round.
 #[derive(Debug, Default)]
 pub struct Rounds {
     /// The file in which the trials are saved, as one line of JSON each.
@@ -75,7 +76,7 @@ impl Rounds {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("cannot read {}", file.display()))?,
         };
-        // If the last line is truncated, its trial is measured again.
+        // If the last line of the file is truncated, the trial on that line is measured again.
         let trials = text
             .lines()
             .map_while(|line| serde_json::from_str(line).ok())
@@ -91,7 +92,7 @@ impl Rounds {
         groups: &[String],
         mut measure: impl FnMut(usize, usize) -> Result<Trial>,
     ) -> Result<()> {
-        println!("{}", Row::COLUMNS);
+        println!("{}", Row::TABLE_HEADER);
         for round in 0..rounds {
             let mut order: Vec<_> = groups.iter().enumerate().collect();
             if round % 2 == 1 {
@@ -99,7 +100,7 @@ impl Rounds {
             }
             for (index, group) in order {
                 println!("round {} of {rounds}, {group}", round + 1);
-                if let Some(saved) = self.find(round, group) {
+                if let Some(saved) = self.find_trial(round, group) {
                     saved.rows.iter().for_each(|row| println!("{row}"));
                     continue;
                 }
@@ -114,7 +115,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// Replaces the whole file, because appending after a truncated line would make the new lines unreadable.
+    /// Saves all trials. The whole file is rewritten, because lines appended after a truncated line would be
+    /// unreadable.
     fn save(&self) -> Result<()> {
         let mut text = String::new();
         for trial in &self.trials {
@@ -126,12 +128,12 @@ impl Rounds {
     }
 
     /// Returns the trial of a group in a round, if it was measured.
-    pub fn find(&self, round: usize, group: &str) -> Option<&Trial> {
+    pub fn find_trial(&self, round: usize, group: &str) -> Option<&Trial> {
         let mut trials = self.trials.iter();
         trials.find(|trial| trial.round == round && trial.group == group)
     }
 
-    /// Returns the rows from all rounds, for every group whose name satisfies `matches`.
+    /// Returns the workload results from all rounds, for every group whose name satisfies `matches`.
     pub fn rows(&self, matches: impl Fn(&str) -> bool) -> impl Iterator<Item = &Row> {
         let trials = self
             .trials
@@ -141,19 +143,19 @@ impl Rounds {
     }
 
     /// Computes `value` for each round, and skips the rounds for which it returns `None`.
-    pub fn per_round(&self, value: impl Fn(usize) -> Option<f64>) -> Vec<f64> {
+    pub fn values_per_round(&self, value: impl Fn(usize) -> Option<f64>) -> Vec<f64> {
         let rounds = self.trials.iter().map(|trial| trial.round + 1).max();
         (0..rounds.unwrap_or(0)).filter_map(value).collect()
     }
 
     /// Deletes the saved trials, so that the next run starts from the beginning.
-    pub fn finish(self) -> Result<()> {
+    pub fn delete_saved_trials(self) -> Result<()> {
         fs::remove_file(&self.file)
             .with_context(|| format!("cannot remove {}", self.file.display()))
     }
 
     /// Adds a trial without saving it, for tests.
-    pub fn insert(&mut self, round: usize, group: &str, rows: Vec<Row>) -> &mut Trial {
+    pub fn insert_trial(&mut self, round: usize, group: &str, rows: Vec<Row>) -> &mut Trial {
         let (index, group) = (self.trials.len(), group.to_owned());
         self.trials.push(Trial {
             round,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use processes::Commands;
+use processes::CommandGenerator;
 use serde::{Deserialize, Serialize};
 
 /// The kind of request that the clients send.
@@ -31,7 +31,7 @@ pub enum ClientLocation {
 }
 
 impl ClientLocation {
-    /// Returns the name used in command-line flags and reported metrics.
+    /// Returns the name of this location in command-line flags and reported metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -46,11 +46,13 @@ impl ClientLocation {
 pub struct Workload {
     /// Whether the clients propose or read.
     pub operation: Operation,
-    /// The number of concurrent clients; 0 in an open loop.
+    /// The number of concurrent clients, or 0 if requests are sent at a fixed rate (an open loop).
     pub clients: usize,
-    /// Requests in flight per client; in an open loop, the limit on the total.
+    /// The number of requests that each client has in flight. For a fixed-rate workload, the limit on all requests in
+    /// flight.
     pub in_flight: usize,
-    /// Requests per second in an open loop; `None` for a closed loop.
+    /// The fixed number of requests per second (an open loop), or `None` if each client waits for its response before
+    /// it sends again (a closed loop).
     pub rate: Option<u64>,
     /// The size of each command in bytes.
     pub payload: usize,
@@ -86,17 +88,17 @@ impl Workload {
     }
 
     /// Returns a generator of the commands to propose.
-    pub fn commands(&self) -> Commands {
-        Commands::new(self.payload, self.compressible)
+    pub fn commands(&self) -> CommandGenerator {
+        CommandGenerator::new(self.payload, self.compressible)
     }
 }
 
-/// The counts and latencies that the clients recorded under one workload. Latencies are in microseconds.
+/// The request counts and latencies that the clients recorded under one workload. Latencies are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measurement {
     /// The number of commits or reads that completed during the measurement, after the warm-up.
     pub commits: u64,
-    /// Commits or reads that completed at any time, including the warm-up.
+    /// The number of commits or reads that completed at any time, including during the warm-up.
     pub commits_in_all: u64,
     /// The duration of the measurement, without the warm-up.
     pub seconds: f64,
@@ -112,32 +114,33 @@ pub struct Measurement {
     pub p999_us: u64,
     /// The highest latency.
     pub max_us: u64,
-    /// Whether an open loop reached at least 99% of its rate. Always true for a closed loop.
+    /// Whether a fixed-rate workload reached at least 99% of its requested rate. Always true for other workloads.
     pub held: bool,
-    /// Requests that failed, including those of the warm-up.
+    /// The number of requests that failed, including during the warm-up.
     pub errors: u64,
     /// The error message of the first request that failed.
     pub first_error: Option<String>,
 }
 
-/// The result of one workload on one system. It is displayed as a table row under [`Row::COLUMNS`].
+/// The result of one workload on one system. It is displayed as a table row under [`Row::TABLE_HEADER`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Whether the clients proposed or read.
     pub operation: Operation,
     /// The process in which the clients ran.
     pub at: ClientLocation,
-    /// The number of concurrent clients; 0 in an open loop.
+    /// The number of concurrent clients, or 0 if requests were sent at a fixed rate (an open loop).
     pub clients: usize,
-    /// Requests in flight per client; in an open loop, the limit on the total.
+    /// The number of requests that each client had in flight. For a fixed-rate workload, the limit on all requests in
+    /// flight.
     pub in_flight: usize,
-    /// The requested rate per second of an open loop.
+    /// The requested number of requests per second, if the workload had a fixed rate.
     pub rate: Option<u64>,
     /// The size of each command in bytes.
     pub payload: usize,
     /// Commits or reads per second.
     pub commits_per_s: u64,
-    /// The CPU time per commit of all nodes and clients.
+    /// The CPU time that all nodes and clients together used per commit, in microseconds.
     pub cpu_us_per_commit: f64,
     /// The average number of CPU cores that unrelated processes used.
     pub foreign_cores: f64,
@@ -158,26 +161,27 @@ pub struct ProcessCost {
     pub leads: bool,
     /// Whether the clients run in this process.
     pub clients: bool,
-    /// User and system CPU time.
+    /// The user and system CPU time per commit, in microseconds.
     pub cpu_us_per_commit: f64,
-    /// Context switches because a thread blocked.
+    /// The number of context switches per commit that happened because a thread blocked.
     pub voluntary_switches_per_commit: f64,
-    /// Context switches because a thread was preempted.
+    /// The number of context switches per commit that happened because a thread was preempted.
     pub involuntary_switches_per_commit: f64,
-    /// Batches that were written to the log and synced.
+    /// The number of log syncs per commit. Each batch of writes is synced once.
     pub syncs_per_commit: f64,
-    /// Log writes before they were merged into batches.
+    /// The number of log writes per commit, counted before the writes are merged into batches.
     pub writes_per_commit: f64,
-    /// Bytes written to disk.
+    /// The number of bytes written to disk per commit.
     pub disk_bytes_per_commit: f64,
 }
 
 impl Row {
-    /// The heading of a table of rows.
-    pub const COLUMNS: &str = "   clients  payload     per s   median ms      p90      p99    p99.9      max   CPU µs   \
+    /// The header line of the results table, with the name of each column.
+    pub const TABLE_HEADER: &str = "   clients  payload     per s   median ms      p90      p99    p99.9      max   CPU µs   \
                                foreign   stolen   errors";
 
-    /// Returns the CPU time per commit without the clients, or `None` if they share the leader's process.
+    /// Returns the CPU time per commit that the servers used, excluding the clients. Returns `None` if the clients run
+    /// in the leader's process.
     pub fn servers_cpu_us(&self) -> Option<f64> {
         let embedded = self.processes.iter().any(|cost| cost.clients && cost.leads);
         let servers = self.processes.iter().filter(|cost| !cost.clients);
@@ -185,7 +189,7 @@ impl Row {
     }
 
     /// Returns the fraction of this machine's CPU that other processes and virtual machines used.
-    pub fn foreign_share(&self) -> f64 {
+    pub fn unrelated_cpu_share(&self) -> f64 {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         (self.foreign_cores + self.stolen_cores) / cores as f64
     }

@@ -14,36 +14,40 @@ use crate::{ClientLocation, Measurement, ProcessCost, Row, Workload};
 /// The cumulative resource usage of the measured processes and of the machine, at one moment.
 #[derive(Debug)]
 pub struct UsageSample {
-    at: Instant,
-    /// Busy time of all processes on the machine.
+    taken_at: Instant,
+    /// The total CPU time that all processes on the machine have used, in microseconds.
     busy_us: u64,
-    /// Time that the hypervisor gave to other virtual machines.
-    stolen_us: u64,
-    /// CPU time of the calling process; 0 if it is one of the measured processes.
-    observer_us: u64,
+    /// The CPU time that the hypervisor gave to other virtual machines, in microseconds.
+    steal_time_us: u64,
+    /// The CPU time of the process that takes the sample, or 0 if that process is itself one of the measured processes.
+    sampler_cpu_us: u64,
     processes: Vec<ProcessUsage>,
 }
 
 impl UsageSample {
     /// Reads the usage of the processes `pids`. The calling process is never counted as an unrelated process.
     pub fn take(pids: &[u32]) -> Result<Self> {
-        let at = Instant::now();
-        let machine = parse_machine_cpu(&read("/proc/stat")?);
-        let (busy_us, stolen_us) = machine.context("/proc/stat has an unexpected format")?;
+        let taken_at = Instant::now();
+        let machine = parse_machine_cpu(&read_proc_file("/proc/stat")?);
+        let (busy_us, steal_time_us) = machine.context("/proc/stat has an unexpected format")?;
         let own = std::process::id();
         let processes = pids.iter().map(|pid| ProcessUsage::read(*pid));
         Ok(Self {
-            at,
+            taken_at,
             busy_us,
-            stolen_us,
-            observer_us: if pids.contains(&own) { 0 } else { cpu_us(own)? },
+            steal_time_us,
+            sampler_cpu_us: if pids.contains(&own) {
+                0
+            } else {
+                process_cpu_us(own)?
+            },
             processes: processes.collect::<Result<_>>()?,
         })
     }
 
-    /// Builds the row of a measurement that ran from this sample to `end`. The processes are listed in the order passed
-    /// to [`take`](Self::take). The caller fills in their names, roles and log writes.
-    pub fn row(
+    /// Computes the result of a measurement that ran from this sample to the sample `end`. The processes are listed in
+    /// the order passed to [`take`](Self::take). The caller fills in their names, roles and log writes.
+    pub fn build_row(
         &self,
         end: &Self,
         at: ClientLocation,
@@ -74,8 +78,8 @@ impl UsageSample {
             .map(cost)
             .collect();
         let cpu_us_per_commit: f64 = processes.iter().map(|cost| cost.cpu_us_per_commit).sum();
-        let own_us = cpu_us_per_commit * commits + growth(self.observer_us, end.observer_us);
-        let elapsed_us = (end.at - self.at).as_secs_f64() * 1e6;
+        let own_us = cpu_us_per_commit * commits + growth(self.sampler_cpu_us, end.sampler_cpu_us);
+        let elapsed_us = (end.taken_at - self.taken_at).as_secs_f64() * 1e6;
         Row {
             operation: workload.operation,
             at,
@@ -86,7 +90,7 @@ impl UsageSample {
             commits_per_s: (measured.commits as f64 / measured.seconds) as u64,
             cpu_us_per_commit,
             foreign_cores: (growth(self.busy_us, end.busy_us) - own_us).max(0.0) / elapsed_us,
-            stolen_cores: growth(self.stolen_us, end.stolen_us) / elapsed_us,
+            stolen_cores: growth(self.steal_time_us, end.steal_time_us) / elapsed_us,
             processes,
             measured,
         }
@@ -109,8 +113,8 @@ struct ProcessUsage {
 impl ProcessUsage {
     fn read(pid: u32) -> Result<Self> {
         let mut usage = Self {
-            cpu_us: cpu_us(pid)?,
-            disk_bytes_written: proc_field(&format!("/proc/{pid}/io"), "write_bytes:")?,
+            cpu_us: process_cpu_us(pid)?,
+            disk_bytes_written: read_proc_field(&format!("/proc/{pid}/io"), "write_bytes:")?,
             ..Self::default()
         };
         // The status file of the process counts only the context switches of the main thread.
@@ -127,7 +131,7 @@ impl ProcessUsage {
     }
 }
 
-/// Returns the busy and the stolen time in /proc/stat, in microseconds.
+/// Parses /proc/stat, and returns the machine's busy CPU time and its steal time, in microseconds.
 fn parse_machine_cpu(stat: &str) -> Option<(u64, u64)> {
     let fields = stat
         .lines()
@@ -145,9 +149,9 @@ fn parse_machine_cpu(stat: &str) -> Option<(u64, u64)> {
 }
 
 /// Returns the user and system time that a process has used so far.
-fn cpu_us(pid: u32) -> Result<u64> {
+fn process_cpu_us(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
-    let ticks = parse_process_ticks(&read(&path)?);
+    let ticks = parse_process_ticks(&read_proc_file(&path)?);
     ticks
         .map(ticks_to_us)
         .with_context(|| format!("{path} has an unexpected format"))
@@ -167,8 +171,9 @@ fn ticks_to_us(ticks: u64) -> u64 {
 }
 
 /// Returns the number on the line that starts with `name` in a file such as /proc/self/status.
-pub fn proc_field(path: &str, name: &str) -> Result<u64> {
-    parse_field(&read(path)?, name).with_context(|| format!("{path} does not contain {name}"))
+pub fn read_proc_field(path: &str, name: &str) -> Result<u64> {
+    parse_field(&read_proc_file(path)?, name)
+        .with_context(|| format!("{path} does not contain {name}"))
 }
 
 fn parse_field(text: &str, name: &str) -> Option<u64> {
@@ -176,7 +181,7 @@ fn parse_field(text: &str, name: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse().ok()
 }
 
-fn read(path: &str) -> Result<String> {
+fn read_proc_file(path: &str) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
 }
 
@@ -205,14 +210,14 @@ mod tests {
         let pids = [std::process::id()];
         let start = UsageSample::take(&pids).unwrap();
         // Other processes may get most of the CPU, so the loop is limited by CPU time, not by elapsed time.
-        let used_us = || cpu_us(pids[0]).unwrap() - start.processes[0].cpu_us;
-        while used_us() < 100_000 && start.at.elapsed() < Duration::from_secs(20) {}
+        let used_us = || process_cpu_us(pids[0]).unwrap() - start.processes[0].cpu_us;
+        while used_us() < 100_000 && start.taken_at.elapsed() < Duration::from_secs(20) {}
         std::thread::sleep(Duration::from_millis(5));
         let mut end = UsageSample::take(&pids).unwrap();
         assert!(end.busy_us > start.busy_us && end.processes[0].voluntary_switches >= 1);
         assert!(end.processes[0].cpu_us >= start.processes[0].cpu_us + 100_000);
 
-        end.at = start.at + Duration::from_millis(500);
+        end.taken_at = start.taken_at + Duration::from_millis(500);
         end.busy_us = start.busy_us + 750_000;
         end.processes[0].cpu_us = start.processes[0].cpu_us + 500_000;
         let measured = Measurement {
@@ -220,7 +225,7 @@ mod tests {
             seconds: 0.5,
             ..Measurement::default()
         };
-        let row = start.row(&end, ClientLocation::Leader, Workload::default(), measured);
+        let row = start.build_row(&end, ClientLocation::Leader, Workload::default(), measured);
         assert_eq!((row.commits_per_s, row.cpu_us_per_commit), (2_000, 500.0));
         assert_eq!(row.foreign_cores, 0.5);
     }

@@ -1,4 +1,5 @@
-//! The parent's handle to a child process: sends requests and waits for each response with a timeout.
+//! The benchmark's handle to a child process that runs nodes. It sends requests to the child, and waits for each
+//! response with a timeout.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -18,9 +19,9 @@ use crate::protocol::{NodeState, Request, Response, WriteCounts};
 pub(crate) struct Child {
     pub(crate) name: String,
     arguments: Vec<String>,
-    folder: PathBuf,
+    log_folder: PathBuf,
     process: Process,
-    input: ChildStdin,
+    stdin: ChildStdin,
     responses: mpsc::Receiver<Response>,
 }
 
@@ -32,7 +33,7 @@ impl Child {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let log = folder.join(format!("{name}.log"));
         let process = Process::logging_to(&log, name, command)?;
-        let (input, output) = (process.stdin()?, process.stdout()?);
+        let (stdin, output) = (process.stdin()?, process.stdout()?);
         let (sender, responses) = mpsc::channel();
         thread::spawn(move || {
             // A line that is not a response is treated as the end of the output.
@@ -46,9 +47,9 @@ impl Child {
         Ok(Self {
             name: name.to_owned(),
             arguments: arguments.to_vec(),
-            folder: folder.to_path_buf(),
+            log_folder: folder.to_path_buf(),
             process,
-            input,
+            stdin,
             responses,
         })
     }
@@ -57,7 +58,7 @@ impl Child {
     pub(crate) fn restart(&mut self) -> Result<()> {
         self.process.signal(Signal::KILL);
         self.process.wait(Duration::from_secs(10))?;
-        *self = Self::start(&self.name, &self.arguments, &self.folder)?;
+        *self = Self::start(&self.name, &self.arguments, &self.log_folder)?;
         Ok(())
     }
 
@@ -67,9 +68,9 @@ impl Child {
 
     pub(crate) fn send(&mut self, request: Request) -> Result<()> {
         let line = serde_json::to_string(&request)? + "\n";
-        self.input
+        self.stdin
             .write_all(line.as_bytes())
-            .map_err(|error| self.error(&format!("does not accept requests: {error}")))
+            .map_err(|error| self.error_with_log(&format!("does not accept requests: {error}")))
     }
 
     /// Waits for the next response. [`Response::Failed`] is returned as an error.
@@ -78,14 +79,14 @@ impl Child {
             Ok(Response::Failed(why)) => bail!("{}: {why}", self.name),
             Ok(response) => Ok(response),
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                Err(self.error(&format!("did not answer in {timeout:?}")))
+                Err(self.error_with_log(&format!("did not answer in {timeout:?}")))
             }
-            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.error("has exited")),
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(self.error_with_log("has exited")),
         }
     }
 
     /// Returns the state of each node in the process.
-    pub(crate) fn states(&mut self) -> Result<Vec<NodeState>> {
+    pub(crate) fn node_states(&mut self) -> Result<Vec<NodeState>> {
         self.send(Request::States)?;
         // A child that has just started responds only after it has opened its log.
         match self.receive(Duration::from_secs(60))? {
@@ -111,7 +112,7 @@ impl Child {
     }
 
     /// Returns an error that includes the last lines of the child's log.
-    fn error(&self, why: &str) -> anyhow::Error {
+    fn error_with_log(&self, why: &str) -> anyhow::Error {
         anyhow!(self.process.error_with_log(why))
     }
 }

@@ -14,20 +14,20 @@ use anyhow::{Result, anyhow};
 use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
-use processes::Commands;
+use processes::CommandGenerator;
 use raft_actor::{Propose, RaftActor, ReadIndex};
 
 /// Runs `workload` on new threads, and blocks until all requests have completed.
 pub(crate) fn run_on_threads(
     raft: &Addr<RaftActor>,
     workload: Workload,
-    commands: Commands,
+    commands: CommandGenerator,
     window: MeasurementWindow,
 ) -> Result<Responses> {
     let raft = raft.clone();
     let send = move || send_request(&raft, workload.operation, &commands);
     if let Some(rate) = workload.rate {
-        return open::run(send, rate, workload.in_flight, window);
+        return open::run_open_loop(send, rate, workload.in_flight, window);
     }
     // A client with several requests in flight is equivalent to several clients with one each.
     let clients = workload.concurrency();
@@ -41,7 +41,9 @@ pub(crate) fn run_on_threads(
             .enable_time()
             .build()?;
         let thread = thread::Builder::new().name(format!("clients-{number}"));
-        threads.push(thread.spawn(move || runtime.block_on(closed::run(send, share, window)))?);
+        threads.push(
+            thread.spawn(move || runtime.block_on(closed::run_closed_loop(send, share, window)))?,
+        );
     }
     let mut all = Responses::new()?;
     for thread in threads {
@@ -57,26 +59,26 @@ pub(crate) fn run_on_threads(
 pub(crate) async fn run_on_this_thread(
     raft: Addr<RaftActor>,
     workload: Workload,
-    commands: Commands,
+    commands: CommandGenerator,
     window: MeasurementWindow,
 ) -> Result<Responses> {
     let send = || send_request(&raft, workload.operation, &commands);
-    closed::run(send, workload.concurrency(), window).await
+    closed::run_closed_loop(send, workload.concurrency(), window).await
 }
 
 /// Sends a request immediately, and returns a future for its outcome.
 fn send_request(
     raft: &Addr<RaftActor>,
     operation: Operation,
-    commands: &Commands,
+    commands: &CommandGenerator,
 ) -> impl Future<Output = Result<(), String>> + Send + use<> {
     match operation {
-        Operation::Propose => Either::Left(raft.send(Propose::new(commands.next())).map(outcome)),
-        Operation::Read => Either::Right(raft.send(ReadIndex::new()).map(outcome)),
+        Operation::Propose => Either::Left(raft.send(Propose::new(commands.next())).map(flatten)),
+        Operation::Read => Either::Right(raft.send(ReadIndex::new()).map(flatten)),
     }
 }
 
-fn outcome<T, E: ToString>(response: Result<Result<T, E>, MailboxError>) -> Result<(), String> {
+fn flatten<T, E: ToString>(response: Result<Result<T, E>, MailboxError>) -> Result<(), String> {
     let response = response.map_err(|error| error.to_string())?;
     response.map(drop).map_err(|error| error.to_string())
 }

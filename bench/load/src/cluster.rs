@@ -21,19 +21,20 @@ pub(crate) const MIN_CLIENTS_FOR_FOLLOWER_THREAD: usize = 64;
 pub(crate) const MIN_CLIENTS_FOR_LEADER_THREAD: usize = 1_024;
 /// Up to this many proposals in flight, syncing the log on the node's thread is faster than waking a storage thread.
 pub(crate) const MAX_CLIENTS_FOR_INLINE_SYNC: usize = 16;
-/// After this many bytes, RocksDB reuses its log files, and segments have their full size.
+/// The number of bytes to write during the warm-up. After that, RocksDB reuses its log files, and the segment store's
+/// files have their full size.
 const WARM_UP_BYTES: u64 = 100 << 20;
 
 /// Which nodes of a single-process cluster apply and deliver entries on a second thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum SecondThread {
+pub(crate) enum SecondThreadUse {
     None,
     Followers,
     All,
 }
 
-impl SecondThread {
+impl SecondThreadUse {
     /// Returns the fastest choice for this workload. Waking a second thread pays off only if it has enough work.
     fn for_workload(workload: &Workload) -> Self {
         match workload.concurrency() {
@@ -43,7 +44,7 @@ impl SecondThread {
         }
     }
 
-    /// Returns the value for `--apart`.
+    /// Returns the name of this choice, as the `--apart` command-line flag expects it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -56,24 +57,25 @@ impl SecondThread {
 /// The nodes of a cluster and their settings. The field names appear in the JSON report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Setup {
-    /// The log store, unless the logs are in memory.
+    /// The kind of log store. It is ignored if the logs are in memory.
     #[serde(serialize_with = "serialize_store")]
     pub(crate) store: StoreKind,
     /// The number of voters.
     pub(crate) nodes: usize,
-    /// Whether a learner runs in an additional process, for the clients.
+    /// Whether the clients run in an additional process, whose node joins the cluster as a learner.
     pub(crate) outside: bool,
     /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
-    /// With `memory`, which nodes apply entries on a second thread. If `None`, this depends on the workload.
-    pub(crate) apart: Option<SecondThread>,
+    /// Which nodes of a single-process cluster apply entries on a second thread. If `None`, the workload decides.
+    pub(crate) apart: Option<SecondThreadUse>,
     /// Whether the nodes use TLS.
     pub(crate) tls: bool,
     /// The number of subscribers per node.
     pub(crate) subscribers: usize,
-    /// Whether the nodes run a state machine. Snapshots are then disabled.
+    /// Whether the nodes run a state machine that counts commands. Snapshots are then disabled.
     pub(crate) tally: bool,
-    /// Whether each node runs on the thread of its clients and subscribers. This is implied by `memory`.
+    /// Whether each node runs on the same thread as its clients and subscribers. This is always the case if `memory` is
+    /// set.
     pub(crate) here: bool,
     /// Whether each node syncs its log on the thread that it runs on. If `None`, this depends on the workload.
     pub(crate) sync_inline: Option<bool>,
@@ -99,7 +101,9 @@ impl Setup {
 
     /// Returns a copy of this setup in which the workload-dependent settings are filled in.
     pub(crate) fn for_workload(&self, workload: &Workload) -> Self {
-        let apart = self.apart.unwrap_or(SecondThread::for_workload(workload));
+        let apart = self
+            .apart
+            .unwrap_or(SecondThreadUse::for_workload(workload));
         let closed_loop = workload.operation == Operation::Propose && workload.rate.is_none();
         let is_light = closed_loop && workload.concurrency() <= MAX_CLIENTS_FOR_INLINE_SYNC;
         let inline = self.sync_inline.unwrap_or(self.here && is_light);
@@ -116,7 +120,7 @@ impl Setup {
 pub(crate) struct Cluster {
     pub(crate) setup: Setup,
     /// The number of proposals that clients have seen succeed.
-    pub(crate) committed: u64,
+    pub(crate) committed_count: u64,
     children: Vec<Child>,
     folder: TempDir,
 }
@@ -128,7 +132,7 @@ impl Cluster {
             .with_context(|| format!("cannot create a folder in {}", data.display()))?;
         let mut cluster = Self {
             setup,
-            committed: 0,
+            committed_count: 0,
             children: Vec::new(),
             folder,
         };
@@ -152,7 +156,7 @@ impl Cluster {
             format!("--subscribers={}", setup.subscribers),
             format!(
                 "--apart={}",
-                setup.apart.unwrap_or(SecondThread::None).name()
+                setup.apart.unwrap_or(SecondThreadUse::None).name()
             ),
         ];
         arguments.extend((1..=setup.nodes).map(|id| format!("--addresses=memory/bench:{id}")));
@@ -219,22 +223,22 @@ impl Cluster {
     /// Runs `workload` with the clients in the process given by `at`, and measures throughput, latency and resource usage.
     pub(crate) fn measure(&mut self, at: ClientLocation, workload: Workload) -> Result<Row> {
         let states = self.wait_for_leader()?;
-        let (child, node) = self.locate(at, &states)?;
+        let (child, node) = self.find_node(at, &states)?;
         let timeout = workload.duration() + Duration::from_secs(30);
         self.children[child].send(Request::Measure {
             node,
             load: workload,
         })?;
-        let (start, counts_at_start) = self.sample_at_boundary(child, timeout)?;
-        let (end, counts_at_end) = self.sample_at_boundary(child, timeout)?;
+        let (start, counts_at_start) = self.sample_at_window_boundary(child, timeout)?;
+        let (end, counts_at_end) = self.sample_at_window_boundary(child, timeout)?;
         let Response::Measured(measured) = self.children[child].receive(timeout)? else {
             bail!("no measurement was received")
         };
         if workload.operation == Operation::Propose {
-            self.committed += measured.commits_in_all;
+            self.committed_count += measured.commits_in_all;
         }
         let commits = measured.commits.max(1) as f64;
-        let mut row = start.row(&end, at, workload, measured);
+        let mut row = start.build_row(&end, at, workload, measured);
         for (index, cost) in row.processes.iter_mut().enumerate() {
             let (before, after) = (counts_at_start[index], counts_at_end[index]);
             cost.process = self.children[index].name.clone();
@@ -246,8 +250,9 @@ impl Cluster {
         Ok(row)
     }
 
-    /// Waits until the child at index `measuring` starts or ends its measurement, and then samples all children.
-    fn sample_at_boundary(
+    /// Waits until the child process at index `measuring`, which runs the clients, starts or ends its measurement. Then
+    /// reads the resource usage and write counts of all child processes.
+    fn sample_at_window_boundary(
         &mut self,
         measuring: usize,
         timeout: Duration,
@@ -259,7 +264,8 @@ impl Cluster {
         let usage = UsageSample::take(&Vec::from_iter(self.children.iter().map(Child::pid)))?;
         let mut counts = Vec::new();
         for (index, child) in self.children.iter_mut().enumerate() {
-            // The child that runs the clients cannot handle requests now. It sends its counts unasked.
+            // The child process that runs the clients cannot handle requests now, so it sends its write counts without
+            // a request.
             if index != measuring {
                 child.send(Request::WriteCounts)?;
             }
@@ -268,32 +274,32 @@ impl Cluster {
         Ok((usage, counts))
     }
 
-    /// Proposes until the stores have reached their steady state.
+    /// Proposes commands until the log stores have reached their steady-state performance.
     pub(crate) fn warm_up(&mut self) -> Result<()> {
         if self.setup.memory {
             return Ok(());
         }
         let workload = Workload::proposals(32, 16 << 10, 250);
-        self.fill(
-            self.committed + WARM_UP_BYTES / workload.payload as u64,
+        self.fill_log(
+            self.committed_count + WARM_UP_BYTES / workload.payload as u64,
             workload,
         )
     }
 
     /// Repeats `workload`, without its warm-up, until at least `commands` commands are committed in total.
-    pub(crate) fn fill(&mut self, commands: u64, mut workload: Workload) -> Result<()> {
+    pub(crate) fn fill_log(&mut self, commands: u64, mut workload: Workload) -> Result<()> {
         workload.warm_up_ms = 0;
-        while self.committed < commands {
+        while self.committed_count < commands {
             self.measure(ClientLocation::Leader, workload)?;
         }
         Ok(())
     }
 
     /// Replays the whole log to a new subscriber on a follower, and returns the duration in seconds.
-    pub(crate) fn replay(&mut self) -> Result<f64> {
+    pub(crate) fn measure_replay(&mut self) -> Result<f64> {
         let states = self.wait_for_leader()?;
-        let (child, node) = self.locate(ClientLocation::Follower, &states)?;
-        let commands = self.committed;
+        let (child, node) = self.find_node(ClientLocation::Follower, &states)?;
+        let commands = self.committed_count;
         self.children[child].send(Request::Replay { node, commands })?;
         match self.children[child].receive(Duration::from_secs(150))? {
             Response::Replayed { seconds } => Ok(seconds),
@@ -305,14 +311,14 @@ impl Cluster {
     /// index of the last entry.
     pub(crate) fn restart_follower(&mut self) -> Result<(Duration, u64)> {
         let states = self.wait_for_leader()?;
-        let (child, node) = self.locate(ClientLocation::Follower, &states)?;
+        let (child, node) = self.find_node(ClientLocation::Follower, &states)?;
         let applied = states.iter().flatten().map(|state| state.applied).max();
         let applied = applied.context("no node")?;
         let child = &mut self.children[child];
         let start = Instant::now();
         child.restart()?;
         loop {
-            let state = *child.states()?.get(node).context("no such node")?;
+            let state = *child.node_states()?.get(node).context("no such node")?;
             if state.running && state.applied >= applied {
                 return Ok((start.elapsed(), applied));
             }
@@ -325,9 +331,9 @@ impl Cluster {
         }
     }
 
-    /// Finds the node that serves clients placed `at`. Returns the index of its child process, and the node's index
-    /// within that process.
-    fn locate(&self, at: ClientLocation, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
+    /// Finds the node that the clients use at the location `at`. Returns the index of the node's child process, and the
+    /// node's index within that process.
+    fn find_node(&self, at: ClientLocation, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
         let voters = self.setup.nodes as u64;
         let matches = |state: &NodeState| match at {
             ClientLocation::Leader => state.is_leader,
@@ -344,9 +350,9 @@ impl Cluster {
     pub(crate) fn wait_for_deliveries(&mut self) -> Result<bool> {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let states = self.states()?.concat();
+            let states = self.node_states()?.concat();
             let counts: Vec<_> = states.iter().filter_map(|state| state.delivered).collect();
-            let committed = self.committed;
+            let committed = self.committed_count;
             if counts
                 .iter()
                 .all(|count| *count == counts[0] && *count >= committed)
@@ -367,7 +373,7 @@ impl Cluster {
     fn wait_for_leader(&mut self) -> Result<Vec<Vec<NodeState>>> {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let states = self.states()?;
+            let states = self.node_states()?;
             let all = || states.iter().flatten();
             if let Some(leader) = all().find(|state| state.is_leader)
                 && all().all(|state| {
@@ -384,13 +390,13 @@ impl Cluster {
         }
     }
 
-    fn states(&mut self) -> Result<Vec<Vec<NodeState>>> {
-        self.children.iter_mut().map(Child::states).collect()
+    fn node_states(&mut self) -> Result<Vec<Vec<NodeState>>> {
+        self.children.iter_mut().map(Child::node_states).collect()
     }
 
     /// Shuts all nodes down cleanly.
     pub(crate) fn stop(self) -> Result<()> {
-        // The learner stops first, while the voters still have a majority.
+        // Stop the child processes in reverse order, so that the learner stops while the voters still have a majority.
         self.children.into_iter().rev().try_for_each(Child::stop)
     }
 }

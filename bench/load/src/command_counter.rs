@@ -9,23 +9,23 @@ use raft_actor::{
 
 #[derive(Debug, Default)]
 pub(crate) struct CommandCounter {
-    commands: u64,
-    bytes: u64,
+    command_count: u64,
+    total_bytes: u64,
 }
 
 impl BytesStateMachine for CommandCounter {
     fn apply(&mut self, _: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        self.commands += 1;
-        self.bytes += command.len() as u64;
+        self.command_count += 1;
+        self.total_bytes += command.len() as u64;
         Ok(Bytes::new())
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot((self.commands, self.bytes))
+        write_snapshot((self.command_count, self.total_bytes))
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        (self.commands, self.bytes) = read_snapshot(from)?;
+        (self.command_count, self.total_bytes) = read_snapshot(from)?;
         Ok(())
     }
 }

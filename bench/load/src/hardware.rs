@@ -14,11 +14,11 @@ use bench_common::median;
 use rustix::event::{PollFd, PollFlags, poll};
 
 /// The number of logs that are written concurrently, one per node.
-const WRITERS: usize = 3;
+const WRITER_COUNT: usize = 3;
 /// The size of a log record and of a network message.
 const MESSAGE_BYTES: usize = 256;
 /// The measurement fails if a response takes longer than this.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Median latencies of the disk and the network, in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct HardwareLatency {
     /// The round-trip time of a message to another thread over loopback TCP.
     pub(crate) round_trip_us: f64,
     /// The time from sending a message to two followers until the leader and one follower have synced it.
-    pub(crate) quorum_us: f64,
+    pub(crate) quorum_write_us: f64,
 }
 
 impl HardwareLatency {
@@ -36,31 +36,33 @@ impl HardwareLatency {
     pub(crate) fn measure(data: &Path, time: Duration) -> Result<Self> {
         let folder = tempfile::TempDir::with_prefix_in("bench-hardware-", data)?;
         Ok(Self {
-            fdatasync_us: fdatasync_us(folder.path(), time).context("cannot measure fdatasync")?,
-            round_trip_us: round_trip_us(time).context("cannot measure a round trip")?,
-            quorum_us: quorum_us(folder.path(), time).context("cannot measure a quorum")?,
+            fdatasync_us: measure_fdatasync_us(folder.path(), time)
+                .context("cannot measure fdatasync")?,
+            round_trip_us: measure_round_trip_us(time).context("cannot measure a round trip")?,
+            quorum_write_us: measure_quorum_write_us(folder.path(), time)
+                .context("cannot measure a quorum")?,
         })
     }
 
-    /// Returns the lower bound for a proposal, which must wait for a sync and a round trip.
+    /// Returns the lowest possible latency of a proposal, which must wait for one disk sync and one network round trip.
     pub(crate) fn min_latency_us(&self) -> f64 {
         self.fdatasync_us + self.round_trip_us
     }
 }
 
 /// The fastest possible durable log. It overwrites a zero-filled file, so a sync need not update the file's metadata.
-struct Log {
+struct PreallocatedLog {
     file: File,
     position: u64,
 }
 
-impl Log {
-    const BYTES: u64 = 2 << 20;
+impl PreallocatedLog {
+    const FILE_BYTES: u64 = 2 << 20;
 
     fn create(path: &Path) -> Result<Self> {
         let mut file = File::create(path)?;
         // Write page by page. After larger writes, the kernel caches the file in larger units, which sync more slowly.
-        for _ in 0..Self::BYTES / 4096 {
+        for _ in 0..Self::FILE_BYTES / 4096 {
             file.write_all(&[0; 4096])?;
         }
         file.sync_all()?;
@@ -69,13 +71,14 @@ impl Log {
 
     fn append(&mut self, message: &[u8; MESSAGE_BYTES]) -> std::io::Result<()> {
         self.file.write_all_at(message, self.position)?;
-        self.position = (self.position + MESSAGE_BYTES as u64) % Self::BYTES;
+        self.position = (self.position + MESSAGE_BYTES as u64) % Self::FILE_BYTES;
         self.file.sync_data()
     }
 }
 
-fn fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
-    let logs = (0..WRITERS).map(|number| Log::create(&folder.join(number.to_string())));
+fn measure_fdatasync_us(folder: &Path, time: Duration) -> Result<f64> {
+    let logs =
+        (0..WRITER_COUNT).map(|number| PreallocatedLog::create(&folder.join(number.to_string())));
     let logs = logs.collect::<Result<Vec<_>>>()?;
     let end = Instant::now() + time;
     let writers: Vec<_> = logs
@@ -110,12 +113,12 @@ fn connected_pair() -> Result<(TcpStream, TcpStream)> {
     let (far, _) = listener.accept()?;
     for stream in [&near, &far] {
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     }
     Ok((near, far))
 }
 
-fn round_trip_us(time: Duration) -> Result<f64> {
+fn measure_round_trip_us(time: Duration) -> Result<f64> {
     let (mut near, mut far) = connected_pair()?;
     let echo = thread::spawn(move || -> std::io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
@@ -139,13 +142,14 @@ fn round_trip_us(time: Duration) -> Result<f64> {
     Ok(median_us(times))
 }
 
-/// Measures a minimal leader with two followers. As in a real cluster, the leader does not wait for the slower one.
-fn quorum_us(folder: &Path, time: Duration) -> Result<f64> {
-    let mut own = Log::create(&folder.join("leader"))?;
+/// Measures how long a minimal leader takes to replicate a message to a majority of three nodes. As in a real cluster,
+/// the leader does not wait for the slower follower.
+fn measure_quorum_write_us(folder: &Path, time: Duration) -> Result<f64> {
+    let mut own = PreallocatedLog::create(&folder.join("leader"))?;
     let (mut followers, mut ends) = (Vec::new(), Vec::new());
-    for number in 1..WRITERS {
+    for number in 1..WRITER_COUNT {
         let (near, mut far) = connected_pair()?;
-        let mut log = Log::create(&folder.join(format!("follower-{number}")))?;
+        let mut log = PreallocatedLog::create(&folder.join(format!("follower-{number}")))?;
         followers.push((near, 0));
         ends.push(thread::spawn(move || -> std::io::Result<()> {
             let mut message = [0; MESSAGE_BYTES];
@@ -189,7 +193,7 @@ fn receive_acks(followers: &mut [(TcpStream, usize)]) -> Result<()> {
             .iter()
             .map(|(follower, _)| PollFd::new(follower, PollFlags::IN));
         let mut watched: Vec<_> = watched.collect();
-        let timeout = TIMEOUT.try_into()?;
+        let timeout = RESPONSE_TIMEOUT.try_into()?;
         if poll(&mut watched, Some(&timeout))? == 0 {
             return Err(anyhow!("no follower answers"));
         }
@@ -221,7 +225,7 @@ mod tests {
             latency.fdatasync_us > 0.0 && latency.round_trip_us > 0.0,
             "{latency:?}"
         );
-        assert!(latency.quorum_us > 0.0, "{latency:?}");
+        assert!(latency.quorum_write_us > 0.0, "{latency:?}");
         assert!(latency.min_latency_us() > latency.round_trip_us);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }

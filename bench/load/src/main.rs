@@ -1,7 +1,7 @@
 //! Benchmarks raft-actor on one machine, with either store and fsync. The nodes are child processes of this
 //! executable. Clients run in the process of the leader, of a follower, or of a learner that forwards their requests.
 //!
-//! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and figures
+//! - [`run`] the parent: starts a cluster, requests each measurement, prints the table, JSON and metrics
 //! - [`matrix`] all benchmarks, in several rounds (`bench matrix`)
 //! - [`cluster`] starts the processes of a cluster and measures one workload
 //! - [`clusters`] reuses a cluster for consecutive workloads
@@ -13,7 +13,7 @@
 //! - [`child`] the parent's handle to a child
 //! - [`certificates`] certificates for clusters with TLS
 //! - [`hardware`] the hardware's lower bound on the latency of a proposal
-//! - [`report`] table, JSON and figures
+//! - [`report`] formats the table, JSON and metrics
 //! - [`storage`] the log store alone, compared with a plain file (`bench storage`)
 
 mod certificates;
@@ -53,19 +53,19 @@ enum Command {
     Matrix(matrix::Options),
     /// Runs one node of a cluster.
     #[command(hide = true)]
-    Node(node::Options),
+    Node(node::NodeOptions),
     /// Runs all nodes of a cluster in one process.
     #[command(hide = true)]
     Nodes(node::ClusterOptions),
     /// Compares the log store alone with a plain file.
     Storage(storage::Options),
-    /// Fills a store.
+    /// Fills a log store with entries. The storage benchmark runs this in a child process.
     #[command(hide = true)]
     StorageFill(storage::FillOptions),
-    /// Opens a store.
+    /// Opens a log store, and prints the time and memory that this took.
     #[command(hide = true)]
     StorageOpen(storage::Folder),
-    /// Writes many entries.
+    /// Writes and compacts many log entries, and prints the disk and memory use.
     #[command(hide = true)]
     StorageVolume(storage::VolumeOptions),
 }
@@ -73,15 +73,17 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        None => run::run(&arguments.run),
-        Some(Command::Run(options)) => run::run(&options),
-        Some(Command::Matrix(options)) => matrix::run(&options),
-        Some(Command::Node(options)) => node::run(&options).map(|()| true),
+        None => run::run_workloads(&arguments.run),
+        Some(Command::Run(options)) => run::run_workloads(&options),
+        Some(Command::Matrix(options)) => matrix::run_matrix(&options),
+        Some(Command::Node(options)) => node::run_node(&options).map(|()| true),
         Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
-        Some(Command::Storage(options)) => storage::run(&options),
-        Some(Command::StorageFill(options)) => storage::fill(&options).map(|()| true),
-        Some(Command::StorageOpen(folder)) => storage::open(&folder).map(|()| true),
-        Some(Command::StorageVolume(options)) => storage::volume(&options).map(|()| true),
+        Some(Command::Storage(options)) => storage::run_storage_benchmarks(&options),
+        Some(Command::StorageFill(options)) => storage::fill_store(&options).map(|()| true),
+        Some(Command::StorageOpen(folder)) => storage::open_and_print_cost(&folder).map(|()| true),
+        Some(Command::StorageVolume(options)) => {
+            storage::write_and_compact(&options).map(|()| true)
+        }
     };
     bench_common::exit_code("bench", result)
 }

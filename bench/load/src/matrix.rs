@@ -1,8 +1,8 @@
-//! `bench matrix`: measures every group of the plan in several rounds, and computes figures over all rounds.
+//! `bench matrix`: runs every group of benchmarks in several rounds, and computes summary metrics over all rounds.
 //!
 //! - [`plan`] the clusters and the measurements on each
 //! - [`logs`] replay, restart, opening, and logs of different lengths
-//! - [`ratios`] the figures, which are the metrics that are checked and reported
+//! - [`ratios`] computes the metrics that are checked and reported
 //!
 //! Each group is measured once per round on a new cluster, so that all groups start with equally long logs.
 
@@ -15,16 +15,16 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bench_common::{
-    ClientLocation, Machine, Repeater, Rounds, Series, Trial, data_folder, plot, tables,
-    target_folder,
+    ClientLocation, Machine, RetryPolicy, Rounds, Series, Trial, create_data_folder, format_tables,
+    plot_svg, target_folder,
 };
-use processes::{Verdict, write_figures};
+use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
 use crate::cluster::Setup;
 use crate::clusters::ClusterCache;
 use crate::hardware::HardwareLatency;
-use plan::{Experiment, Group, WorkloadSpec};
+use plan::{BenchmarkGroup, Experiment, WorkloadSpec};
 use ratios::{HARDWARE_LATENCY_KEY, QUORUM_LATENCY_KEY, VARIANT_RATIO_KEY};
 
 #[derive(Debug, clap::Args)]
@@ -49,57 +49,58 @@ pub(crate) struct Options {
     data: Option<PathBuf>,
 }
 
-/// Runs all benchmarks. Returns whether every figure is within its required limit.
-pub(crate) fn run(options: &Options) -> Result<bool> {
+/// Runs all benchmarks. Returns whether every reported metric is within its required limit.
+pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
     let target = target_folder()?;
-    let mut groups = plan::groups(options.quick, &options.store);
+    let mut groups = plan::all_groups(options.quick, &options.store);
     let only = &options.only;
     groups.retain(|group| only.is_empty() || only.iter().any(|part| group.name.contains(part)));
     ensure!(!groups.is_empty(), "there is no such group");
-    let mut matrix = Matrix {
+    let mut matrix = MatrixRunner {
         window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000,
-        data: data_folder(options.data.as_deref())?,
-        repeater: Repeater {
-            max_foreign_share: 0.1,
+        data_folder: create_data_folder(options.data.as_deref())?,
+        retry_policy: RetryPolicy {
+            max_unrelated_cpu_share: 0.1,
             max_attempts: 4,
             pause_budget: Duration::from_secs(if options.quick { 20 } else { 600 }),
         },
     };
     let settings = format!("{} {} {}", options.quick, options.rounds, matrix.window_ms);
     let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
-    let machine = Machine::detect(&matrix.data)?;
+    let machine = Machine::detect(&matrix.data_folder)?;
     println!("{machine}");
     let names: Vec<_> = groups.iter().map(|group| group.name.clone()).collect();
     rounds.run(options.rounds as usize, &names, |round, index| {
-        matrix.measure(&groups[index].experiment, round)
+        matrix.run_experiment(&groups[index].experiment, round)
     })?;
 
-    let figures = ratios::figures(&rounds, &options.store);
+    let figures = ratios::compute_metrics(&rounds, &options.store);
     let mut series: Vec<_> = groups
         .iter()
-        .flat_map(|group| series(group, &rounds))
+        .flat_map(|group| series_of_group(group, &rounds))
         .collect();
     print!(
         "\nmedians of all rounds\n{}{}",
-        tables(&series),
+        format_tables(&series),
         figures.text()
     );
-    write_figures("bench.txt", figures.text(), &target)?;
+    write_measurements("bench.txt", figures.text(), &target)?;
     let json = serde_json::json!({ "machine": machine, "visits": rounds.trials });
-    write_figures("bench.json", &format!("{json:#}"), &target)?;
-    // Only proposals at the leader are measured with several numbers of clients.
+    write_measurements("bench.json", &format!("{json:#}"), &target)?;
+    // Plot only the series with more than one point. Only proposals at the leader are measured with several numbers of
+    // clients.
     series.retain(|line| line.cells.len() > 1);
     if !series.is_empty() {
         let date = machine.date;
         let title = format!("Proposals of 256 bytes, with fsync unless in memory, {date}");
-        write_figures("bench.svg", &plot(&title, &series)?, &target)?;
+        write_measurements("bench.svg", &plot_svg(&title, &series)?, &target)?;
     }
-    rounds.finish()?;
-    Ok(figures.verdict() == Verdict::Ok)
+    rounds.delete_saved_trials()?;
+    Ok(figures.overall_result() == Outcome::Ok)
 }
 
 /// Returns one series for each set of workloads in `group` that differ only in the number of clients.
-fn series(group: &Group, rounds: &Rounds) -> Vec<Series> {
+fn series_of_group(group: &BenchmarkGroup, rounds: &Rounds) -> Vec<Series> {
     let mut all: Vec<Series> = Vec::new();
     for spec in group.workloads() {
         let name = format!("{}{}", group.name, spec.label());
@@ -107,7 +108,7 @@ fn series(group: &Group, rounds: &Rounds) -> Vec<Series> {
             let rows = rounds.rows(|name| name == group.name);
             all.push(Series::new(
                 &name,
-                rows.filter(|row| spec.is_same_kind(row)),
+                rows.filter(|row| spec.matches_ignoring_clients(row)),
             ));
         }
     }
@@ -115,15 +116,15 @@ fn series(group: &Group, rounds: &Rounds) -> Vec<Series> {
 }
 
 /// The settings that all experiments of a run share.
-struct Matrix {
+struct MatrixRunner {
     window_ms: u64,
     /// The folder in which the clusters store their data.
-    data: PathBuf,
-    repeater: Repeater,
+    data_folder: PathBuf,
+    retry_policy: RetryPolicy,
 }
 
-impl Matrix {
-    fn measure(&mut self, experiment: &Experiment, round: usize) -> Result<Trial> {
+impl MatrixRunner {
+    fn run_experiment(&mut self, experiment: &Experiment, round: usize) -> Result<Trial> {
         let numbers = match *experiment {
             Experiment::Workloads(ref setup, ref workloads) => {
                 return self.measure_workloads(setup, workloads);
@@ -131,13 +132,17 @@ impl Matrix {
             Experiment::Comparison(ref setups, spec) => {
                 return self.compare(setups, spec, round);
             }
-            Experiment::Replay { store, entries } => {
-                logs::replay_and_restart(store, entries, &self.data)?
+            Experiment::Replay { store, entry_count } => {
+                logs::measure_replay_and_restart(store, entry_count, &self.data_folder)?
             }
-            Experiment::Opening { store, entries } => logs::opening(store, entries, &self.data)?,
-            Experiment::Length { store, short, long } => {
-                logs::compare_lengths(self, store, short, long)?
+            Experiment::OpenLog { store, entry_count } => {
+                logs::time_open(store, entry_count, &self.data_folder)?
             }
+            Experiment::LogLength {
+                store,
+                short_entries,
+                long_entries,
+            } => logs::compare_log_lengths(self, store, short_entries, long_entries)?,
         };
         let mut trial = Trial::new(Vec::new());
         trial.numbers.extend(
@@ -152,19 +157,22 @@ impl Matrix {
         let mut all = Trial::new(Vec::new());
         let mut clusters = ClusterCache::default();
         for spec in workloads {
-            let workload = spec.workload(self.window_ms);
-            let cluster = clusters.get_or_start(setup.for_workload(&workload), &self.data)?;
-            // The latency of a single client is compared with the hardware latency, measured before and after.
+            let workload = spec.to_workload(self.window_ms);
+            let cluster =
+                clusters.get_or_start(setup.for_workload(&workload), &self.data_folder)?;
+            // Measure the disk and network latency before and after the workload, as the reference for a single
+            // client's latency.
             let single_client =
                 !setup.memory && *spec == WorkloadSpec::propose(ClientLocation::Leader, 1);
-            let hardware = || HardwareLatency::measure(&self.data, Duration::from_millis(400));
-            let trial = self.repeater.trial(|| {
+            let hardware =
+                || HardwareLatency::measure(&self.data_folder, Duration::from_millis(400));
+            let trial = self.retry_policy.measure_trial(|| {
                 let before = single_client.then(hardware).transpose()?;
-                let mut trial = Trial::new(vec![cluster.measure(spec.at, workload)?]);
+                let mut trial = Trial::new(vec![cluster.measure(spec.client_location, workload)?]);
                 if let Some(before) = before {
                     let after = hardware()?;
                     let bound = f64::midpoint(before.min_latency_us(), after.min_latency_us());
-                    let quorum = f64::midpoint(before.quorum_us, after.quorum_us);
+                    let quorum = f64::midpoint(before.quorum_write_us, after.quorum_write_us);
                     trial.numbers = [
                         (HARDWARE_LATENCY_KEY.into(), bound),
                         (QUORUM_LATENCY_KEY.into(), quorum),
@@ -188,12 +196,12 @@ impl Matrix {
         Ok(all)
     }
 
-    /// Measures a baseline and a variant back to back, each on a new cluster. Other groups cannot serve as the
-    /// baseline, because even an idle machine drifts by several percent within minutes.
+    /// Measures a baseline setup and a variant of it back to back, each on a new cluster. An earlier measurement cannot
+    /// serve as the baseline, because the speed of even an idle machine drifts by several percent within minutes.
     fn compare(&mut self, setups: &[Setup; 2], spec: WorkloadSpec, round: usize) -> Result<Trial> {
         let mut both = Trial::new(Vec::new());
         let mut rates = [0.0; 2];
-        // The order alternates, so that gradual changes in machine speed favour neither cluster.
+        // Alternate which cluster is measured first, so that gradual changes in machine speed favour neither cluster.
         for index in [round % 2, 1 - round % 2] {
             let trial = self.measure_workloads(&setups[index], &[spec])?;
             rates[index] = trial.rows[0].commits_per_s as f64;

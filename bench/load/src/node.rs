@@ -18,7 +18,7 @@ use raft_actor::{
 use tokio::sync::mpsc;
 
 use crate::clients;
-use crate::cluster::SecondThread;
+use crate::cluster::SecondThreadUse;
 use crate::command_counter::CommandCounter;
 use crate::protocol::{NodeState, Request, Response, WriteCounts};
 use crate::subscribers;
@@ -29,12 +29,12 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of entries that an in-memory log retains.
 const RETAINED_ENTRIES: u64 = 200_000;
 /// The histogram that records the number of writes in each synced batch.
-const BATCH_METRIC: &str = "raft_write_batch_size";
+const BATCH_SIZE_METRIC: &str = "raft_write_batch_size";
 const NO_RESPONSE: &str = "the node did not respond";
 
 /// Options of a child process that runs one node.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Options {
+pub(crate) struct NodeOptions {
     #[command(flatten)]
     node: ConfigArgs,
     /// Join an existing cluster through the members at these addresses.
@@ -62,11 +62,11 @@ pub(crate) struct ClusterOptions {
     subscribers: usize,
     /// Which nodes apply entries on a second thread.
     #[arg(long)]
-    apart: SecondThread,
+    apart: SecondThreadUse,
 }
 
 /// Runs a node until the parent stops it.
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
     init_logging();
     let mut config = options.node.config()?;
     if options.here {
@@ -87,7 +87,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Arbiter::new().handle()
         };
         let member = LocalNode::new(raft, options.subscribers, &arbiter).await?;
-        serve(vec![member], options.here).await
+        serve_requests(vec![member], options.here).await
     })
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
     let subscribers = options.subscribers;
     let apart = options.apart;
     System::new().block_on(async move {
-        let second_thread = (apart != SecondThread::None).then(|| Arbiter::new().handle());
+        let second_thread = (apart != SecondThreadUse::None).then(|| Arbiter::new().handle());
         let mut members = Vec::new();
         for (id, _) in &peers {
             let mut config = Config::new(*id)
@@ -107,7 +107,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
                 .current_thread()
                 .retention(RETAINED_ENTRIES);
             let mut thread = Arbiter::current();
-            let is_moved = apart == SecondThread::All || *id != LEADER;
+            let is_moved = apart == SecondThreadUse::All || *id != LEADER;
             if let Some(second_thread) = second_thread.as_ref().filter(|_| is_moved) {
                 config = config.delivery_arbiter(second_thread.clone());
                 thread = second_thread.clone();
@@ -116,7 +116,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
             members.push(LocalNode::new(raft, subscribers, &thread).await?);
         }
         make_first_node_leader(&members).await?;
-        serve(members, true).await
+        serve_requests(members, true).await
     })
 }
 
@@ -152,7 +152,7 @@ fn init_logging() {
 /// A node and the delivery counters of its subscribers.
 struct LocalNode {
     raft: Addr<RaftActor>,
-    delivered: Vec<Arc<AtomicU64>>,
+    delivery_counts: Vec<Arc<AtomicU64>>,
 }
 
 impl LocalNode {
@@ -162,13 +162,16 @@ impl LocalNode {
         subscribers: usize,
         thread: &ArbiterHandle,
     ) -> Result<Self> {
-        let delivered = subscribers::subscribe(&raft, subscribers, thread).await?;
-        Ok(Self { raft, delivered })
+        let delivery_counts = subscribers::start_subscribers(&raft, subscribers, thread).await?;
+        Ok(Self {
+            raft,
+            delivery_counts,
+        })
     }
 
     async fn state(&self) -> Result<NodeState> {
         let status = self.raft.send(GetStatus).await.context(NO_RESPONSE)?;
-        let delivered = self.delivered.iter();
+        let delivered = self.delivery_counts.iter();
         Ok(NodeState {
             id: status.id.0,
             running: status.phase == Phase::Running,
@@ -181,8 +184,8 @@ impl LocalNode {
     }
 }
 
-/// Handles the parent's requests. With `same_thread`, closed-loop clients run on this thread.
-async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
+/// Handles requests from the parent process. If `same_thread` is set, closed-loop clients run on the current thread.
+async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
     let mut requests = read_requests();
     let raft = |node: usize| Some(members.get(node)?.raft.clone());
     while let Some(request) = requests.recv().await {
@@ -197,12 +200,12 @@ async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
                 load: workload,
             } => {
                 let raft = raft(node).context("no such node")?;
-                let measured = measure(&members, raft, workload, same_thread).await;
+                let measured = measure_workload(&members, raft, workload, same_thread).await;
                 measured.map(Response::Measured)
             }
             Request::Replay { node, commands } => {
                 let raft = raft(node).context("no such node")?;
-                let seconds = subscribers::replay(&raft, commands).await;
+                let seconds = subscribers::measure_replay(&raft, commands).await;
                 seconds.map(|seconds| Response::Replayed { seconds })
             }
             Request::Stop => {
@@ -210,17 +213,17 @@ async fn serve(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
                     let stopped = member.raft.send(Shutdown).await.context(NO_RESPONSE)?;
                     stopped.context("the node stopped with an error")?;
                 }
-                return respond(&Response::Stopped);
+                return send_response(&Response::Stopped);
             }
         };
-        respond(&response.unwrap_or_else(|error| Response::Failed(format!("{error:#}"))))?;
+        send_response(&response.unwrap_or_else(|error| Response::Failed(format!("{error:#}"))))?;
     }
     // The parent has exited, so no result is needed any more.
     std::process::exit(1);
 }
 
 /// Runs the clients, and notifies the parent when the measurement starts and ends.
-async fn measure(
+async fn measure_workload(
     members: &[LocalNode],
     raft: Addr<RaftActor>,
     workload: Workload,
@@ -228,7 +231,7 @@ async fn measure(
 ) -> Result<Measurement> {
     let commands = workload.commands();
     let window = MeasurementWindow::after_warm_up(workload);
-    // An open loop always needs its own threads to keep its rate.
+    // A fixed-rate (open-loop) workload always needs its own threads to keep up its rate.
     let clients = if same_thread && workload.rate.is_none() {
         actix_rt::spawn(clients::run_on_this_thread(
             raft, workload, commands, window,
@@ -240,20 +243,20 @@ async fn measure(
     };
     for boundary in [window.start, window.end] {
         tokio::time::sleep_until(boundary.into()).await;
-        respond(&Response::WindowBoundary)?;
-        respond(&write_counts(members).await?)?;
+        send_response(&Response::WindowBoundary)?;
+        send_response(&write_counts(members).await?)?;
     }
     let responses = clients.await.context("the clients failed")??;
     Ok(responses.summarize(window.end - window.start, workload.rate))
 }
 
-/// Sums the log writes in the metrics of all nodes.
+/// Returns the total number of log writes and syncs of all nodes, taken from their metrics.
 async fn write_counts(members: &[LocalNode]) -> Result<Response> {
     let mut counts = WriteCounts::default();
     for member in members {
         let metrics = member.raft.send(GetMetrics).await.context(NO_RESPONSE)?;
         let value = |suffix| {
-            let name = format!("{BATCH_METRIC}_{suffix}");
+            let name = format!("{BATCH_SIZE_METRIC}_{suffix}");
             let line = metrics.lines().find(|line| line.starts_with(&name));
             let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
             value.with_context(|| format!("the metrics do not contain {name}"))
@@ -282,7 +285,7 @@ fn read_requests() -> mpsc::Receiver<Result<Request>> {
     queue
 }
 
-fn respond(response: &Response) -> Result<()> {
+fn send_response(response: &Response) -> Result<()> {
     let mut out = std::io::stdout().lock();
     serde_json::to_writer(&mut out, response)?;
     out.write_all(b"\n")?;

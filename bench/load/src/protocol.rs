@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// A message from the parent to a child.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// The child responds with [`Response::States`].
+    /// Asks for the state of each node. The child responds with [`Response::States`].
     States,
-    /// The child responds with [`Response::WriteCounts`].
+    /// Asks for the number of log writes and syncs. The child responds with [`Response::WriteCounts`].
     WriteCounts,
     /// Runs clients. At the start and end of the measurement, the child sends [`Response::WindowBoundary`] followed by
     /// [`Response::WriteCounts`]. Finally it sends [`Response::Measured`].
@@ -28,7 +28,7 @@ pub(crate) enum Response {
     WriteCounts(WriteCounts),
     WindowBoundary,
     Measured(Measurement),
-    /// The time from subscribing until the last delivery.
+    /// A replay has finished. `seconds` is the time from subscribing until the last delivery.
     Replayed {
         seconds: f64,
     },
@@ -52,11 +52,11 @@ pub(crate) struct NodeState {
     pub(crate) delivered: Option<u64>,
 }
 
-/// The log writes of all nodes in a process since it started.
+/// The number of log writes and syncs that all nodes in a process have made since the process started.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct WriteCounts {
-    /// Batches that were written to a log and synced.
+    /// The number of batches that were written to a log and synced.
     pub(crate) syncs: f64,
-    /// Writes before they were merged into batches.
+    /// The number of log writes, counted before they were merged into batches.
     pub(crate) writes: f64,
 }

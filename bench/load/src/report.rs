@@ -1,14 +1,14 @@
-//! The output of `bench run`: the heading, the costs per process, JSON and figures.
+//! Formats the output of `bench run`: the heading, the resource usage per process, the JSON report and the metrics.
 
 use std::fmt::Write as _;
 
 use bench_common::{Machine, Row, Series};
-use processes::Figures;
+use processes::Metrics;
 use serde::Serialize;
 
 use crate::cluster::{
     MAX_CLIENTS_FOR_INLINE_SYNC, MIN_CLIENTS_FOR_FOLLOWER_THREAD, MIN_CLIENTS_FOR_LEADER_THREAD,
-    SecondThread, Setup,
+    SecondThreadUse, Setup,
 };
 
 /// The results of all workloads on one kind of cluster.
@@ -21,8 +21,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Returns the suffix that distinguishes the figures of `row` from those of the other rows.
-    fn row_name(&self, row: &Row) -> String {
+    /// Returns the suffix for the metric names of `row`, which distinguishes them from those of the other workloads.
+    fn metric_suffix(&self, row: &Row) -> String {
         let mut name = match row.rate {
             None => row.clients.to_string(),
             Some(rate) => format!("rate_{rate}"),
@@ -33,7 +33,7 @@ impl Report {
         name
     }
 
-    /// Describes the cluster and the machine.
+    /// Returns the report's heading, which describes the cluster and the machine.
     pub(crate) fn heading(&self) -> String {
         let setup = &self.setup;
         let (nodes, store, subscribers) = (setup.nodes, setup.store, setup.subscribers);
@@ -43,9 +43,9 @@ impl Report {
                     "; followers apply on a second thread from {MIN_CLIENTS_FOR_FOLLOWER_THREAD} clients, \
                      all nodes from {MIN_CLIENTS_FOR_LEADER_THREAD}"
                 ),
-                Some(SecondThread::None) => "",
-                Some(SecondThread::Followers) => ", followers apply on a second thread",
-                Some(SecondThread::All) => ", all nodes apply on a second thread",
+                Some(SecondThreadUse::None) => "",
+                Some(SecondThreadUse::Followers) => ", followers apply on a second thread",
+                Some(SecondThreadUse::All) => ", all nodes apply on a second thread",
             };
             format!(
                 "{nodes} nodes in one process on one thread{threads}, logs in memory, no network"
@@ -77,7 +77,7 @@ impl Report {
     }
 
     /// Returns a table of the resources that each process used per commit.
-    pub(crate) fn process_costs(&self) -> String {
+    pub(crate) fn format_process_costs(&self) -> String {
         let mut text = String::from(
             "per commit, by process                      CPU µs   waits  preempted     syncs    writes   disk bytes\n",
         );
@@ -92,7 +92,7 @@ impl Report {
                 let _ = writeln!(
                     text,
                     "{:>16} {:>8} {role:<15} {:>8.2} {:>7.3} {:>10.4} {:>9.4} {:>9.4} {:>12.0}",
-                    self.row_name(row),
+                    self.metric_suffix(row),
                     cost.process,
                     cost.cpu_us_per_commit,
                     cost.voluntary_switches_per_commit,
@@ -117,11 +117,11 @@ impl Report {
         payloads.into_iter().map(line).collect()
     }
 
-    /// Returns the figures. Only the number of errors has a limit.
-    pub(crate) fn figures(&self) -> Figures {
-        let mut figures = Figures::of("bench");
+    /// Returns the reported metrics. Only the number of errors is checked against a limit.
+    pub(crate) fn metrics(&self) -> Metrics {
+        let mut figures = Metrics::new("bench");
         for row in &self.rows {
-            let (n, m) = (self.row_name(row), &row.measured);
+            let (n, m) = (self.metric_suffix(row), &row.measured);
             let rate = row.commits_per_s as f64;
             figures.add_without_limit(&format!("commits_per_s_{n}"), rate, "1/s");
             figures.add_without_limit(&format!("median_us_{n}"), m.median_us as f64, "us");
@@ -143,7 +143,7 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
+    fn sample_report() -> Report {
         let folder = tempfile::tempdir().unwrap();
         Report {
             machine: Machine::detect(folder.path()).unwrap(),
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn json_field_names_are_stable() {
-        let json = serde_json::to_value(report()).unwrap();
+        let json = serde_json::to_value(sample_report()).unwrap();
         assert_eq!(json["nodes"], 3);
         assert_eq!(json["store"], "segments");
         let row = &json["rows"][0];
@@ -173,10 +173,10 @@ mod tests {
 
     #[test]
     fn one_error_fails_the_run() {
-        let mut report = report();
+        let mut report = sample_report();
         for (errors, line) in [(0, "errors 0 count 0 ok"), (1, "errors 1 count 0 missed")] {
             report.rows[0].measured.errors = errors;
-            assert!(report.figures().text().contains(line));
+            assert!(report.metrics().text().contains(line));
         }
     }
 }

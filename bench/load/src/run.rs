@@ -4,20 +4,21 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use bench_common::{
-    ClientLocation, Machine, Operation, Row, Workload, data_folder, plot, target_folder,
+    ClientLocation, Machine, Operation, Row, Workload, create_data_folder, plot_svg, target_folder,
 };
 use clap::builder::RangedU64ValueParser;
-use processes::{Verdict, write_figures};
+use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
-use crate::cluster::{SecondThread, Setup};
+use crate::cluster::{SecondThreadUse, Setup};
 use crate::clusters::ClusterCache;
 use crate::report::Report;
 
-/// The default limit on requests in flight in an open loop. The node would reject additional requests as busy.
-const OPEN_LOOP_IN_FLIGHT: usize = 32_768;
+/// The default limit on requests in flight for a fixed-rate (open-loop) workload. The node would reject additional
+/// requests as busy.
+const OPEN_LOOP_MAX_IN_FLIGHT: usize = 32_768;
 
-fn at_least_one() -> RangedU64ValueParser<usize> {
+fn positive_number_parser() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
 }
 
@@ -30,10 +31,10 @@ pub(crate) struct Options {
     #[arg(long, default_value_t, conflicts_with = "memory")]
     store: StoreKind,
     /// The number of concurrent clients. Each value is measured separately.
-    #[arg(long, value_delimiter = ',', default_value = "1,64,1024", value_parser = at_least_one())]
+    #[arg(long, value_delimiter = ',', default_value = "1,64,1024", value_parser = positive_number_parser())]
     clients: Vec<usize>,
     /// Proposals in flight per client; in an open loop, the limit on the total [default: 1; 32768].
-    #[arg(long, value_parser = at_least_one())]
+    #[arg(long, value_parser = positive_number_parser())]
     in_flight: Option<usize>,
     /// Run an open loop with this many requests per second. Latency is measured from the time each request is due.
     #[arg(long, value_delimiter = ',', conflicts_with = "clients", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
@@ -69,7 +70,7 @@ pub(crate) struct Options {
     /// With `--memory`, which nodes apply and deliver entries on a second thread [default: none; followers with 64 or
     /// more clients; all with 1,024 or more].
     #[arg(long, requires = "memory")]
-    apart: Option<SecondThread>,
+    apart: Option<SecondThreadUse>,
     /// Seconds per measurement, after a warm-up that is a third as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
@@ -124,7 +125,7 @@ impl Options {
             workloads.extend(
                 self.rate
                     .iter()
-                    .map(|&rate| workload(0, Some(rate), OPEN_LOOP_IN_FLIGHT)),
+                    .map(|&rate| workload(0, Some(rate), OPEN_LOOP_MAX_IN_FLIGHT)),
             );
         }
         workloads
@@ -132,8 +133,8 @@ impl Options {
 }
 
 /// Measures each workload. Returns whether no request failed and all subscribers received every command.
-pub(crate) fn run(options: &Options) -> Result<bool> {
-    let data = &data_folder(options.data.as_deref())?;
+pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
+    let data = &create_data_folder(options.data.as_deref())?;
     let mut report = Report {
         machine: Machine::detect(data)?,
         setup: options.setup(),
@@ -141,7 +142,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     };
     let mut clusters = ClusterCache::default();
     if !options.json {
-        println!("{}\n{}", report.heading(), Row::COLUMNS);
+        println!("{}\n{}", report.heading(), Row::TABLE_HEADER);
     }
     for workload in options.workloads() {
         let cluster = clusters.get_or_start(report.setup.for_workload(&workload), data)?;
@@ -152,18 +153,18 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         report.rows.push(row);
     }
     let delivered = clusters.stop()?;
-    let figures = report.figures();
+    let figures = report.metrics();
     if options.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print!("{}{}", report.process_costs(), figures.text());
+        print!("{}{}", report.format_process_costs(), figures.text());
     }
-    write_figures("bench-run.txt", figures.text(), &target_folder()?)?;
+    write_measurements("bench-run.txt", figures.text(), &target_folder()?)?;
     if let Some(file) = &options.svg {
         let machine = &report.machine;
         let title = format!("raft-actor, {} nodes, {}", options.nodes, machine.date);
         std::fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
-        std::fs::write(file, plot(&title, &report.series())?)?;
+        std::fs::write(file, plot_svg(&title, &report.series())?)?;
     }
-    Ok(figures.verdict() == Verdict::Ok && delivered)
+    Ok(figures.overall_result() == Outcome::Ok && delivered)
 }

@@ -19,12 +19,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use bench_common::{Machine, current_executable, data_folder, target_folder};
-use processes::{Figures, Verdict, write_figures};
+use bench_common::{Machine, create_data_folder, current_executable, target_folder};
+use processes::{Metrics, Outcome, write_measurements};
 use raft_storage::StoreKind;
 
-pub(crate) use opening::{FillOptions, fill, measure_growth, open};
-pub(crate) use volume::{VolumeOptions, volume};
+pub(crate) use opening::{FillOptions, fill_store, measure_growth, open_and_print_cost};
+pub(crate) use volume::{VolumeOptions, write_and_compact};
 
 /// The size of each command in bytes.
 const PAYLOAD_BYTES: usize = 256;
@@ -69,7 +69,7 @@ impl Folder {
     }
 
     /// Returns a command that runs `subcommand` of this executable on this folder.
-    fn command(&self, subcommand: &str) -> Result<Command> {
+    fn child_command(&self, subcommand: &str) -> Result<Command> {
         let mut command = processes::command(current_executable()?);
         command
             .args([subcommand, "--store", &self.store.to_string(), "--folder"])
@@ -78,16 +78,16 @@ impl Folder {
     }
 }
 
-/// Runs the selected benchmarks for each store. Returns whether every figure is within its required limit.
-pub(crate) fn run(options: &Options) -> Result<bool> {
-    let data = data_folder(options.data.as_deref())?;
+/// Runs the selected benchmarks for each store. Returns whether every reported metric is within its required limit.
+pub(crate) fn run_storage_benchmarks(options: &Options) -> Result<bool> {
+    let data = create_data_folder(options.data.as_deref())?;
     let folder = tempfile::TempDir::with_prefix_in("bench-storage-", &data)
         .with_context(|| format!("cannot create a folder in {}", data.display()))?;
     let machine = Machine::detect(folder.path())?;
     let (mut text, mut ok) = (String::new(), true);
     for &store in &options.store {
         println!("{store}, one thread ({machine}), entries of {PAYLOAD_BYTES} random bytes");
-        let mut figures = Figures::of(&format!("storage.{store}"));
+        let mut figures = Metrics::new(&format!("storage.{store}"));
         for part in &options.parts {
             let path = folder.path().join(part);
             let folder = Folder { path, store };
@@ -97,20 +97,20 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
                 .with_context(|| format!("cannot remove {part}"))?;
         }
         text += figures.text();
-        ok &= figures.verdict() == Verdict::Ok;
+        ok &= figures.overall_result() == Outcome::Ok;
     }
     print!("\n{text}");
-    write_figures("bench-storage.txt", &text, &target_folder()?)?;
+    write_measurements("bench-storage.txt", &text, &target_folder()?)?;
     Ok(ok)
 }
 
-fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     std::fs::create_dir(&folder.path)?;
     match part {
         "batches" => batches::measure(folder, quick, figures),
         "reader" => reader::measure(folder, quick, figures),
         "snapshot" => snapshot::measure(folder, quick, figures),
-        "opening" => opening::measure(folder, quick, figures),
+        "opening" => opening::measure_open_time(folder, quick, figures),
         "volume" => volume::measure(folder, quick, figures),
         _ => anyhow::bail!("there is no such part"),
     }

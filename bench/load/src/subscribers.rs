@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts `count` subscribers on `arbiter`, from the start of the log. Returns their delivery counters.
-pub(crate) async fn subscribe(
+pub(crate) async fn start_subscribers(
     raft: &Addr<RaftActor>,
     count: usize,
     arbiter: &ArbiterHandle,
@@ -21,8 +21,8 @@ pub(crate) async fn subscribe(
     for _ in 0..count {
         let delivered = Arc::new(AtomicU64::new(0));
         let counter = CountingSubscriber {
-            delivered: Arc::clone(&delivered),
-            goal: None,
+            delivered_count: Arc::clone(&delivered),
+            notify_at_count: None,
         };
         let counter = CountingSubscriber::start_in_arbiter(arbiter, |_| counter);
         raft.send(Subscribe::from_start(counter.recipient::<DeliveredBatch>()))
@@ -35,11 +35,11 @@ pub(crate) async fn subscribe(
 }
 
 /// Subscribes from the start of the log, and returns the seconds until `deliveries` commands have arrived.
-pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<f64> {
+pub(crate) async fn measure_replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<f64> {
     let (notify, reached) = oneshot::channel();
     let counter = CountingSubscriber {
-        delivered: Arc::default(),
-        goal: Some((deliveries, notify)),
+        delivered_count: Arc::default(),
+        notify_at_count: Some((deliveries, notify)),
     };
     let arbiter = Arbiter::new();
     let counter = CountingSubscriber::start_in_arbiter(&arbiter.handle(), |_| counter);
@@ -60,9 +60,9 @@ pub(crate) async fn replay(raft: &Addr<RaftActor>, deliveries: u64) -> Result<f6
 }
 
 struct CountingSubscriber {
-    delivered: Arc<AtomicU64>,
+    delivered_count: Arc<AtomicU64>,
     /// The number of deliveries to wait for, and a channel that receives the time at which that number is reached.
-    goal: Option<(u64, oneshot::Sender<Instant>)>,
+    notify_at_count: Option<(u64, oneshot::Sender<Instant>)>,
 }
 
 impl Actor for CountingSubscriber {
@@ -74,9 +74,9 @@ impl Handler<DeliveredBatch> for CountingSubscriber {
 
     fn handle(&mut self, DeliveredBatch(batch): DeliveredBatch, _: &mut Self::Context) {
         let more = batch.len() as u64;
-        let delivered = self.delivered.fetch_add(more, Ordering::Relaxed) + more;
-        if let Some((_, notify)) = self.goal.take_if(|(goal, _)| delivered >= *goal) {
-            // The receiver may have timed out.
+        let delivered = self.delivered_count.fetch_add(more, Ordering::Relaxed) + more;
+        if let Some((_, notify)) = self.notify_at_count.take_if(|(goal, _)| delivered >= *goal) {
+            // A send error is ignored, because the waiting task may have timed out.
             let _ = notify.send(Instant::now());
         }
     }

@@ -1,5 +1,5 @@
-//! Times each part of raft-actor separately: `make bench-micro`. `src/lib.rs` describes the parts. Where timing is too
-//! noisy, `make instructions` counts the instructions of the same code.
+//! Times each component of raft-actor separately: `make bench-micro`. `src/lib.rs` describes the components. Where
+//! timing is too noisy, `make instructions` counts the instructions of the same code.
 //!
 //! Throughput is in commands (of 256 bytes) or messages. Cargo passes arguments after `--` to criterion: the name of a
 //! benchmark, or `--save-baseline before` and later `--baseline before` to compare two versions of the code.
@@ -15,15 +15,17 @@ use actix::System;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use parts::codec::Codec;
 use parts::mailbox::Mailbox;
-use parts::node::Nodes;
-use parts::protocol::Protocol;
-use parts::storage::Storage;
+use parts::node::LocalCluster;
+use parts::protocol::ProtocolBench;
+use parts::storage::StorageBench;
 use raft_storage::StoreKind;
 
-/// The batch sizes: one command, as many as a store packs into one value, and a typical batch with many clients.
-const SIZES: [usize; 3] = [1, 64, 1024];
+/// The batch sizes to benchmark: a single command, the number of commands that a store packs into one value, and a
+/// typical batch with many clients.
+const BATCH_SIZES: [usize; 3] = [1, 64, 1024];
 
-/// Times `run` on a part that `make` creates. Each sample uses a new part, because a part grows as it runs.
+/// Times `run` on the component that `make` creates. Each sample uses a new component, because a component's state
+/// grows as it runs.
 fn bench_part<P>(
     criterion: &mut Criterion,
     (group, name, size): (&str, &str, usize),
@@ -45,45 +47,47 @@ fn bench_part<P>(
 }
 
 /// Times three Raft instances, from a proposal until all three have committed it.
-fn protocol(criterion: &mut Criterion) {
-    for size in SIZES {
+fn bench_protocol(criterion: &mut Criterion) {
+    for size in BATCH_SIZES {
         let at = ("protocol", "commit", size);
-        bench_part(criterion, at, Protocol::new, |cores, n| cores.run(n, size));
+        bench_part(criterion, at, ProtocolBench::new, |cores, n| {
+            cores.commit_batches(n, size)
+        });
     }
 }
 
-fn codec(criterion: &mut Criterion) {
-    for size in SIZES {
+fn bench_codec(criterion: &mut Criterion) {
+    for size in BATCH_SIZES {
         let of = |name| ("codec", name, size);
         bench_part(criterion, of("append_encode"), Codec::new, |codec, n| {
             codec.encode(n, size).unwrap();
         });
         bench_part(criterion, of("append_both_ways"), Codec::new, |codec, n| {
-            codec.append_entries(n, size).unwrap();
+            codec.run_append_entries(n, size).unwrap();
         });
         bench_part(
             criterion,
             of("forward_both_ways"),
             Codec::new,
             |codec, n| {
-                codec.forwarded(n, size).unwrap();
+                codec.run_forwarded_proposals(n, size).unwrap();
             },
         );
     }
 }
 
-fn storage(criterion: &mut Criterion) {
-    let memory = || Storage::memory().unwrap();
-    // The target folder is on a disk, whereas /tmp may be in memory.
+fn bench_storage(criterion: &mut Criterion) {
+    let memory = || StorageBench::in_memory().unwrap();
+    // Store the data in the cargo target folder, which is on a disk, whereas /tmp may be in memory.
     let target = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let folder = tempfile::tempdir_in(target).unwrap();
     let next = std::cell::Cell::new(0);
     let on_disk = |store| {
         next.set(next.get() + 1);
-        Storage::in_folder(&folder.path().join(next.get().to_string()), store).unwrap()
+        StorageBench::in_folder(&folder.path().join(next.get().to_string()), store).unwrap()
     };
-    for size in SIZES {
-        let run = |store: &mut Storage, n| store.run(n, size).unwrap();
+    for size in BATCH_SIZES {
+        let run = |store: &mut StorageBench, n| store.write_batches(n, size).unwrap();
         bench_part(criterion, ("storage", "memory", size), memory, run);
         for store in [StoreKind::RocksDb, StoreKind::Segments] {
             let name = format!("{store}_synced");
@@ -92,7 +96,7 @@ fn storage(criterion: &mut Criterion) {
     }
 }
 
-fn mailbox(criterion: &mut Criterion) {
+fn bench_mailbox(criterion: &mut Criterion) {
     let system = System::new();
     let mut group = criterion.benchmark_group("mailbox");
     let same_thread: fn() -> Mailbox = Mailbox::on_this_thread;
@@ -107,8 +111,8 @@ fn mailbox(criterion: &mut Criterion) {
                 let mailbox = start();
                 let began = Instant::now();
                 let result = match name {
-                    "send_one_by_one" => mailbox.round_trips(count).await,
-                    "oneshot_64_at_once" => mailbox.oneshots(count).await,
+                    "send_one_by_one" => mailbox.run_round_trips(count).await,
+                    "oneshot_64_at_once" => mailbox.send_oneshot_requests(count).await,
                     _ => mailbox.do_send(count, items).await,
                 };
                 result.unwrap();
@@ -125,12 +129,12 @@ fn mailbox(criterion: &mut Criterion) {
 
 /// Times a single node, from the proposal to the responses and deliveries. The differences between the results show
 /// the cost of a subscriber.
-fn delivery(criterion: &mut Criterion) {
+fn bench_delivery(criterion: &mut Criterion) {
     for subscribers in [0, 1, 10] {
         let name = format!("{subscribers}_subscribers");
-        let nodes = || Nodes::start(1, subscribers).unwrap();
+        let nodes = || LocalCluster::start(1, subscribers).unwrap();
         bench_part(criterion, ("delivery", &name, 64), nodes, |node, n| {
-            node.run(n, 64).unwrap();
+            node.propose_batches(n, 64).unwrap();
         });
     }
 }
@@ -141,6 +145,6 @@ criterion_group! {
         .sample_size(10)
         .warm_up_time(Duration::from_millis(200))
         .measurement_time(Duration::from_millis(600));
-    targets = protocol, codec, storage, mailbox, delivery
+    targets = bench_protocol, bench_codec, bench_storage, bench_mailbox, bench_delivery
 }
 criterion_main!(parts);

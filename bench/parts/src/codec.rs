@@ -8,14 +8,14 @@ use raft_net::{
     Answer, EncodedFrame, ForwardOutcome, Forwarded, Frame, FrameDecoder, FrameEncoder, Limits,
 };
 
-use crate::Entries;
+use crate::EntryGenerator;
 
 /// A leader's encoder and the decoders of two followers.
 pub struct Codec {
     encoder: FrameEncoder,
     decoders: [FrameDecoder; 2],
-    entries: Entries,
-    next: LogIndex,
+    entry_generator: EntryGenerator,
+    next_index: LogIndex,
 }
 
 impl Codec {
@@ -26,8 +26,8 @@ impl Codec {
         Self {
             encoder: FrameEncoder::new(&limits),
             decoders: [FrameDecoder::new(&limits), FrameDecoder::new(&limits)],
-            entries: Entries::new(),
-            next: LogIndex(1),
+            entry_generator: EntryGenerator::new(),
+            next_index: LogIndex(1),
         }
     }
 
@@ -35,7 +35,7 @@ impl Codec {
     ///
     /// # Errors
     /// A frame could not be encoded or decoded.
-    pub fn append_entries(&mut self, batches: usize, size: usize) -> Result<()> {
+    pub fn run_append_entries(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
             let frame = self.next_append_entries(size);
             for to in 0..self.decoders.len() {
@@ -46,7 +46,7 @@ impl Codec {
         Ok(())
     }
 
-    /// Like [`append_entries`](Self::append_entries), but without decoding.
+    /// Like [`run_append_entries`](Self::run_append_entries), but without decoding.
     ///
     /// # Errors
     /// A frame could not be encoded or decoded.
@@ -64,15 +64,18 @@ impl Codec {
     ///
     /// # Errors
     /// A frame could not be encoded or decoded.
-    pub fn forwarded(&mut self, batches: usize, size: usize) -> Result<()> {
+    pub fn run_forwarded_proposals(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
-            let proposals = self.entries.make(self.next, size).into_iter();
+            let proposals = self
+                .entry_generator
+                .generate(self.next_index, size)
+                .into_iter();
             let forwarded = proposals.map(|entry| Forwarded {
                 request: entry.id.index.0,
                 data: entry.data,
             });
             let frame = Frame::Forward(forwarded.collect());
-            self.next.0 += size as u64;
+            self.next_index.0 += size as u64;
             let encoded = self.encoder.encode(&frame)?;
             let Frame::Forward(proposals) = self.decode(0, &encoded)? else {
                 anyhow::bail!("received an unexpected frame")
@@ -92,9 +95,9 @@ impl Codec {
     }
 
     fn next_append_entries(&mut self, size: usize) -> Frame {
-        let entries = self.entries.make(self.next, size);
-        let prev = LogId::new(Term(1), self.next.prev());
-        self.next.0 += size as u64;
+        let entries = self.entry_generator.generate(self.next_index, size);
+        let prev = LogId::new(Term(1), self.next_index.prev());
+        self.next_index.0 += size as u64;
         let message = AppendEntries {
             term: Term(1),
             prev,

@@ -1,14 +1,15 @@
-//! Runs each part of raft-actor in isolation, in one process. The micro-benchmarks time this code, and `instructions`
-//! counts its instructions.
+//! Runs each component of raft-actor in isolation, in one process. The micro-benchmarks time this code, and
+//! `instructions` counts its instructions.
 //!
 //! - [`protocol`] three Raft instances on one thread
 //! - [`codec`] encoding and decoding the frames of a batch
 //! - [`storage`] writing a batch to memory, RocksDB or segments
-//! - [`node`] whole nodes (proposal queue, protocol, storage, ledger, delivery): one alone, or three over loopback
+//! - [`node`] whole nodes (proposal queue, protocol, storage, deduplication, delivery): one alone, or three over
+//!   loopback
 //! - [`mailbox`] actor messages and other communication between threads
 //!
-//! A part is created, warmed up with one run, and then run for a given number of batches of [`BATCH_SIZE`] commands of
-//! [`PAYLOAD_BYTES`] random bytes.
+//! A component is created, warmed up with one run, and then run for a given number of batches of [`BATCH_SIZE`]
+//! commands of [`PAYLOAD_BYTES`] random bytes.
 
 pub mod codec;
 pub mod mailbox;
@@ -16,7 +17,7 @@ pub mod node;
 pub mod protocol;
 pub mod storage;
 
-use processes::Commands;
+use processes::CommandGenerator;
 use raft_core::{Entry, EntryKind, LogIndex, Term};
 
 /// The size of one command in bytes.
@@ -25,15 +26,15 @@ pub const PAYLOAD_BYTES: usize = 256;
 pub const BATCH_SIZE: usize = 64;
 
 /// Generates consecutive entries as a leader does, with commands that are slices of one buffer.
-struct Entries(Commands);
+struct EntryGenerator(CommandGenerator);
 
-impl Entries {
+impl EntryGenerator {
     fn new() -> Self {
-        Self(Commands::new(PAYLOAD_BYTES, false))
+        Self(CommandGenerator::new(PAYLOAD_BYTES, false))
     }
 
     /// Returns `count` entries starting at index `first`.
-    fn make(&self, first: LogIndex, count: usize) -> Vec<Entry> {
+    fn generate(&self, first: LogIndex, count: usize) -> Vec<Entry> {
         let entry = |index| Entry::new(Term(1), LogIndex(index), EntryKind::Command, self.0.next());
         (first.0..first.0 + count as u64).map(entry).collect()
     }

@@ -8,44 +8,44 @@ use tokio::sync::oneshot;
 
 /// An actor that counts the items it receives.
 #[derive(Default)]
-struct Counter(u64);
+struct CountingActor(u64);
 
-impl Actor for Counter {
+impl Actor for CountingActor {
     type Context = Context<Self>;
 }
 
 /// A message with one or more items and no response.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Items(Vec<u64>);
+struct AddItems(Vec<u64>);
 
 /// Requests the number of items received so far.
 #[derive(Message)]
 #[rtype(result = "u64")]
-struct Count;
+struct GetCount;
 
 /// A request whose response is sent through a oneshot channel.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct OneshotRequest(oneshot::Sender<u64>);
 
-impl Handler<Items> for Counter {
+impl Handler<AddItems> for CountingActor {
     type Result = ();
 
-    fn handle(&mut self, Items(items): Items, _: &mut Self::Context) {
+    fn handle(&mut self, AddItems(items): AddItems, _: &mut Self::Context) {
         self.0 += items.len() as u64;
     }
 }
 
-impl Handler<Count> for Counter {
+impl Handler<GetCount> for CountingActor {
     type Result = u64;
 
-    fn handle(&mut self, _: Count, _: &mut Self::Context) -> u64 {
+    fn handle(&mut self, _: GetCount, _: &mut Self::Context) -> u64 {
         self.0
     }
 }
 
-impl Handler<OneshotRequest> for Counter {
+impl Handler<OneshotRequest> for CountingActor {
     type Result = ();
 
     fn handle(&mut self, OneshotRequest(answer): OneshotRequest, _: &mut Self::Context) {
@@ -57,7 +57,7 @@ impl Handler<OneshotRequest> for Counter {
 
 /// The mailbox of an actor that runs on this thread or on a separate one.
 pub struct Mailbox {
-    addr: Addr<Counter>,
+    addr: Addr<CountingActor>,
     arbiter: Option<Arbiter>,
 }
 
@@ -66,7 +66,7 @@ impl Mailbox {
     #[must_use]
     pub fn on_this_thread() -> Self {
         Self {
-            addr: Counter::default().start(),
+            addr: CountingActor::default().start(),
             arbiter: None,
         }
     }
@@ -76,7 +76,7 @@ impl Mailbox {
     pub fn on_new_thread() -> Self {
         let arbiter = Arbiter::new();
         Self {
-            addr: Counter::start_in_arbiter(&arbiter.handle(), |_| Counter::default()),
+            addr: CountingActor::start_in_arbiter(&arbiter.handle(), |_| CountingActor::default()),
             arbiter: Some(arbiter),
         }
     }
@@ -90,10 +90,10 @@ impl Mailbox {
         while left > 0 {
             let count = left.min(1024);
             for _ in 0..count {
-                self.addr.do_send(Items(vec![7; size]));
+                self.addr.do_send(AddItems(vec![7; size]));
             }
             self.addr
-                .send(Count)
+                .send(GetCount)
                 .await
                 .context("the actor did not respond")?;
             left -= count;
@@ -105,10 +105,10 @@ impl Mailbox {
     ///
     /// # Errors
     /// The actor has stopped.
-    pub async fn round_trips(&self, requests: usize) -> Result<()> {
+    pub async fn run_round_trips(&self, requests: usize) -> Result<()> {
         for _ in 0..requests {
             self.addr
-                .send(Count)
+                .send(GetCount)
                 .await
                 .context("the actor did not respond")?;
         }
@@ -119,7 +119,7 @@ impl Mailbox {
     ///
     /// # Errors
     /// The actor has stopped.
-    pub async fn oneshots(&self, requests: usize) -> Result<()> {
+    pub async fn send_oneshot_requests(&self, requests: usize) -> Result<()> {
         let mut left = requests;
         while left > 0 {
             let count = left.min(64);

@@ -1,11 +1,12 @@
-//! Whole nodes in this process, with in-memory storage: one alone, or several over loopback. This covers the proposal
-//! queue, protocol, storage actor, ledger, delivery and responses, and with several nodes also frames and sockets.
+//! Benchmarks whole nodes in this process, with in-memory storage: one alone, or several over loopback. This covers the
+//! proposal queue, protocol, storage actor, ledger of applied proposals, delivery and responses, and with several nodes
+//! also frames and sockets.
 
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use anyhow::{Context as _, Result, ensure};
-use processes::{Commands, free_ports};
+use processes::{CommandGenerator, free_ports};
 use raft_actor::{
     Config, DeliveredBatch, GetStatus, MemoryDisk, NodeId, Propose, ProposeBatch, RaftActor, Role,
     Shutdown, Subscribe,
@@ -20,24 +21,24 @@ use crate::PAYLOAD_BYTES;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster in this process, with its own actor system.
-pub struct Nodes {
+pub struct LocalCluster {
     system: SystemRunner,
     nodes: Vec<Addr<RaftActor>>,
     leader: Addr<RaftActor>,
     /// The number of commands that each subscriber has received.
-    delivered: Vec<watch::Receiver<u64>>,
-    commands: Commands,
-    proposed: u64,
+    delivery_counts: Vec<watch::Receiver<u64>>,
+    commands: CommandGenerator,
+    proposed_count: u64,
 }
 
 /// A subscriber that counts the commands it receives.
-struct Counter(watch::Sender<u64>);
+struct CountingSubscriber(watch::Sender<u64>);
 
-impl Actor for Counter {
+impl Actor for CountingSubscriber {
     type Context = Context<Self>;
 }
 
-impl Handler<DeliveredBatch> for Counter {
+impl Handler<DeliveredBatch> for CountingSubscriber {
     type Result = ();
 
     fn handle(&mut self, DeliveredBatch(batch): DeliveredBatch, _: &mut Self::Context) {
@@ -45,7 +46,7 @@ impl Handler<DeliveredBatch> for Counter {
     }
 }
 
-impl Nodes {
+impl LocalCluster {
     /// Starts `count` nodes with `subscribers` subscribers each, and waits for a leader. This creates an actor system,
     /// so the calling thread must not have one.
     ///
@@ -55,7 +56,7 @@ impl Nodes {
         let system = System::new();
         let ports = free_ports(count)?.into_iter();
         let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
-        let (nodes, leader, delivered) = system.block_on(async {
+        let (nodes, leader, delivery_counts) = system.block_on(async {
             let peers: Vec<_> = (1..).map(NodeId).zip(addresses).collect();
             let node = |(id, _): &(NodeId, String)| {
                 let config = Config::new(*id).peers(peers.clone());
@@ -63,21 +64,21 @@ impl Nodes {
             };
             let nodes = peers.iter().map(node).collect::<Result<Vec<_>, _>>()?;
             let leader = wait_for_leader(&nodes).await?;
-            let mut delivered = Vec::new();
+            let mut delivery_counts = Vec::new();
             for node in &nodes {
                 for _ in 0..subscribers {
-                    delivered.push(subscribe(node).await?);
+                    delivery_counts.push(subscribe(node).await?);
                 }
             }
-            anyhow::Ok((nodes, leader, delivered))
+            anyhow::Ok((nodes, leader, delivery_counts))
         })?;
         Ok(Self {
             system,
             nodes,
             leader,
-            delivered,
-            commands: Commands::new(PAYLOAD_BYTES, false),
-            proposed: 0,
+            delivery_counts,
+            commands: CommandGenerator::new(PAYLOAD_BYTES, false),
+            proposed_count: 0,
         })
     }
 
@@ -86,10 +87,10 @@ impl Nodes {
     ///
     /// # Errors
     /// A command was not committed, or not delivered in time.
-    pub fn run(&mut self, batches: usize, size: usize) -> Result<()> {
+    pub fn propose_batches(&mut self, batches: usize, size: usize) -> Result<()> {
         let (leader, commands) = (&self.leader, &self.commands);
-        self.proposed += (batches * size) as u64;
-        let (goal, delivered) = (self.proposed, &mut self.delivered);
+        self.proposed_count += (batches * size) as u64;
+        let (goal, delivered) = (self.proposed_count, &mut self.delivery_counts);
         self.system.block_on(async move {
             for _ in 0..batches {
                 let batch =
@@ -111,12 +112,12 @@ impl Nodes {
     }
 }
 
-impl Drop for Nodes {
+impl Drop for LocalCluster {
     /// Shuts down the nodes and their threads.
     fn drop(&mut self) {
         self.system.block_on(async {
             for node in &self.nodes {
-                // If a node has failed, `run` has already returned the error.
+                // If a node has failed, `propose_batches` has already returned the error.
                 let _ = node.send(Shutdown).await;
             }
         });
@@ -139,7 +140,7 @@ async fn wait_for_leader(nodes: &[Addr<RaftActor>]) -> Result<Addr<RaftActor>> {
 
 async fn subscribe(node: &Addr<RaftActor>) -> Result<watch::Receiver<u64>> {
     let (count, delivered) = watch::channel(0);
-    let counter = Counter(count).start();
+    let counter = CountingSubscriber(count).start();
     let from_start = Subscribe::from_start(counter.recipient::<DeliveredBatch>());
     node.send(from_start)
         .await

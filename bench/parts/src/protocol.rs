@@ -1,26 +1,27 @@
 //! Runs three Raft instances with zero-latency disks and network. The first instance is the leader.
 //!
-//! An entry counts once all three instances have committed and delivered it. Its cost is summed over the instances.
+//! An entry is complete when all three instances have committed and delivered it. Its cost is summed over the
+//! instances.
 
 use std::collections::VecDeque;
 
-use processes::Commands;
+use processes::CommandGenerator;
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Role};
 
 use crate::PAYLOAD_BYTES;
 
 /// The size limit of each instance's in-memory log tail, in bytes. A few thousand entries fill the tail.
-pub const TAIL_BYTES: usize = 1 << 20;
+pub const MAX_LOG_TAIL_BYTES: usize = 1 << 20;
 
 /// Three Raft instances and the queue of their pending inputs.
-pub struct Protocol {
+pub struct ProtocolBench {
     nodes: Vec<Raft>,
-    inputs: VecDeque<(NodeId, Input)>,
-    committed: [u64; 3],
-    commands: Commands,
+    pending_inputs: VecDeque<(NodeId, Input)>,
+    committed_counts: [u64; 3],
+    commands: CommandGenerator,
 }
 
-impl Protocol {
+impl ProtocolBench {
     /// Creates three Raft instances, elects the first as leader, and fills their in-memory log tails.
     ///
     /// # Panics
@@ -33,18 +34,18 @@ impl Protocol {
             config.append_entries_max = 2048;
             config.append_bytes_max = 4 << 20;
             config.append_bytes_idle_max = 4 << 20;
-            config.tail_bytes_max = TAIL_BYTES;
+            config.tail_bytes_max = MAX_LOG_TAIL_BYTES;
             Raft::new(config, Recovered::default()).expect("the configuration is valid")
         };
         let mut cores = Self {
             nodes: ids.map(node).into(),
-            inputs: VecDeque::new(),
-            committed: [0; 3],
-            commands: Commands::new(PAYLOAD_BYTES, false),
+            pending_inputs: VecDeque::new(),
+            committed_counts: [0; 3],
+            commands: CommandGenerator::new(PAYLOAD_BYTES, false),
         };
         cores.step(NodeId(1), Input::Campaign);
         assert_eq!(cores.nodes[0].role(), Role::Leader);
-        cores.run(2 * TAIL_BYTES / PAYLOAD_BYTES / 64, 64);
+        cores.commit_batches(2 * MAX_LOG_TAIL_BYTES / PAYLOAD_BYTES / 64, 64);
         cores
     }
 
@@ -52,21 +53,21 @@ impl Protocol {
     ///
     /// # Panics
     /// A command was not committed on all instances.
-    pub fn run(&mut self, batches: usize, size: usize) {
-        let before = self.committed[0];
+    pub fn commit_batches(&mut self, batches: usize, size: usize) {
+        let before = self.committed_counts[0];
         for _ in 0..batches {
             let commands = (0..size).map(|_| self.commands.next()).collect();
             self.step(NodeId(1), Input::Propose(commands));
         }
-        let done = self.committed[0] - before;
+        let done = self.committed_counts[0] - before;
         assert!(done >= (batches * size) as u64);
-        assert_eq!(self.committed, [self.committed[0]; 3]);
+        assert_eq!(self.committed_counts, [self.committed_counts[0]; 3]);
     }
 
     /// Passes `input` to the instance `id`, and processes the resulting effects until no input is pending.
     fn step(&mut self, id: NodeId, input: Input) {
-        self.inputs.push_back((id, input));
-        while let Some((id, input)) = self.inputs.pop_front() {
+        self.pending_inputs.push_back((id, input));
+        while let Some((id, input)) = self.pending_inputs.pop_front() {
             let at = id.0 as usize - 1;
             for effect in self.nodes[at].step(input) {
                 match effect {
@@ -75,10 +76,13 @@ impl Protocol {
                         for (to, message) in persist.then.release() {
                             self.send(id, to, message.into());
                         }
-                        self.inputs.push_back((id, Input::Persisted { through }));
+                        self.pending_inputs
+                            .push_back((id, Input::Persisted { through }));
                     }
                     Effect::Send { to, message } => self.send(id, to, message.into()),
-                    Effect::Commit(commit) => self.committed[at] += commit.entries.len() as u64,
+                    Effect::Commit(commit) => {
+                        self.committed_counts[at] += commit.entries.len() as u64
+                    }
                     Effect::Halt(violation) => panic!("{violation}"),
                     _ => {}
                 }
@@ -88,11 +92,12 @@ impl Protocol {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         let envelope = Envelope { from, to, message };
-        self.inputs.push_back((to, Input::Received(envelope)));
+        self.pending_inputs
+            .push_back((to, Input::Received(envelope)));
     }
 }
 
-impl Default for Protocol {
+impl Default for ProtocolBench {
     fn default() -> Self {
         Self::new()
     }

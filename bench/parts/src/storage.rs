@@ -7,21 +7,21 @@ use anyhow::Result;
 use raft_core::{LogIndex, NodeId};
 use raft_storage::{Batch, LogStore, MemoryDisk, StoreKind, open_folder};
 
-use crate::Entries;
+use crate::EntryGenerator;
 
 /// A store and a generator of entries for it.
-pub struct Storage {
+pub struct StorageBench {
     store: Box<dyn LogStore>,
-    entries: Entries,
-    next: LogIndex,
+    entry_generator: EntryGenerator,
+    next_index: LogIndex,
 }
 
-impl Storage {
+impl StorageBench {
     /// Opens an in-memory store, which grows with every write.
     ///
     /// # Errors
     /// The store could not be opened.
-    pub fn memory() -> Result<Self> {
+    pub fn in_memory() -> Result<Self> {
         Ok(Self::new(MemoryDisk::new().open(Some(NodeId(1)))?.store))
     }
 
@@ -38,8 +38,8 @@ impl Storage {
     fn new(store: Box<dyn LogStore>) -> Self {
         Self {
             store,
-            entries: Entries::new(),
-            next: LogIndex(1),
+            entry_generator: EntryGenerator::new(),
+            next_index: LogIndex(1),
         }
     }
 
@@ -47,12 +47,16 @@ impl Storage {
     ///
     /// # Errors
     /// A write failed.
-    pub fn run(&mut self, batches: usize, size: usize) -> Result<()> {
+    pub fn write_batches(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
             let mut batch = Batch::new();
-            batch.push(None, None, Arc::from(self.entries.make(self.next, size)));
+            batch.push(
+                None,
+                None,
+                Arc::from(self.entry_generator.generate(self.next_index, size)),
+            );
             self.store.write(&batch)?;
-            self.next.0 += size as u64;
+            self.next_index.0 += size as u64;
         }
         Ok(())
     }

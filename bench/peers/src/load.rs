@@ -21,10 +21,11 @@ use tokio::task::JoinSet;
 /// How long to wait for outstanding requests after the measurement has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
-/// The number of histograms that the clients share. One for each of a thousand clients would use too much memory.
+/// The number of latency histograms that the clients share. One histogram per client would use too much memory with a
+/// thousand clients.
 const HISTOGRAM_COUNT: usize = 16;
 
-/// The instructions that the runner passes to a client process.
+/// The parameters that the main benchmark process passes to a process that runs clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Job {
     /// The name of the system to measure.
@@ -32,7 +33,8 @@ pub(crate) struct Job {
     /// The folder for the system's data, configuration and logs.
     pub(crate) folder: PathBuf,
     pub(crate) ports: Vec<u16>,
-    /// The cluster member that this process runs, counted from 0, if the system is embedded.
+    /// The index of the cluster member that this process runs, starting at 0. It is used only if the system is an
+    /// embedded library.
     pub(crate) member: usize,
     /// Whether the system runs inside the client processes, so that its CPU time includes that of the clients.
     pub(crate) embedded: bool,
@@ -64,7 +66,7 @@ pub(crate) trait Client: Send + 'static {
 }
 
 /// Runs the clients during the warm-up and the measurement.
-pub(crate) async fn closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result<Row> {
+pub(crate) async fn run_closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result<Row> {
     let shards = (0..HISTOGRAM_COUNT).map(|_| Ok(Arc::new(Mutex::new(Responses::new()?))));
     let shards = shards.collect::<Result<Vec<_>>>()?;
     let mut unfinished = clients.len();
@@ -99,7 +101,7 @@ pub(crate) async fn closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Result
     } else {
         ClientLocation::Outside
     };
-    let mut row = start.row(&end, at, job.load, measured);
+    let mut row = start.build_row(&end, at, job.load, measured);
     (row.processes[0].clients, row.processes[0].leads) = (true, job.embedded);
     Ok(row)
 }
@@ -121,7 +123,7 @@ async fn run_client(
         // The next request follows immediately, so the clock need not be read again.
         sent_at = now;
         if failed {
-            // An immediate retry would probably fail too.
+            // Pause after an error, because an immediate retry would probably fail too.
             tokio::time::sleep(Duration::from_millis(10)).await;
             sent_at = Instant::now();
         }
@@ -134,31 +136,34 @@ mod tests {
 
     /// A client that responds after 10 ms.
     struct FakeClient {
-        requests: u64,
+        request_count: u64,
         /// Maps the number of a request to its result. `None` makes the request hang.
-        respond: fn(u64) -> Option<Result<u64, &'static str>>,
+        response_for: fn(u64) -> Option<Result<u64, &'static str>>,
     }
 
     impl Client for FakeClient {
         async fn commit(&mut self) -> Result<u64> {
-            self.requests += 1;
+            self.request_count += 1;
             tokio::time::sleep(Duration::from_millis(10)).await;
-            match (self.respond)(self.requests) {
+            match (self.response_for)(self.request_count) {
                 Some(result) => result.map_err(anyhow::Error::msg),
                 None => std::future::pending().await,
             }
         }
     }
 
-    async fn measure(respond: fn(u64) -> Option<Result<u64, &'static str>>) -> Row {
+    async fn measure(response_for: fn(u64) -> Option<Result<u64, &'static str>>) -> Row {
         let job = Job {
             embedded: true,
             pids_file: "/dev/null".into(),
             load: Workload::proposals(2, 16, 200),
             ..Job::default()
         };
-        let clients = [0, 0].map(|requests| FakeClient { requests, respond });
-        closed_loop(clients.into(), &job).await.unwrap()
+        let clients = [0, 0].map(|request_count| FakeClient {
+            request_count,
+            response_for,
+        });
+        run_closed_loop(clients.into(), &job).await.unwrap()
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@
 //! - [`load`] the closed-loop clients, which run in a separate process
 //! - [`process`] child processes that always stop when the runner does
 //! - [`verdict`] medians, ratios, and their required minimums
-//! - [`report`] writes the tables, JSON, plot and figures
+//! - [`report`] writes the tables, JSON, plot and metrics
 
 mod load;
 mod ours;
@@ -45,15 +45,15 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        None => run::run(&arguments.run),
+        None => run::run_comparison(&arguments.run),
         Some(Command::Load { job }) => run_job(&job).map(|()| true),
     };
     bench_common::exit_code("peers", result)
 }
 
-/// The main function of a client process. Prints the resulting row as one line of JSON.
+/// The main function of a client process. Prints the result of the measurement as one line of JSON.
 fn run_job(job: &str) -> Result<()> {
-    // A thousand connections exceed the usual limit on open files.
+    // Raise the limit on open files, because a thousand connections exceed the usual limit.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).context("cannot raise the limit on open files")?;
@@ -62,7 +62,7 @@ fn run_job(job: &str) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start a runtime")?;
-    let row = runtime.block_on(peer::by_name(&job.peer)?.run_clients(&job))?;
+    let row = runtime.block_on(peer::find_system(&job.peer)?.run_clients(&job))?;
     println!("{}", serde_json::to_string(&row)?);
     // Do not wait for clients whose requests never completed.
     runtime.shutdown_background();

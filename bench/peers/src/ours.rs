@@ -11,17 +11,17 @@ use processes::command;
 use serde::{Deserialize, Serialize};
 
 use crate::process::{InterruptFlag, Process};
-use crate::run::Plan;
+use crate::run::RunPlan;
 
 /// The log stores, as `bench` names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Store {
+pub(crate) enum StoreKind {
     Rocksdb,
     Segments,
 }
 
-impl Store {
+impl StoreKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Rocksdb => "rocksdb",
@@ -30,20 +30,20 @@ impl Store {
     }
 }
 
-/// How raft-actor is run.
+/// The way in which raft-actor and its clients are deployed for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Mode {
-    /// Three processes with the default settings, and clients in the leader's process.
-    Leader(Store),
+pub(crate) enum RunMode {
+    /// Runs three node processes with the default settings. The clients run in the leader's process.
+    Leader(StoreKind),
     /// Like `Leader`, but the clients run in a separate process whose node joins the cluster and forwards requests.
-    Outside(Store),
+    Outside(StoreKind),
     /// Three nodes in one process, with in-memory logs and no network.
     Memory,
 }
 
-impl Mode {
-    fn arguments(self) -> Vec<&'static str> {
+impl RunMode {
+    fn bench_arguments(self) -> Vec<&'static str> {
         match self {
             Self::Leader(store) => vec!["--store", store.name()],
             Self::Outside(store) => vec!["--store", store.name(), "--at", "outside"],
@@ -51,7 +51,7 @@ impl Mode {
         }
     }
 
-    /// Returns the name that tables use.
+    /// Returns the name of this mode in the result tables.
     pub(crate) fn name(self) -> String {
         match self {
             Self::Leader(store) => format!("ours_{}", store.name()),
@@ -86,27 +86,28 @@ pub(crate) struct BenchReport {
     pub(crate) rows: Vec<Row>,
 }
 
-/// Runs `bench` with its data in `folder`.
-pub(crate) fn measure(
-    plan: &Plan,
-    mode: Mode,
+/// Measures raft-actor by running the `bench` program with its data in `folder`.
+pub(crate) fn run_bench(
+    plan: &RunPlan,
+    mode: RunMode,
     folder: &Path,
     interrupted: &InterruptFlag,
 ) -> Result<BenchReport> {
-    let clients: Vec<_> = plan.clients.iter().map(usize::to_string).collect();
-    let mut command = command(&plan.bench);
+    let clients: Vec<_> = plan.client_counts.iter().map(usize::to_string).collect();
+    let mut command = command(&plan.bench_path);
     command
-        .args(mode.arguments())
+        .args(mode.bench_arguments())
         .args(["--json", "--clients", &clients.join(",")])
-        .args(["--payload", &plan.payload.to_string()])
-        .args(plan.compressible.then_some("--compressible"))
+        .args(["--payload", &plan.payload_bytes.to_string()])
+        .args(plan.use_compressible_commands.then_some("--compressible"))
         .args(["--secs", &plan.secs.to_string()])
         .arg("--data")
         .arg(folder)
-        // Keeps the figures of `bench` apart from those of this run.
+        // Make `bench` write its metrics files to its own folder, so that they do not mix with those of this
+        // comparison.
         .env("FIGURES_DIR", folder);
     let process = Process::start("bench", command, folder)?;
-    let timeout = Duration::from_secs(60 + plan.clients.len() as u64 * (2 * plan.secs + 10));
+    let timeout = Duration::from_secs(60 + plan.client_counts.len() as u64 * (2 * plan.secs + 10));
     let status = process.wait(timeout, interrupted)?;
     // `bench` exits with an error if a request failed, but its report is still valid.
     let report: BenchReport = serde_json::from_str(&process.output()).map_err(|error| {
@@ -114,7 +115,7 @@ pub(crate) fn measure(
     })?;
     let counts: Vec<_> = report.rows.iter().map(|row| row.clients).collect();
     ensure!(
-        counts == plan.clients,
+        counts == plan.client_counts,
         "bench measured {counts:?} clients instead of {clients:?}"
     );
     Ok(report)

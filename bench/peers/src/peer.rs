@@ -1,4 +1,4 @@
-//! The other systems: one small module each, with a common trait.
+//! The systems that raft-actor is compared with. Each has a small module that implements a common trait.
 //!
 //! The runner starts a system's servers and then, for each number of clients, a client process that connects to them. A
 //! library has no servers. It is embedded in the client processes, and there is one such process per cluster member.
@@ -28,12 +28,13 @@ use crate::load::Job;
 /// How long servers may take to accept connections, or a cluster to elect a leader.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A running measurement. On an embedded member that is not the leader, it never completes.
+/// A future for the result of a running measurement. It never completes in a process whose embedded cluster member is
+/// not the leader.
 pub(crate) type MeasurementFuture<'a> = Pin<Box<dyn Future<Output = Result<Row>> + 'a>>;
 
 /// A system that raft-actor is compared with.
 pub(crate) trait System: Sync {
-    /// Returns the name that tables and figures use.
+    /// Returns the name of the system in result tables and metric names.
     fn name(&self) -> &'static str;
 
     /// Returns one line with the system's version and how it is run.
@@ -74,9 +75,9 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         #[cfg(feature = "nats")]
         &nats::Nats { sync: false },
         #[cfg(feature = "redis")]
-        &redis::Redis { pipeline: 1 },
+        &redis::Redis { pipeline_depth: 1 },
         #[cfg(feature = "redis")]
-        &redis::Redis { pipeline: 64 },
+        &redis::Redis { pipeline_depth: 64 },
         #[cfg(feature = "d-engine")]
         &d_engine::DEngine,
         #[cfg(feature = "openraft")]
@@ -84,8 +85,9 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
     ]
 }
 
-/// The names of all other systems, including those disabled in this build, in the order of the first round.
-pub(crate) const NAMES: [&str; 7] = [
+/// The names of all compared systems, including those disabled in this build, in the order in which the first round
+/// measures them.
+pub(crate) const SYSTEM_NAMES: [&str; 7] = [
     "etcd",
     "nats",
     "nats_no_fsync",
@@ -95,13 +97,18 @@ pub(crate) const NAMES: [&str; 7] = [
     "openraft_memory",
 ];
 
-pub(crate) fn by_name(name: &str) -> Result<&'static dyn System> {
+pub(crate) fn find_system(name: &str) -> Result<&'static dyn System> {
     let found = all().into_iter().find(|peer| peer.name() == name);
-    found.with_context(|| format!("unknown peer {name}; the peers are {}", NAMES.join(", ")))
+    found.with_context(|| {
+        format!(
+            "unknown peer {name}; the peers are {}",
+            SYSTEM_NAMES.join(", ")
+        )
+    })
 }
 
 /// Returns the version that `program --version` prints, or `None` if the program cannot be run.
-pub(crate) fn version(program: &str) -> Option<String> {
+pub(crate) fn program_version(program: &str) -> Option<String> {
     let output = Command::new(program).arg("--version").output().ok()?;
     let version = parse_version(&String::from_utf8_lossy(&output.stdout));
     output
@@ -156,10 +163,10 @@ mod tests {
     #[test]
     fn every_system_is_found_by_its_name() {
         for peer in all() {
-            assert!(NAMES.contains(&peer.name()), "{}", peer.name());
-            assert_eq!(by_name(peer.name()).unwrap().name(), peer.name());
+            assert!(SYSTEM_NAMES.contains(&peer.name()), "{}", peer.name());
+            assert_eq!(find_system(peer.name()).unwrap().name(), peer.name());
         }
-        assert!(by_name("zookeeper").is_err());
+        assert!(find_system("zookeeper").is_err());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The servers and client processes of a measurement, and the signals that interrupt it.
+//! Manages the server and client processes of a measurement, and handles the signals that interrupt a measurement.
 //!
 //! Each process is in its own process group, so that a ctrl-c in the terminal reaches only the runner, which then stops
 //! the processes in order.
@@ -31,7 +31,7 @@ impl InterruptFlag {
     }
 
     /// Returns an error if a signal has arrived.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn fail_if_set(&self) -> Result<()> {
         ensure!(!self.0.load(Ordering::Relaxed), "interrupted");
         Ok(())
     }
@@ -67,8 +67,8 @@ impl Process {
     }
 
     /// Returns the exit status, or `None` while the process is running.
-    pub(crate) fn ended(&self) -> Option<ExitStatus> {
-        self.process.ended()
+    pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
+        self.process.exit_status()
     }
 
     /// Waits until the process exits.
@@ -78,7 +78,10 @@ impl Process {
         interrupted: &InterruptFlag,
     ) -> Result<ExitStatus> {
         let ended = wait_for(timeout, || {
-            interrupted.check().map(|()| self.ended()).transpose()
+            interrupted
+                .fail_if_set()
+                .map(|()| self.exit_status())
+                .transpose()
         });
         ended.unwrap_or_else(|| Err(self.error(&format!("did not exit within {timeout:?}"))))
     }
@@ -91,13 +94,13 @@ impl Process {
         interrupted: &InterruptFlag,
     ) -> Result<()> {
         let listens = wait_for(timeout, || {
-            if let Err(error) = interrupted.check() {
+            if let Err(error) = interrupted.fail_if_set() {
                 return Some(Err(error));
             }
             if TcpStream::connect(("127.0.0.1", port)).is_ok() {
                 return Some(Ok(()));
             }
-            let status = self.ended()?;
+            let status = self.exit_status()?;
             Some(Err(self.error(&format!("has exited ({status})"))))
         });
         let timed_out = || self.error(&format!("did not listen on port {port} within {timeout:?}"));
@@ -115,10 +118,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn check_fails_after_an_interruption() {
+    fn the_flag_returns_an_error_after_an_interruption() {
         let interrupted = InterruptFlag::default();
-        interrupted.check().unwrap();
+        interrupted.fail_if_set().unwrap();
         interrupted.0.store(true, Ordering::Relaxed);
-        assert!(interrupted.check().is_err());
+        assert!(interrupted.fail_if_set().is_err());
     }
 }

@@ -1,13 +1,13 @@
-//! Writes the results: Markdown tables, JSON, the plot and the figures.
+//! Writes the results of the comparison: Markdown tables, JSON, the plot and the checked metrics.
 
 use anyhow::Result;
-use bench_common::{Machine, Rounds, Row, Series, median, plot, tables, target_folder};
-use processes::{Verdict, figures_folder, write_figures};
+use bench_common::{Machine, Rounds, Row, Series, format_tables, median, plot_svg, target_folder};
+use processes::{Outcome, measurements_folder, write_measurements};
 use serde::Serialize;
 
-use crate::ours::{Mode, Store};
+use crate::ours::{RunMode, StoreKind};
 use crate::peer::System;
-use crate::run::{Plan, SkippedSystems};
+use crate::run::{RunPlan, SkippedSystems};
 use crate::verdict::{self, Ratio};
 
 /// The systems in the plot, with their labels. Only these replicate and sync each command before they acknowledge it.
@@ -40,23 +40,23 @@ pub(crate) struct Report {
     skipped: SkippedSystems,
     lines: Vec<Series>,
     figures: Vec<Ratio>,
-    /// The median and the maximum fraction of the CPU that other processes used.
+    /// The median and the maximum fraction of the CPU that unrelated processes used during the measurements.
     foreign: Option<(f64, f64)>,
 }
 
 impl Report {
     pub(crate) fn new(
         machine: Machine,
-        plan: &Plan,
+        plan: &RunPlan,
         peers: &[&dyn System],
         skipped: SkippedSystems,
         rounds: &Rounds,
     ) -> Self {
-        let stores = [Store::Rocksdb, Store::Segments];
-        let modes = [stores.map(Mode::Leader), stores.map(Mode::Outside)].concat();
+        let stores = [StoreKind::Rocksdb, StoreKind::Segments];
+        let modes = [stores.map(RunMode::Leader), stores.map(RunMode::Outside)].concat();
         let ours = modes
             .into_iter()
-            .chain([Mode::Memory])
+            .chain([RunMode::Memory])
             .map(|mode| SystemInfo {
                 name: mode.name(),
                 what: mode.description().0.to_owned(),
@@ -73,47 +73,50 @@ impl Report {
             (!line.cells.is_empty()).then_some((system, line))
         };
         let (systems, lines) = ours.chain(theirs).filter_map(with_results).unzip();
-        let foreign = || rounds.rows(|_| true).map(Row::foreign_share);
+        let foreign = || rounds.rows(|_| true).map(Row::unrelated_cpu_share);
         Self {
             machine,
-            payload: plan.payload,
-            rounds: plan.rounds,
+            payload: plan.payload_bytes,
+            rounds: plan.round_count,
             systems,
             skipped,
             lines,
-            figures: verdict::ratios(rounds, &plan.clients),
+            figures: verdict::compute_ratios(rounds, &plan.client_counts),
             foreign: median(foreign()).zip(foreign().reduce(f64::max)),
         }
     }
 
-    /// Writes the report to the figures folder and prints it. Returns whether every figure is within its limit.
+    /// Writes the report to the results folder and prints it. Returns whether every metric is within its limit.
     pub(crate) fn write(&self, rounds: &Rounds) -> Result<bool> {
-        let (text, figures) = (self.markdown(), verdict::figures(&self.figures, rounds));
+        let (text, figures) = (
+            self.render_markdown(),
+            verdict::checked_metrics(&self.figures, rounds),
+        );
         let target = target_folder()?;
-        write_figures("peers.txt", figures.text(), &target)?;
-        write_figures("peers.md", &text, &target)?;
-        write_figures("peers.json", &serde_json::to_string_pretty(self)?, &target)?;
-        write_figures("peers.svg", &self.svg()?, &target)?;
-        // Printing comes last, so that a closed pipe does not lose the files.
+        write_measurements("peers.txt", figures.text(), &target)?;
+        write_measurements("peers.md", &text, &target)?;
+        write_measurements("peers.json", &serde_json::to_string_pretty(self)?, &target)?;
+        write_measurements("peers.svg", &self.render_svg()?, &target)?;
+        // Write the files before printing, so that they are saved even if standard output is a closed pipe.
         println!("\n{text}\n{}", figures.text());
-        let folder = figures_folder(&target);
+        let folder = measurements_folder(&target);
         println!(
             "peers.md, peers.json, peers.svg and peers.txt are in {}",
             folder.display()
         );
-        Ok(figures.verdict() == Verdict::Ok)
+        Ok(figures.overall_result() == Outcome::Ok)
     }
 
-    fn svg(&self) -> Result<String> {
+    fn render_svg(&self) -> Result<String> {
         let series = PLOTTED_SYSTEMS.into_iter().filter_map(|(name, label)| {
             let mut line = self.lines.iter().find(|line| line.name == name)?.clone();
             line.name = label.to_owned();
             Some(line)
         });
-        plot("Three nodes, each command synced", &Vec::from_iter(series))
+        plot_svg("Three nodes, each command synced", &Vec::from_iter(series))
     }
 
-    fn markdown(&self) -> String {
+    fn render_markdown(&self) -> String {
         let (payload, rounds, machine) = (self.payload, self.rounds, &self.machine);
         let plural = if rounds == 1 { "" } else { "s" };
         let mut text = format!(
@@ -126,7 +129,7 @@ impl Report {
                 "Other processes used {median:.0} % of the CPU (median), {max:.0} % at most.\n"
             );
         }
-        text += &format!("{}Systems:\n", tables(&self.lines));
+        text += &format!("{}Systems:\n", format_tables(&self.lines));
         for system in &self.systems {
             text += &format!("- `{}`: {}; {}\n", system.name, system.what, system.differs);
         }
@@ -140,7 +143,7 @@ impl Report {
         text
     }
 
-    /// Formats a ratio, followed by how the two systems differ.
+    /// Formats the performance ratio of raft-actor to another system, followed by a note on how the two systems differ.
     fn ratio_line(&self, ratio: &Ratio) -> String {
         let Ratio { name, target, .. } = ratio;
         let Some(value) = ratio.median else {
@@ -148,7 +151,7 @@ impl Report {
         };
         let peer = self.systems.iter().find(|system| system.name == ratio.peer);
         let differs = match ratio.mode {
-            Mode::Outside(_) => {
+            RunMode::Outside(_) => {
                 "the clients of both connect over a socket, ours through their own learner"
             }
             _ => peer.map_or("", |system| system.differs),
@@ -174,20 +177,20 @@ mod tests {
         let mut rounds = Rounds::default();
         add_pair(&mut rounds, 0, "etcd", row(64, 90_000), row(64, 5_000));
         add_pair(&mut rounds, 1, "etcd", row(64, 110_000), row(64, 7_000));
-        rounds.insert(0, "ours_memory beside openraft_memory", vec![row(16, 9)]);
-        let plan = Plan {
-            bench: "bench".into(),
-            rounds: 2,
+        rounds.insert_trial(0, "ours_memory beside openraft_memory", vec![row(16, 9)]);
+        let plan = RunPlan {
+            bench_path: "bench".into(),
+            round_count: 2,
             secs: 1,
-            clients: vec![64],
+            client_counts: vec![64],
             stores: Vec::new(),
-            payload: 256,
-            compressible: false,
+            payload_bytes: 256,
+            use_compressible_commands: false,
         };
         let machine = Machine::default();
         let skipped = vec![("nats", "nats-server is not installed".to_owned())];
         let report = Report::new(machine, &plan, &[], skipped, &rounds);
-        let text = report.markdown();
+        let text = report.render_markdown();
         for expected in [
             "| ours_segments |  | 100,000 (0.00) |",
             "`nats` was skipped: nats-server is not installed",
@@ -196,7 +199,7 @@ mod tests {
         ] {
             assert!(text.contains(expected), "{expected} is not in {text}");
         }
-        // The in-memory mode is not plotted, so there is only the point of `ours_segments`.
-        assert_eq!(report.svg().unwrap().matches("<circle").count(), 1);
+        // The in-memory mode is not plotted, so the plot has only one point, for raft-actor with the segment store.
+        assert_eq!(report.render_svg().unwrap().matches("<circle").count(), 1);
     }
 }

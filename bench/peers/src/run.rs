@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{
-    Machine, Repeater, Rounds, Row, Trial, Workload, current_executable, data_folder, target_folder,
+    Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder, current_executable,
+    target_folder,
 };
 use processes::{command, free_ports, wait_for};
 
 use crate::load::Job;
-use crate::ours::{self, Mode, Store};
+use crate::ours::{self, RunMode, StoreKind};
 use crate::peer::{self, START_TIMEOUT, System};
 use crate::process::{InterruptFlag, Process};
 use crate::report::Report;
@@ -40,7 +41,7 @@ pub(crate) struct Options {
     compressible: bool,
     /// The stores of raft-actor.
     #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
-    store: Vec<Store>,
+    store: Vec<StoreKind>,
     /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
@@ -56,19 +57,19 @@ pub(crate) struct Options {
     folder: Option<PathBuf>,
 }
 
-/// The options with their defaults filled in. An interrupted run resumes only with the same plan.
+/// The command-line options with their defaults filled in. An interrupted run can be resumed only with the same plan.
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) bench: PathBuf,
-    pub(crate) rounds: usize,
+pub(crate) struct RunPlan {
+    pub(crate) bench_path: PathBuf,
+    pub(crate) round_count: usize,
     pub(crate) secs: u64,
-    pub(crate) clients: Vec<usize>,
-    pub(crate) stores: Vec<Store>,
-    pub(crate) payload: usize,
-    pub(crate) compressible: bool,
+    pub(crate) client_counts: Vec<usize>,
+    pub(crate) stores: Vec<StoreKind>,
+    pub(crate) payload_bytes: usize,
+    pub(crate) use_compressible_commands: bool,
 }
 
-impl Plan {
+impl RunPlan {
     fn new(options: &Options) -> Result<Self> {
         let (rounds, secs, clients) = match options.quick {
             true => (1, 1, vec![1, 64, 1_024]),
@@ -76,34 +77,35 @@ impl Plan {
         };
         let default_bench = target_folder()?.join("../release/bench");
         let plan = Self {
-            bench: ours::find_bench(options.bench.as_ref().unwrap_or(&default_bench))?,
-            rounds: options.rounds.unwrap_or(rounds),
+            bench_path: ours::find_bench(options.bench.as_ref().unwrap_or(&default_bench))?,
+            round_count: options.rounds.unwrap_or(rounds),
             secs: options.secs.unwrap_or(secs),
-            clients: options.clients.clone().unwrap_or(clients),
+            client_counts: options.clients.clone().unwrap_or(clients),
             stores: options.store.clone(),
-            payload: options.payload,
-            compressible: options.compressible,
+            payload_bytes: options.payload,
+            use_compressible_commands: options.compressible,
         };
         ensure!(
-            plan.clients.iter().min() > Some(&0),
+            plan.client_counts.iter().min() > Some(&0),
             "at least one client is required"
         );
-        ensure!(plan.rounds > 0, "at least one round is required");
+        ensure!(plan.round_count > 0, "at least one round is required");
         Ok(plan)
     }
 }
 
-/// Returns the name of the group that measures `system`. With a `mode`, the group instead measures raft-actor for
-/// comparison with `system`. The first word of the name identifies what is measured.
-pub(crate) fn group_name(system: &str, mode: Option<Mode>) -> String {
+/// Returns the name under which the measurements of `system` are saved. If `mode` is set, returns the name for the
+/// measurements of raft-actor that are compared with `system`. The first word of the name identifies what is measured.
+pub(crate) fn group_name(system: &str, mode: Option<RunMode>) -> String {
     mode.map_or(system.to_owned(), |mode| {
         format!("{} beside {system}", mode.name())
     })
 }
 
-/// Returns the order in which to measure the modes of raft-actor and `system`. `None`, in the middle, is `system`.
-fn measurement_order(system: &str, stores: &[Store]) -> Vec<Option<Mode>> {
-    let mut modes: Vec<_> = verdict::modes(system, stores)
+/// Returns the order of the measurements for one comparison. `Some` is a mode of raft-actor. `None` stands for `system`
+/// itself, which is measured in the middle.
+fn measurement_order(system: &str, stores: &[StoreKind]) -> Vec<Option<RunMode>> {
+    let mut modes: Vec<_> = verdict::compared_modes(system, stores)
         .into_iter()
         .map(Some)
         .collect();
@@ -111,10 +113,10 @@ fn measurement_order(system: &str, stores: &[Store]) -> Vec<Option<Mode>> {
     modes
 }
 
-/// Runs the comparison. Returns whether every figure is within its required limit.
-pub(crate) fn run(options: &Options) -> Result<bool> {
-    let plan = Plan::new(options)?;
-    let folder = data_folder(options.folder.as_deref())?;
+/// Runs the comparison. Returns whether every reported metric is within its required limit.
+pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
+    let plan = RunPlan::new(options)?;
+    let folder = create_data_folder(options.folder.as_deref())?;
     let interrupted = InterruptFlag::install_handlers()?;
     let path = folder.join("peers.lock");
     let lock = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -135,23 +137,23 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     }
     let mut runner = SystemRunner {
         plan: &plan,
-        data: folder.join("peers-data"),
+        data_folder: folder.join("peers-data"),
         interrupted,
         machine: Machine::detect(&folder)?,
     };
-    let mut repeater = Repeater {
-        max_foreign_share: 0.15,
+    let mut repeater = RetryPolicy {
+        max_unrelated_cpu_share: 0.15,
         max_attempts: 3,
         pause_budget: Duration::ZERO,
     };
     let mut rounds = Rounds::resume(
         &folder.join("peers-state"),
         &format!("{plan:?}"),
-        &[&plan.bench],
+        &[&plan.bench_path],
     )?;
-    rounds.run(plan.rounds, &names, |_, index| {
+    rounds.run(plan.round_count, &names, |_, index| {
         let (system, mode) = groups[index];
-        let trial = repeater.trial(|| runner.measure(system, mode))?;
+        let trial = repeater.measure_trial(|| runner.measure(system, mode))?;
         trial.rows.iter().for_each(|row| println!("{row}"));
         trial
             .failure
@@ -161,7 +163,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     })?;
 
     let passed = Report::new(runner.machine, &plan, &systems, skipped, &rounds).write(&rounds)?;
-    rounds.finish()?;
+    rounds.delete_saved_trials()?;
     Ok(passed)
 }
 
@@ -172,23 +174,23 @@ pub(crate) type SkippedSystems = Vec<(&'static str, String)>;
 fn select_systems(wanted: &[String]) -> Result<(Vec<&'static dyn System>, SkippedSystems)> {
     for name in wanted {
         ensure!(
-            peer::NAMES.contains(&name.as_str()),
+            peer::SYSTEM_NAMES.contains(&name.as_str()),
             "unknown peer {name}; the peers are {}",
-            peer::NAMES.join(", ")
+            peer::SYSTEM_NAMES.join(", ")
         );
     }
     let (mut systems, mut skipped) = (Vec::new(), Vec::new());
-    for name in peer::NAMES {
+    for name in peer::SYSTEM_NAMES {
         if !wanted.is_empty() && !wanted.iter().any(|wanted| wanted == name) {
             continue;
         }
-        let Ok(system) = peer::by_name(name) else {
+        let Ok(system) = peer::find_system(name) else {
             skipped.push((name, "this program was built without it".to_owned()));
             continue;
         };
         match system
             .program()
-            .filter(|name| peer::version(name).is_none())
+            .filter(|name| peer::program_version(name).is_none())
         {
             Some(program) => skipped.push((name, format!("{program} is not installed"))),
             None => systems.push(system),
@@ -199,29 +201,30 @@ fn select_systems(wanted: &[String]) -> Result<(Vec<&'static dyn System>, Skippe
 
 /// Starts, measures and stops one system at a time.
 struct SystemRunner<'a> {
-    plan: &'a Plan,
+    plan: &'a RunPlan,
     /// The data folder of the running system. It is removed after each measurement.
-    data: PathBuf,
+    data_folder: PathBuf,
     interrupted: InterruptFlag,
-    /// The machine description. It is replaced by the one from `bench`, which states whether `bench` is optimized.
+    /// The description of the machine. It is replaced by the description that the `bench` program reports, which states
+    /// whether `bench` is an optimized build.
     machine: Machine,
 }
 
 impl SystemRunner<'_> {
     /// Measures raft-actor if `mode` is set, and otherwise `system`. A failed measurement is recorded in the trial.
-    fn measure(&mut self, system: &dyn System, mode: Option<Mode>) -> Result<Trial> {
+    fn measure(&mut self, system: &dyn System, mode: Option<RunMode>) -> Result<Trial> {
         // A killed run may have left the folder behind.
-        remove_folder(&self.data)?;
-        let data = data_folder(Some(&self.data))?;
+        remove_folder(&self.data_folder)?;
+        let data = create_data_folder(Some(&self.data_folder))?;
         let mut trial = Trial::new(Vec::new());
         let outcome = match mode {
-            Some(mode) => ours::measure(self.plan, mode, &data, &self.interrupted)
+            Some(mode) => ours::run_bench(self.plan, mode, &data, &self.interrupted)
                 .map(|report| (trial.rows, self.machine) = (report.rows, report.machine)),
             None => self.measure_other_system(system, &mut trial.rows),
         };
         remove_folder(&data)?;
-        // An interruption must not be saved as a failure of the system.
-        self.interrupted.check()?;
+        // An interruption by a signal must not be saved as a failure of the measured system.
+        self.interrupted.fail_if_set()?;
         trial.failure = outcome.err().map(|error| format!("{error:#}"));
         Ok(trial)
     }
@@ -230,10 +233,10 @@ impl SystemRunner<'_> {
     fn measure_other_system(&self, system: &dyn System, rows: &mut Vec<Row>) -> Result<()> {
         let mut job = Job {
             peer: system.name().to_owned(),
-            folder: self.data.clone(),
+            folder: self.data_folder.clone(),
             ports: free_ports(system.ports())?,
             embedded: system.program().is_none(),
-            pids_file: self.data.join("pids"),
+            pids_file: self.data_folder.join("pids"),
             ..Job::default()
         };
         let mut servers = Vec::new();
@@ -245,10 +248,11 @@ impl SystemRunner<'_> {
             server.wait_for_port(*port, START_TIMEOUT, &self.interrupted)?;
         }
         let mut outcome = Ok(());
-        for clients in &self.plan.clients {
-            self.interrupted.check()?;
-            job.load = Workload::proposals(*clients, self.plan.payload, self.plan.secs * 1_000);
-            job.load.compressible = self.plan.compressible;
+        for clients in &self.plan.client_counts {
+            self.interrupted.fail_if_set()?;
+            job.load =
+                Workload::proposals(*clients, self.plan.payload_bytes, self.plan.secs * 1_000);
+            job.load.compressible = self.plan.use_compressible_commands;
             match self.run_job(&mut job, system.members(), &servers) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error.context(format!("{clients} clients"))),
@@ -282,8 +286,8 @@ impl SystemRunner<'_> {
         let exited = wait_for(timeout, || {
             let exited = client_processes
                 .iter()
-                .find_map(|load| Some((load, load.ended()?)));
-            self.interrupted.check().map(|()| exited).transpose()
+                .find_map(|load| Some((load, load.exit_status()?)));
+            self.interrupted.fail_if_set().map(|()| exited).transpose()
         });
         let timed_out =
             || client_processes[0].error(&format!("reported no measurement within {timeout:?}"));
@@ -328,9 +332,9 @@ mod tests {
     #[test]
     fn the_other_system_is_measured_between_raft_actor_modes() {
         let [leader, outside] =
-            [Mode::Leader, Mode::Outside].map(|mode| Some(mode(Store::Segments)));
+            [RunMode::Leader, RunMode::Outside].map(|mode| Some(mode(StoreKind::Segments)));
         assert_eq!(
-            measurement_order("etcd", &[Store::Segments]),
+            measurement_order("etcd", &[StoreKind::Segments]),
             [leader, None, outside]
         );
     }

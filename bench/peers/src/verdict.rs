@@ -1,15 +1,15 @@
 //! Computes the performance ratios of raft-actor to each other system, and checks them against minimums and targets.
 //!
 //! Each ratio compares two measurements taken seconds apart in one round, so machine load in other rounds cannot affect
-//! it. A figure is the median of these ratios.
+//! it. The reported value is the median of these ratios.
 
 use bench_common::{Rounds, Row, median};
-use processes::Figures;
+use processes::Metrics;
 use serde::Serialize;
 
-use crate::ours::{Mode, Store};
+use crate::ours::{RunMode, StoreKind};
 use crate::run::group_name;
-use Metric::{Cpu, Latency, Throughput, ThroughputOutside};
+use Metric::{CpuTime, Latency, SeparateClientThroughput, Throughput};
 
 /// The quantity that a ratio compares. A higher ratio is always better for raft-actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,45 +17,47 @@ enum Metric {
     /// The commits per second of raft-actor, divided by those of the other system.
     Throughput,
     /// Like `Throughput`, but with the clients of raft-actor in a separate process.
-    ThroughputOutside,
+    SeparateClientThroughput,
     /// The median latency of the other system, divided by that of raft-actor.
     Latency,
     /// The CPU time per commit of the other system, divided by that of raft-actor. Both include the clients.
-    Cpu,
+    CpuTime,
 }
 
 impl Metric {
-    /// Returns the part of a figure's name between the system's name and the number of clients.
-    fn infix(self) -> &'static str {
+    /// Returns the text that identifies this metric in a reported name, between the system's name and the number of
+    /// clients.
+    fn name_infix(self) -> &'static str {
         match self {
             Throughput => "",
-            ThroughputOutside => "_outside",
+            SeparateClientThroughput => "_outside",
             Latency => "_latency",
-            Cpu => "_cpu",
+            CpuTime => "_cpu",
         }
     }
 
     /// Returns the modes in which raft-actor is measured for this comparison with `system`.
-    fn modes(self, system: &str, stores: &[Store]) -> Vec<Mode> {
+    fn modes(self, system: &str, stores: &[StoreKind]) -> Vec<RunMode> {
         match self {
-            _ if system == "openraft_memory" => vec![Mode::Memory],
-            ThroughputOutside => stores.iter().copied().map(Mode::Outside).collect(),
-            _ => stores.iter().copied().map(Mode::Leader).collect(),
+            _ if system == "openraft_memory" => vec![RunMode::Memory],
+            SeparateClientThroughput => stores.iter().copied().map(RunMode::Outside).collect(),
+            _ => stores.iter().copied().map(RunMode::Leader).collect(),
         }
     }
 
-    /// Returns `None` if one of the systems committed nothing, or if raft-actor used too little CPU time to measure.
+    /// Returns this metric's ratio between raft-actor and the other system. Returns `None` if either system committed
+    /// nothing, or if raft-actor used too little CPU time to measure.
     fn ratio(self, ours: &Row, other: &Row) -> Option<f64> {
         if ours.commits_per_s == 0 || other.commits_per_s == 0 {
             return None;
         }
         Some(match self {
-            Throughput | ThroughputOutside => {
+            Throughput | SeparateClientThroughput => {
                 ours.commits_per_s as f64 / other.commits_per_s as f64
             }
             Latency => other.measured.median_us as f64 / ours.measured.median_us.max(1) as f64,
-            Cpu if ours.cpu_us_per_commit <= 0.0 => return None,
-            Cpu => other.cpu_us_per_commit / ours.cpu_us_per_commit,
+            CpuTime if ours.cpu_us_per_commit <= 0.0 => return None,
+            CpuTime => other.cpu_us_per_commit / ours.cpu_us_per_commit,
         })
     }
 }
@@ -70,10 +72,10 @@ const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
     ("etcd", Throughput, 1_024, Some(11.0), 33.0),
     ("nats", Throughput, 1_024, Some(4.0), 11.0),
     ("redis_pipelined", Throughput, 1_024, None, 1.0),
-    ("etcd", ThroughputOutside, 1_024, Some(7.0), 15.0),
-    ("nats", ThroughputOutside, 1_024, Some(3.0), 5.0),
-    ("etcd", Cpu, 1_024, Some(14.0), 34.0),
-    ("nats", Cpu, 1_024, Some(4.0), 9.6),
+    ("etcd", SeparateClientThroughput, 1_024, Some(7.0), 15.0),
+    ("nats", SeparateClientThroughput, 1_024, Some(3.0), 5.0),
+    ("etcd", CpuTime, 1_024, Some(14.0), 34.0),
+    ("nats", CpuTime, 1_024, Some(4.0), 9.6),
     ("openraft_memory", Throughput, 1, Some(1.0), 1.5),
     ("openraft_memory", Throughput, 16, Some(1.0), 1.5),
     ("openraft_memory", Throughput, 64, Some(1.0), 1.5),
@@ -82,7 +84,7 @@ const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
 ];
 
 /// Returns all modes of raft-actor that are compared with `system`.
-pub(crate) fn modes(system: &str, stores: &[Store]) -> Vec<Mode> {
+pub(crate) fn compared_modes(system: &str, stores: &[StoreKind]) -> Vec<RunMode> {
     let mut modes = Vec::new();
     let goals = COMPARISONS.iter().filter(|(name, ..)| *name == system);
     for mode in goals.flat_map(|(_, metric, ..)| metric.modes(system, stores)) {
@@ -93,14 +95,14 @@ pub(crate) fn modes(system: &str, stores: &[Store]) -> Vec<Mode> {
     modes
 }
 
-/// The result of one comparison.
+/// The performance ratio of raft-actor to one other system, for one metric and one number of clients.
 #[derive(Debug, Serialize)]
 pub(crate) struct Ratio {
     pub(crate) name: String,
     pub(crate) peer: &'static str,
     /// How raft-actor was run.
-    pub(crate) mode: Mode,
-    /// The median of `of_rounds`; `None` if no round has a result for both systems.
+    pub(crate) mode: RunMode,
+    /// The median of the per-round ratios, or `None` if no round has a result for both systems.
     #[serde(rename = "ratio")]
     pub(crate) median: Option<f64>,
     /// The ratio of each round, in ascending order.
@@ -111,27 +113,27 @@ pub(crate) struct Ratio {
 
 /// Computes the ratios for the measured numbers of clients. A skipped system has no ratio. A system that failed has a
 /// ratio without a median.
-pub(crate) fn ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> {
+pub(crate) fn compute_ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> {
     let mut ratios = Vec::new();
     for (system, metric, clients, floor, target) in COMPARISONS {
-        for mode in metric.modes(system, &[Store::Rocksdb, Store::Segments]) {
+        for mode in metric.modes(system, &[StoreKind::Rocksdb, StoreKind::Segments]) {
             let ours = group_name(system, Some(mode));
-            if !measured_clients.contains(&clients) || rounds.find(0, &ours).is_none() {
+            if !measured_clients.contains(&clients) || rounds.find_trial(0, &ours).is_none() {
                 continue;
             }
             let row = |round, group| {
-                let rows = &rounds.find(round, group)?.rows;
+                let rows = &rounds.find_trial(round, group)?.rows;
                 rows.iter().find(|row| row.clients == clients)
             };
-            let mut of_rounds =
-                rounds.per_round(|round| metric.ratio(row(round, &ours)?, row(round, system)?));
+            let mut of_rounds = rounds
+                .values_per_round(|round| metric.ratio(row(round, &ours)?, row(round, system)?));
             of_rounds.sort_by(f64::total_cmp);
             let prefix = match mode {
-                Mode::Leader(store) | Mode::Outside(store) => format!("{}.", store.name()),
-                Mode::Memory => String::new(),
+                RunMode::Leader(store) | RunMode::Outside(store) => format!("{}.", store.name()),
+                RunMode::Memory => String::new(),
             };
             ratios.push(Ratio {
-                name: format!("{prefix}{system}{}_{clients}", metric.infix()),
+                name: format!("{prefix}{system}{}_{clients}", metric.name_infix()),
                 peer: system,
                 mode,
                 median: median(of_rounds.clone()),
@@ -144,9 +146,10 @@ pub(crate) fn ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> 
     ratios
 }
 
-/// Returns a figure for each ratio, and one for the failed requests of raft-actor. Errors of other systems are allowed.
-pub(crate) fn figures(ratios: &[Ratio], rounds: &Rounds) -> Figures {
-    let mut figures = Figures::of("peers");
+/// Returns the values to report and check: one for each ratio, and one for the number of failed requests of raft-actor.
+/// Failed requests of other systems are allowed.
+pub(crate) fn checked_metrics(ratios: &[Ratio], rounds: &Rounds) -> Metrics {
+    let mut figures = Metrics::new("peers");
     for ratio in ratios {
         let value = ratio.median.unwrap_or(f64::NAN);
         figures.add_with_target(&ratio.name, value, "ratio", ratio.floor, ratio.target);
@@ -177,24 +180,27 @@ pub(crate) mod tests {
         ours: Row,
         theirs: Row,
     ) {
-        let mode = Some(Mode::Leader(Store::Segments));
-        rounds.insert(round, &group_name(system, mode), vec![ours]);
-        rounds.insert(round, system, vec![theirs]);
+        let mode = Some(RunMode::Leader(StoreKind::Segments));
+        rounds.insert_trial(round, &group_name(system, mode), vec![ours]);
+        rounds.insert_trial(round, system, vec![theirs]);
     }
 
     fn assert_figure(rounds: &Rounds, clients: usize, expected: &str) {
-        let figures = figures(&ratios(rounds, &[clients]), rounds);
+        let figures = checked_metrics(&compute_ratios(rounds, &[clients]), rounds);
         assert!(figures.text().contains(expected), "{}", figures.text());
     }
 
     #[test]
-    fn a_figure_is_the_median_of_the_ratios_within_each_round() {
+    fn the_reported_ratio_is_the_median_of_the_per_round_ratios() {
         let mut rounds = Rounds::default();
         // The machine is ten times slower in the second round, and the third has an outlier.
         for (round, ours, etcd) in [(0, 12_000, 1_000), (1, 1_300, 100), (2, 90_000, 1_000)] {
             add_pair(&mut rounds, round, "etcd", row(64, ours), row(64, etcd));
         }
-        assert_eq!(ratios(&rounds, &[64])[0].of_rounds, [12.0, 13.0, 90.0]);
+        assert_eq!(
+            compute_ratios(&rounds, &[64])[0].of_rounds,
+            [12.0, 13.0, 90.0]
+        );
         assert_figure(
             &rounds,
             64,
@@ -206,8 +212,8 @@ pub(crate) mod tests {
     fn each_mode_has_its_own_minimum_ratio() {
         let mut rounds = Rounds::default();
         add_pair(&mut rounds, 0, "nats", row(1_024, 399), row(1_024, 100));
-        let outside = group_name("nats", Some(Mode::Outside(Store::Segments)));
-        rounds.insert(0, &outside, vec![row(1_024, 350)]);
+        let outside = group_name("nats", Some(RunMode::Outside(StoreKind::Segments)));
+        rounds.insert_trial(0, &outside, vec![row(1_024, 350)]);
         assert_figure(&rounds, 1_024, "nats_1024 3.990 ratio 4 missed");
         assert_figure(&rounds, 1_024, "nats_outside_1024 3.500 ratio 3 ok");
     }
@@ -215,11 +221,11 @@ pub(crate) mod tests {
     #[test]
     fn lower_latency_and_cpu_time_give_a_higher_ratio() {
         let (mut ours, mut other) = (row(1, 1), row(1, 1));
-        assert_eq!(Cpu.ratio(&ours, &other), None);
+        assert_eq!(CpuTime.ratio(&ours, &other), None);
         (ours.measured.median_us, other.measured.median_us) = (300, 330);
         (ours.cpu_us_per_commit, other.cpu_us_per_commit) = (8.0, 60.0);
         assert_eq!(Latency.ratio(&ours, &other), Some(1.1));
-        assert_eq!(Cpu.ratio(&ours, &other), Some(7.5));
+        assert_eq!(CpuTime.ratio(&ours, &other), Some(7.5));
     }
 
     #[test]
@@ -228,7 +234,7 @@ pub(crate) mod tests {
         for etcd in [row(1, 100), row(64, 0)] {
             let mut rounds = Rounds::default();
             add_pair(&mut rounds, 0, "etcd", row(64, 900), etcd);
-            assert_eq!(ratios(&rounds, &[64]).len(), 1);
+            assert_eq!(compute_ratios(&rounds, &[64]).len(), 1);
             assert_figure(&rounds, 64, "etcd_64 NaN ratio 6 missed target 15");
         }
     }
@@ -242,9 +248,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn comparisons_name_known_systems_and_targets_reach_minimums() {
+    fn comparisons_use_known_systems_and_no_target_is_below_its_minimum() {
         for (system, _, _, floor, target) in COMPARISONS {
-            assert!(crate::peer::NAMES.contains(&system), "{system}");
+            assert!(crate::peer::SYSTEM_NAMES.contains(&system), "{system}");
             assert!(floor.is_none_or(|floor| floor <= target));
         }
     }

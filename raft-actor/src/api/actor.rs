@@ -15,14 +15,14 @@ use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 use tokio::sync::watch;
 
-use crate::api::unconfirmed::Unconfirmed;
+use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::delivery::{Delivery, ReadJob};
-use crate::group::Ending;
+use crate::group::StopResult;
 use crate::group::observer::PublishedState;
-use crate::message::Stop;
+use crate::message::StopNodeActors;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
-use crate::node::parts::{Parts, died};
+use crate::node::parts::{Components, actor_died_error};
 use crate::node::{LeaveWithChannel, Node, QueueRead};
 use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
 use crate::reads::ReadLimiter;
@@ -34,7 +34,7 @@ use crate::{
     VersionStatus, WaitForEnd, Watch, WatchStatus,
 };
 
-/// How often this actor checks whether the node's actor is alive.
+/// How often `RaftActor` checks whether the `Node` actor, which runs the protocol, is still alive.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The actor of a node. Start it with [`spawn`](Self::spawn), [`lead`](Self::lead) or [`join`](Self::join), and send it
@@ -44,17 +44,18 @@ pub struct RaftActor {
     pub(crate) node: Addr<Node>,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) queue: Rc<ProposalQueue>,
-    pub(crate) reading: ReadLimiter,
-    pub(crate) unconfirmed: Unconfirmed,
-    pub(crate) parts: Parts,
+    pub(crate) read_limiter: ReadLimiter,
+    pub(crate) unconfirmed: UnconfirmedCommands,
+    pub(crate) components: Components,
     /// The status to report when the node's actor has died.
     pub(crate) last_status: NodeStatus,
-    pub(crate) published: Rc<PublishedState>,
+    pub(crate) published_state: Rc<PublishedState>,
     pub(crate) metrics: Registry,
     pub(crate) has_own_thread: bool,
 }
 
-/// Stops the actors of a node that has ended. Also stops their thread, unless it is shared with the application.
+/// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares
+/// that thread.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct StopActors;
@@ -79,27 +80,27 @@ impl RaftActor {
         }
         let failure = NodeFailure::PartStopped("the node's actor");
         tracing::error!(node = %self.last_status.id, "the node has failed: {failure}");
-        self.published.publish_failure(failure.clone());
+        self.published_state.publish_failure(failure.clone());
         self.queue.fail(failure);
-        drop(self.queue.take());
-        let parts = self.parts.clone();
+        drop(self.queue.take_all());
+        let parts = self.components.clone();
         actix_rt::spawn(async move {
-            if let Err(error) = parts.release().await {
+            if let Err(error) = parts.stop_all().await {
                 tracing::error!("could not close all parts of the failed node: {error}");
             }
         });
     }
 }
 
-/// Returns the reply, and notifies the node if necessary.
-fn notify_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
+/// Returns `reply` unchanged. If `must_notify` is set, first tells the node that proposals are queued.
+fn notify_node_of_proposal<R>(actor: &mut RaftActor, (reply, must_notify): (R, bool)) -> R {
     if must_notify {
         actor.node.do_send(ProposalsQueued);
     }
     reply
 }
 
-/// Returns the reply, and passes the read to the node.
+/// Passes the read `job`, if there is one, to the node, and returns `reply` unchanged.
 fn queue_read<R>(actor: &mut RaftActor, (reply, job): (R, Option<ReadJob>)) -> R {
     if let Some(job) = job {
         actor.node.do_send(QueueRead(job));
@@ -113,7 +114,7 @@ impl<A: Actor> MessageResponse<A, Propose> for QueuedReply {
         _: &mut A::Context,
         caller: Option<OneshotSender<Result<Committed, ProposeError>>>,
     ) {
-        self.of(caller);
+        self.enqueue(caller);
     }
 }
 
@@ -122,9 +123,9 @@ impl Handler<Propose> for RaftActor {
 
     fn handle(&mut self, message: Propose, _: &mut Self::Context) -> Self::Result {
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::propose(self.last_status.id, &message);
+        crate::simulation::recording::propose(self.last_status.id, &message);
         let reply = self.queue.propose(message, Instant::now);
-        notify_of_proposal(self, reply)
+        notify_node_of_proposal(self, reply)
     }
 }
 
@@ -136,7 +137,7 @@ macro_rules! proposals {
 
             fn handle(&mut self, message: $message, _: &mut Self::Context) -> Self::Result {
                 let reply = self.queue.$method(message, Instant::now);
-                notify_of_proposal(self, reply)
+                notify_node_of_proposal(self, reply)
             }
         }
     )*};
@@ -179,7 +180,7 @@ impl<S: 'static, R: Send + 'static> Handler<Read<S, R>> for RaftActor {
     type Result = DeferredReply<<Read<S, R> as Message>::Result>;
 
     fn handle(&mut self, message: Read<S, R>, _: &mut Self::Context) -> Self::Result {
-        let reply = self.reading.read(message, Instant::now());
+        let reply = self.read_limiter.read(message, Instant::now());
         queue_read(self, reply)
     }
 }
@@ -188,7 +189,7 @@ impl Handler<ReadIndex> for RaftActor {
     type Result = DeferredReply<<ReadIndex as Message>::Result>;
 
     fn handle(&mut self, message: ReadIndex, _: &mut Self::Context) -> Self::Result {
-        let reply = self.reading.read_index(message, Instant::now());
+        let reply = self.read_limiter.read_index(message, Instant::now());
         queue_read(self, reply)
     }
 }
@@ -197,7 +198,7 @@ impl Handler<Resolve> for RaftActor {
     type Result = DeferredReply<<Resolve as Message>::Result>;
 
     fn handle(&mut self, message: Resolve, _: &mut Self::Context) -> Self::Result {
-        let reply = self.reading.resolve(message, Instant::now());
+        let reply = self.read_limiter.resolve(message, Instant::now());
         queue_read(self, reply)
     }
 }
@@ -218,7 +219,7 @@ impl Handler<Leave> for RaftActor {
             };
             match &left {
                 Ok(()) => actor.do_send(StopActors),
-                Err(error) => unconfirmed.reopen_after(error),
+                Err(error) => unconfirmed.reopen_after_failed_leave(error),
             }
             left
         })
@@ -230,13 +231,14 @@ impl Handler<LeaveWithChannel> for RaftActor {
 
     fn handle(&mut self, message: LeaveWithChannel, _: &mut Self::Context) {
         let (node, unconfirmed) = (self.node.clone(), self.unconfirmed.clone());
-        let mut views = self.published.subscribe();
+        let mut views = self.published_state.subscribe();
         actix_rt::spawn(async move {
             match unconfirmed.drain().await {
                 Ok(()) => drop(node.send(message).await),
                 late => drop(message.0.send(late)),
             }
-            // If the node stays, accept commands again here, because the caller may have stopped waiting.
+            // If the node did not leave the cluster, accept commands again. This task does so because the caller may
+            // have stopped waiting.
             let after = views.wait_for(|view| view.phase != Phase::Leaving).await;
             if after.is_ok_and(|view| matches!(view.phase, Phase::Running | Phase::Forming { .. }))
             {
@@ -264,33 +266,33 @@ impl Handler<GetStatus> for RaftActor {
 }
 
 impl Handler<WaitForEnd> for RaftActor {
-    type Result = ResponseFuture<Ending>;
+    type Result = ResponseFuture<StopResult>;
 
     fn handle(&mut self, message: WaitForEnd, _: &mut Self::Context) -> Self::Result {
         let (sent, unconfirmed) = (self.node.send(message), self.unconfirmed.clone());
         Box::pin(async move {
-            sent.await.unwrap_or_else(|_| died())?;
-            unconfirmed.check()
+            sent.await.unwrap_or_else(|_| actor_died_error())?;
+            unconfirmed.check_all_committed()
         })
     }
 }
 
 impl Handler<Shutdown> for RaftActor {
-    type Result = ResponseFuture<Ending>;
+    type Result = ResponseFuture<StopResult>;
 
     fn handle(&mut self, message: Shutdown, ctx: &mut Self::Context) -> Self::Result {
         let unconfirmed = self.unconfirmed.clone();
         if !unconfirmed.close() {
-            self.queue.shut();
+            self.queue.close();
         }
-        let (node, parts, actor) = (self.node.clone(), self.parts.clone(), ctx.address());
+        let (node, parts, actor) = (self.node.clone(), self.components.clone(), ctx.address());
         Box::pin(async move {
-            // Commands that are still pending are reported below.
+            // A drain timeout is ignored here, because the check below reports any commands that are still pending.
             let _ = unconfirmed.drain().await;
             let ending = match node.send(message).await {
-                Ok(ending) => ending.and_then(|()| unconfirmed.check()),
+                Ok(ending) => ending.and_then(|()| unconfirmed.check_all_committed()),
                 // The node's actor has died, so stop any of its components that are still running.
-                Err(_) => parts.release().await.and_then(|()| died()),
+                Err(_) => parts.stop_all().await.and_then(|()| actor_died_error()),
             };
             actor.do_send(StopActors);
             ending
@@ -310,7 +312,7 @@ impl Handler<Watch> for RaftActor {
     type Result = MessageResult<Watch>;
 
     fn handle(&mut self, _: Watch, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.published.subscribe())
+        MessageResult(self.published_state.subscribe())
     }
 }
 
@@ -318,11 +320,11 @@ impl Handler<WatchStatus> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, WatchStatus(to): WatchStatus, _: &mut Self::Context) {
-        actix_rt::spawn(send_status_changes(self.published.subscribe(), to));
+        actix_rt::spawn(send_status_changes(self.published_state.subscribe(), to));
     }
 }
 
-/// Sends each new view to one watcher, until the watcher or the node has stopped.
+/// Sends each new `NodeView` to the recipient `to`, until the recipient or the node has stopped.
 async fn send_status_changes(mut views: watch::Receiver<NodeView>, to: Recipient<StatusChanged>) {
     loop {
         let view = views.borrow_and_update().clone();
@@ -336,9 +338,9 @@ impl Handler<GetHealth> for RaftActor {
     type Result = MessageResult<GetHealth>;
 
     fn handle(&mut self, _: GetHealth, _: &mut Self::Context) -> Self::Result {
-        // The next regular check can be up to 100 ms away.
+        // Check now, because the next periodic liveness check can be up to 100 ms away.
         self.check_node_alive();
-        MessageResult(self.published.health())
+        MessageResult(self.published_state.health())
     }
 }
 
@@ -346,7 +348,7 @@ impl Handler<GetMissingLeader> for RaftActor {
     type Result = MessageResult<GetMissingLeader>;
 
     fn handle(&mut self, _: GetMissingLeader, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.published.missing_leader())
+        MessageResult(self.published_state.missing_leader())
     }
 }
 
@@ -358,8 +360,8 @@ impl Handler<StopActors> for RaftActor {
         if self.has_own_thread {
             Arbiter::current().stop();
         } else {
-            self.node.do_send(Stop);
-            self.delivery.do_send(Stop);
+            self.node.do_send(StopNodeActors);
+            self.delivery.do_send(StopNodeActors);
         }
     }
 }

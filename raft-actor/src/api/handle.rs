@@ -29,7 +29,7 @@ use system::NodeSystem;
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 
 use crate::api::metrics::GetRegistry;
-use crate::api::unconfirmed::{GetUnconfirmed, Unconfirmed};
+use crate::api::unconfirmed::{GetUnconfirmed, UnconfirmedCommands};
 use crate::machine::{MachineKind, codec};
 use crate::message::IdSource;
 use crate::metrics::Registry;
@@ -82,9 +82,9 @@ pub struct Raft {
     system: Arc<NodeSystem>,
     propose_timeout: Duration,
     max_command_bytes: usize,
-    machine: MachineKind,
-    unconfirmed: Unconfirmed,
-    /// `None` if the node ended as soon as it was started.
+    machine_kind: MachineKind,
+    unconfirmed: UnconfirmedCommands,
+    /// The node's metrics registry, or `None` if the node ended immediately after it was started.
     pub(crate) metrics: Option<Registry>,
 }
 
@@ -131,7 +131,7 @@ impl Raft {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads.
     pub async fn start(config: Config) -> Result<Self, StartError> {
-        Self::start_system(config, MachineKind::None, async |config| {
+        Self::start_actor_system(config, MachineKind::None, async |config| {
             RaftActor::spawn(config)
         })
         .await
@@ -147,7 +147,7 @@ impl Raft {
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
         let known = MachineKind::of(&machine);
-        Self::start_system(config, known, async |config| {
+        Self::start_actor_system(config, known, async |config| {
             RaftActor::spawn_with(config, machine)
         })
         .await
@@ -172,7 +172,7 @@ impl Raft {
     /// # Errors
     /// The same errors as [`RaftActor::lead`].
     pub async fn lead(config: Config) -> Result<Self, StartError> {
-        Self::start_system(config, MachineKind::None, async |config| {
+        Self::start_actor_system(config, MachineKind::None, async |config| {
             RaftActor::lead(config).await
         })
         .await
@@ -188,7 +188,7 @@ impl Raft {
         machine: impl BytesStateMachine,
     ) -> Result<Self, StartError> {
         let known = MachineKind::of(&machine);
-        Self::start_system(config, known, async |config| {
+        Self::start_actor_system(config, known, async |config| {
             RaftActor::lead_with(config, machine).await
         })
         .await
@@ -207,7 +207,7 @@ impl Raft {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        Self::start_system(config, MachineKind::None, async |config| {
+        Self::start_actor_system(config, MachineKind::None, async |config| {
             RaftActor::join(config, addresses).await
         })
         .await
@@ -225,15 +225,15 @@ impl Raft {
     ) -> Result<Self, StartError> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
         let known = MachineKind::of(&machine);
-        Self::start_system(config, known, async |config| {
+        Self::start_actor_system(config, known, async |config| {
             RaftActor::join_with(config, addresses, machine).await
         })
         .await
     }
 
-    async fn start_system<S>(
+    async fn start_actor_system<S>(
         config: Config,
-        machine: MachineKind,
+        machine_kind: MachineKind,
         spawn: S,
     ) -> Result<Self, StartError>
     where
@@ -248,7 +248,7 @@ impl Raft {
             system: Arc::new(system),
             propose_timeout,
             max_command_bytes,
-            machine,
+            machine_kind,
             metrics,
         })
     }
@@ -270,7 +270,7 @@ impl Raft {
         let propose = command.into();
         let id = match propose.id_source {
             IdSource::Client { id, .. } => Some(id),
-            IdSource::Node | IdSource::Nothing => None,
+            IdSource::OwnSession | IdSource::NoId => None,
         };
         self.send_proposal(id, |node| node.send(propose)).await?
     }
@@ -319,7 +319,7 @@ impl Raft {
         &self,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.machine.check_accepts::<M>()?;
+        self.machine_kind.check_accepts::<M>()?;
         let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
@@ -355,7 +355,7 @@ impl Raft {
     /// [`Session::propose_as`].
     #[must_use]
     pub fn resume_session(&self, id: SessionId, low: u64) -> Session {
-        Session::resumed(self.clone(), id, low)
+        Session::resume(self.clone(), id, low)
     }
 
     /// Closes a session; see [`CloseSession`].
@@ -434,7 +434,7 @@ impl Raft {
     /// [`SubscribeError::IndexZero`], [`SubscribeError::CursorInUse`] or [`SubscribeError::Cursor`] if the position is
     /// invalid, and [`SubscribeError::NodeEnded`].
     pub async fn subscribe(&self, from: Position) -> Result<Events, SubscribeError> {
-        Events::of(self, from).await
+        Events::subscribe(self, from).await
     }
 
     /// Returns a sender and a receiver for broadcasts. Every node receives the commands that are sent on any node, in
@@ -459,7 +459,7 @@ impl Raft {
         &self,
         from: Position,
     ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
-        channels::channels(self, from).await
+        channels::open_channels(self, from).await
     }
 
     /// Deletes a named cursor; see [`Position::Cursor`]. It is not an error if there is no cursor with this name.
@@ -545,7 +545,7 @@ impl Raft {
     /// # Errors
     /// The reason, if the node failed. An application that cannot work without its node should then exit.
     pub async fn ended(&self) -> Result<(), NodeFailure> {
-        self.system.ended().await
+        self.system.wait_for_end().await
     }
 
     /// Removes this node from the cluster permanently and stops it; see [`Leave`](crate::Leave).
@@ -559,7 +559,7 @@ impl Raft {
         let (sender, result) = oneshot::channel();
         self.addr().do_send(LeaveWithChannel(sender));
         let left = result.await.unwrap_or(Err(MembershipError::NodeEnded));
-        left.inspect_err(|error| self.unconfirmed.reopen_after(error))
+        left.inspect_err(|error| self.unconfirmed.reopen_after_failed_leave(error))
     }
 
     /// Returns the versions of the state machine and of the library that the cluster uses, and which members prevent a

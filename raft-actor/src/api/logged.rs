@@ -40,7 +40,7 @@ impl LogEntryData {
                 id: Some(id),
                 command,
             },
-            Request::Open { timeout_ms } => Self::OpenSession { timeout_ms },
+            Request::OpenSession { timeout_ms } => Self::OpenSession { timeout_ms },
             Request::Close { session } => Self::CloseSession(session),
             Request::Cancel { id, .. } => Self::Cancel(id),
         };

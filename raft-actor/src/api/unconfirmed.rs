@@ -7,27 +7,29 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::watch;
 
-use crate::group::Ending;
+use crate::group::StopResult;
 use crate::{MembershipError, NodeFailure, RaftActor};
 
-/// How long to wait at most for pending commands. The limit leaves time for the rest of a shutdown.
+/// The maximum time that a stopping node waits for pending commands. The limit leaves time for the rest of the
+/// shutdown.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Counts the accepted commands that are still pending or have failed. Clones share the counts.
+/// Counts the commands that a `CommandSender` has accepted and that are still pending or have failed. Clones share the
+/// counts.
 #[derive(Clone, Default)]
-pub(crate) struct Unconfirmed {
-    counts: watch::Sender<Counts>,
+pub(crate) struct UnconfirmedCommands {
+    counts: watch::Sender<CommandCounts>,
     drain_timeout: Duration,
 }
 
 #[derive(Default)]
-struct Counts {
-    pending: usize,
-    failed: usize,
+struct CommandCounts {
+    pending_count: usize,
+    failed_count: usize,
     is_closed: bool,
 }
 
-impl Unconfirmed {
+impl UnconfirmedCommands {
     pub(crate) fn new(propose_timeout: Duration) -> Self {
         let (counts, drain_timeout) = (
             watch::Sender::default(),
@@ -39,30 +41,30 @@ impl Unconfirmed {
         }
     }
 
-    /// Counts a new command, or returns `false` if the node is about to end.
-    pub(crate) fn accept(&self) -> bool {
+    /// Counts a new command as pending and returns `true`. Returns `false` instead if the node is about to end.
+    pub(crate) fn try_accept(&self) -> bool {
         self.counts.send_if_modified(|counts| {
-            counts.pending += usize::from(!counts.is_closed);
+            counts.pending_count += usize::from(!counts.is_closed);
             !counts.is_closed
         })
     }
 
-    /// Counts a command as committed or as failed.
-    pub(crate) fn finish(&self, is_committed: bool) {
+    /// Records that a pending command was committed or has failed.
+    pub(crate) fn record_outcome(&self, is_committed: bool) {
         self.counts.send_modify(|counts| {
-            counts.pending -= 1;
-            counts.failed += usize::from(!is_committed);
+            counts.pending_count -= 1;
+            counts.failed_count += usize::from(!is_committed);
         });
     }
 
     /// Refuses further commands. Returns whether any accepted commands are still pending.
     pub(crate) fn close(&self) -> bool {
         self.counts.send_modify(|counts| counts.is_closed = true);
-        self.counts.borrow().pending > 0
+        self.counts.borrow().pending_count > 0
     }
 
-    /// Accepts commands again if `error` means that the node stays in its cluster.
-    pub(crate) fn reopen_after(&self, error: &MembershipError) {
+    /// Resumes accepting commands if a request to leave failed with an `error` that keeps the node in its cluster.
+    pub(crate) fn reopen_after_failed_leave(&self, error: &MembershipError) {
         if *error != MembershipError::NodeEnded {
             self.reopen();
         }
@@ -76,17 +78,17 @@ impl Unconfirmed {
     pub(crate) async fn drain(&self) -> Result<(), MembershipError> {
         self.close();
         let (mut counts, waited) = (self.counts.subscribe(), self.drain_timeout);
-        let drained = counts.wait_for(|counts| counts.pending == 0);
+        let drained = counts.wait_for(|counts| counts.pending_count == 0);
         let drained = tokio::time::timeout(waited, drained).await;
         drained
             .map(drop)
             .map_err(|_| MembershipError::TimedOut { waited })
     }
 
-    /// Fails if a command may be missing from the log. Called when the node has ended.
-    pub(crate) fn check(&self) -> Ending {
+    /// Returns an error if an accepted command may be missing from the log. It is called after the node has ended.
+    pub(crate) fn check_all_committed(&self) -> StopResult {
         let counts = self.counts.borrow();
-        match counts.pending + counts.failed {
+        match counts.pending_count + counts.failed_count {
             0 => Ok(()),
             count => Err(NodeFailure::Storage(format!(
                 "{count} of the commands that were sent through channels may be missing from the log: no majority \
@@ -96,9 +98,9 @@ impl Unconfirmed {
     }
 }
 
-/// Asks for the [`Unconfirmed`] of a node.
+/// Asks for a node's [`UnconfirmedCommands`], the counts of its pending and failed broadcast commands.
 #[derive(Message)]
-#[rtype(result = "Unconfirmed")]
+#[rtype(result = "UnconfirmedCommands")]
 pub(crate) struct GetUnconfirmed;
 
 impl Handler<GetUnconfirmed> for RaftActor {

@@ -15,7 +15,7 @@ use clap::{Arg, ArgMatches, Command};
 use toml::de::{DeTable, DeValue};
 
 use super::settings::SETTINGS;
-use super::wording::{PREFIX, Wording};
+use super::wording::{FLAG_PREFIX, SettingSyntax};
 use super::{Config, Store, text};
 use crate::deprecated::old_name_of;
 use crate::{ConfigError, NodeId};
@@ -24,14 +24,14 @@ use crate::{ConfigError, NodeId};
 pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) value_name: &'static str,
-    /// The default in the form that users write, or empty if there is none.
-    pub(super) default: &'static str,
+    /// The default value as users would write it, or an empty string if the setting has no default.
+    pub(super) default_text: &'static str,
     pub(super) help: &'static str,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
 }
 
 impl Setting {
-    /// The name of the setting, and its old name if it was renamed.
+    /// Returns the setting's name, followed by its old name if the setting was renamed.
     fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(old_name_of(self.name))
     }
@@ -96,11 +96,11 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct ConfigArgs {
-    /// The values from the command line, by the current or the old name of the setting.
-    flags: BTreeMap<&'static str, String>,
-    file: Option<PathBuf>,
+    /// The values from the command line, keyed by the setting's current or old name.
+    flag_values: BTreeMap<&'static str, String>,
+    config_file: Option<PathBuf>,
     /// The prefix of all flags.
-    prefix: &'static str,
+    flag_prefix: &'static str,
 }
 
 /// [`ConfigArgs`] whose flags begin with `--raft-`, for an application that has flags with the same names.
@@ -161,10 +161,10 @@ impl PrefixedConfigArgs {
 /// Where the value of a setting comes from. Its `Display` output names the source, as in `--session-timeout`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingSource {
-    /// A flag; this is its name without the leading dashes.
+    /// A command-line flag. The string is its name without the leading dashes.
     #[error("--{0}")]
     Flag(String),
-    /// An environment variable; this is its name.
+    /// An environment variable. The string is its name.
     #[error("{0}")]
     Variable(String),
     /// A line of the configuration file.
@@ -175,7 +175,7 @@ pub enum SettingSource {
         /// The line number, starting at 1.
         line: usize,
     },
-    /// The application's default, because the setting was not given. This is the name of the setting.
+    /// The application's default, because the setting was not given. The string is the name of the setting.
     #[error("the default of {0}")]
     Default(&'static str),
 }
@@ -188,7 +188,7 @@ pub enum ConfigArgsError {
     Value {
         /// Where the value comes from.
         origin: SettingSource,
-        /// What is wrong. For an invalid value, this includes the expected form.
+        /// What is wrong with the setting. For an invalid value, this includes the expected form.
         problem: String,
     },
     /// A value has the right form, but is not allowed.
@@ -196,13 +196,13 @@ pub enum ConfigArgsError {
     Refused {
         /// Where the value comes from.
         origin: SettingSource,
-        /// Why it is not allowed.
+        /// Why the value is not allowed.
         error: ConfigError,
     },
     /// A required setting is missing.
     #[error(
         "{setting} is not set: give --{}, {}, or {setting} in the file that --{} names{}",
-        flag(.setting), variable_name(.setting), flag(FILE_SETTING), missing_setting_hint(.setting)
+        flag_name(.setting), variable_name(.setting), flag_name(FILE_SETTING), missing_setting_hint(.setting)
     )]
     Missing {
         /// The name that the setting has in a configuration file: `id`, `peers` or `data`.
@@ -221,7 +221,7 @@ pub enum ConfigArgsError {
     /// The configuration file is not valid TOML.
     #[error("{origin}: {problem}")]
     Syntax {
-        /// The file and the line.
+        /// The file and the line of the syntax error.
         origin: SettingSource,
         /// The message of the TOML parser.
         problem: String,
@@ -229,7 +229,7 @@ pub enum ConfigArgsError {
     /// The configuration file has a key that is not a setting.
     #[error("{origin}: there is no setting {key:?}: {}", unknown_key_hint(.key))]
     Unknown {
-        /// The file and the line.
+        /// The file and the line that contain the key.
         origin: SettingSource,
         /// The unrecognised key, as written in the file.
         key: String,
@@ -241,7 +241,7 @@ fn missing_setting_hint(setting: &str) -> String {
     match setting {
         "id" => format!(
             ". To create or join a cluster without a list of peers, give --{} instead",
-            flag("at")
+            flag_name("at")
         ),
         _ => String::new(),
     }
@@ -249,7 +249,7 @@ fn missing_setting_hint(setting: &str) -> String {
 
 /// Returns advice for the error about an unknown key.
 fn unknown_key_hint(key: &str) -> String {
-    match similar_setting(key) {
+    match find_similar_setting(key) {
         Some(name) => format!("did you mean {name}?"),
         None => {
             "--help lists the settings. Write them as name = value, above any [table]".to_owned()
@@ -279,36 +279,36 @@ impl ConfigArgs {
         &self,
         defaults: impl FnOnce(Config) -> Config,
     ) -> Result<Config, ConfigArgsError> {
-        self.read(defaults(Config::without_id()), |name| {
+        self.read_sources(defaults(Config::without_id()), |name| {
             std::env::var_os(name)
         })
     }
 
     /// Returns the configuration from all sources. `environment` returns the environment variables.
-    fn read(
+    fn read_sources(
         &self,
         mut config: Config,
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Config, ConfigArgsError> {
-        Wording::use_flags(!self.prefix.is_empty());
-        let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.prefix, name));
+        SettingSyntax::use_flags(!self.flag_prefix.is_empty());
+        let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.flag_prefix, name));
         let variable_of = |name: &str| {
             let variable = variable_name(name);
             let value = environment(&variable).filter(|value| !value.is_empty())?;
             Some((SettingSource::Variable(variable), value))
         };
         let from_flag = self
-            .file
+            .config_file
             .clone()
             .map(|path| (flag(FILE_SETTING), path.into()));
         let mut file = match from_flag.or_else(|| variable_of(FILE_SETTING)) {
-            Some((origin, path)) => read_file(origin, Path::new(&path))?,
+            Some((origin, path)) => read_config_file(origin, Path::new(&path))?,
             None => BTreeMap::new(),
         };
         let mut origins = BTreeMap::new();
         for setting in SETTINGS {
             let name = setting.name;
-            let by_flag = |name| Some((flag(name), self.flags.get(name)?.clone()));
+            let by_flag = |name| Some((flag(name), self.flag_values.get(name)?.clone()));
             let given = if let Some(given) = find_value(setting, by_flag)? {
                 Some(given)
             } else if let Some((origin, value)) = find_value(setting, variable_of)? {
@@ -334,7 +334,7 @@ impl ConfigArgs {
         for (setting, missing) in [
             ("id", config.id.is_none() && config.at.is_none()),
             ("peers", config.peers.is_empty() && config.at.is_none()),
-            ("data", matches!(config.store, Store::Missing)),
+            ("data", matches!(config.store, Store::NotConfigured)),
         ] {
             if missing {
                 return Err(ConfigArgsError::Missing { setting });
@@ -345,7 +345,7 @@ impl ConfigArgs {
             Err(error) => {
                 let setting = match (&error, config.id) {
                     (ConfigError::NodeIdZero, Some(NodeId(0))) => "id",
-                    _ => error.setting().unwrap_or_default(),
+                    _ => error.setting_name().unwrap_or_default(),
                 };
                 let origin = origins
                     .remove(setting)
@@ -379,7 +379,7 @@ fn find_value<T>(
 }
 
 /// Returns the setting whose name is most similar to `key`, if any is similar enough.
-fn similar_setting(key: &str) -> Option<&'static str> {
+fn find_similar_setting(key: &str) -> Option<&'static str> {
     let key = key.to_lowercase().replace('-', "_");
     let key = key.trim_start_matches('_').trim_start_matches("raft_");
     let mut best = (0.85, None);
@@ -399,27 +399,27 @@ fn similar_setting(key: &str) -> Option<&'static str> {
     best.1
 }
 
-/// The environment variable of a setting.
+/// Returns the name of the environment variable for the setting `name`.
 fn variable_name(name: &str) -> String {
     format!("RAFT_{}", name.to_uppercase())
 }
 
 /// Returns the flag of a setting, with the application's flag prefix and without the leading dashes.
-fn flag(name: &str) -> String {
-    prefixed_flag(Wording::flag_prefix(), name)
+fn flag_name(name: &str) -> String {
+    prefixed_flag(SettingSyntax::flag_prefix(), name)
 }
 
-/// The flag of a setting, without the leading dashes.
+/// Returns the flag for the setting `name`, with `prefix` and without the leading dashes.
 fn prefixed_flag(prefix: &str, name: &str) -> String {
     format!("{prefix}{}", name.replace('_', "-"))
 }
 
 /// Reads the configuration file. Returns the line number and the value of each setting in it.
-fn read_file(
+fn read_config_file(
     origin: SettingSource,
     path: &Path,
 ) -> Result<BTreeMap<&'static str, (SettingSource, String)>, ConfigArgsError> {
-    let expanded = text::path(path).map_err(std::io::Error::other);
+    let expanded = text::parse_path(path).map_err(std::io::Error::other);
     let content = expanded
         .and_then(std::fs::read)
         .and_then(text::decode_utf_8);
@@ -455,7 +455,7 @@ fn read_file(
                 let mut list = Vec::new();
                 for (id, value) in nodes {
                     let (origin, id) = (at(id.span().start), id.get_ref());
-                    let problem = match (similar_setting(id), value.get_ref()) {
+                    let problem = match (find_similar_setting(id), value.get_ref()) {
                         (Some(setting), _) => format!(
                             "{id} is below [{name}], which contains only nodes: set {setting} above that line"
                         ),
@@ -487,7 +487,7 @@ fn read_file(
     Ok(values)
 }
 
-/// Adds the flags, which begin with `prefix`, to a command.
+/// Adds a flag for every setting to the clap `command`. Each flag begins with `prefix`.
 fn add_flags(command: Command, prefix: &str) -> Command {
     let id = |name: &str| format!("{prefix}{name}");
     let help = "A TOML file with these settings. Flags and environment variables override it";
@@ -499,14 +499,14 @@ fn add_flags(command: Command, prefix: &str) -> Command {
     let settings = SETTINGS.iter().flat_map(|setting| {
         setting.names().map(move |name| {
             let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
-            if !setting.default.is_empty() {
-                help += &format!(" [default: {}]", setting.default);
+            if !setting.default_text.is_empty() {
+                help += &format!(" [default: {}]", setting.default_text);
             }
             let arg = Arg::new(id(name))
                 .long(prefixed_flag(prefix, name))
                 .value_name(setting.value_name)
                 .hide(name != setting.name)
-                .hide_short_help(!setting.default.is_empty())
+                .hide_short_help(!setting.default_text.is_empty())
                 .help(help);
             if setting.value_name != ON_OFF_PLACEHOLDER {
                 return arg;
@@ -538,15 +538,17 @@ impl clap::FromArgMatches for ConfigArgs {
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for name in SETTINGS.iter().flat_map(Setting::names) {
-            let id = format!("{}{name}", self.prefix);
+            let id = format!("{}{name}", self.flag_prefix);
             if matches.value_source(&id) == Some(ValueSource::CommandLine)
                 && let Some(value) = matches.get_one::<String>(&id)
             {
-                self.flags.insert(name, value.clone());
+                self.flag_values.insert(name, value.clone());
             }
         }
-        if let Some(path) = matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.prefix)) {
-            self.file = Some(path.clone());
+        if let Some(path) =
+            matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.flag_prefix))
+        {
+            self.config_file = Some(path.clone());
         }
         Ok(())
     }
@@ -554,7 +556,7 @@ impl clap::FromArgMatches for ConfigArgs {
 
 impl clap::Args for PrefixedConfigArgs {
     fn augment_args(command: Command) -> Command {
-        add_flags(command, PREFIX)
+        add_flags(command, FLAG_PREFIX)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -570,7 +572,7 @@ impl clap::FromArgMatches for PrefixedConfigArgs {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.prefix = PREFIX;
+        self.0.flag_prefix = FLAG_PREFIX;
         self.0.update_from_arg_matches(matches)
     }
 }

@@ -11,44 +11,44 @@ use raft_core::NodeId;
 use raft_net::{AddressProblem, TlsName, is_within_process};
 
 use super::Config;
-use super::wording::Wording;
+use super::wording::SettingSyntax;
 
-/// A setting with its value and its range.
-pub(super) struct Range {
-    pub(super) setting: &'static str,
-    /// `None` if the setting is off.
+/// A setting's current value and its allowed range.
+pub(super) struct SettingRange {
+    pub(super) setting_name: &'static str,
+    /// The setting's current value, or `None` if the setting is turned off.
     value: Option<SettingValue>,
     pub(super) min: SettingValue,
     pub(super) max: SettingValue,
-    why: &'static str,
+    range_reason: &'static str,
 }
 
-impl Range {
+impl SettingRange {
     pub(super) fn new<T>(
-        setting: &'static str,
-        value: impl Numeric<T>,
+        setting_name: &'static str,
+        value: impl NumericSetting<T>,
         unit: fn(T) -> SettingValue,
         min: T,
         max: T,
-        why: &'static str,
+        range_reason: &'static str,
     ) -> Self {
         Self {
-            setting,
+            setting_name,
             value: value.get().map(unit),
             min: unit(min),
             max: unit(max),
-            why,
+            range_reason,
         }
     }
 
-    fn check(self) -> Result<(), ConfigError> {
+    fn check_in_range(self) -> Result<(), ConfigError> {
         match self.value {
             Some(value) if value < self.min || value > self.max => Err(ConfigError::OutOfRange {
-                setting: self.setting,
+                setting: self.setting_name,
                 value,
                 min: self.min,
                 max: self.max,
-                why: self.why,
+                why: self.range_reason,
             }),
             _ => Ok(()),
         }
@@ -56,33 +56,33 @@ impl Range {
 }
 
 /// The type of a field that can be compared with limits of type `T`.
-pub(super) trait Numeric<T> {
+pub(super) trait NumericSetting<T> {
     /// Returns the value, or `None` if the setting is off.
     fn get(self) -> Option<T>;
 }
 
-impl<T> Numeric<T> for T {
+impl<T> NumericSetting<T> for T {
     fn get(self) -> Option<T> {
         Some(self)
     }
 }
 
-impl<T> Numeric<T> for Option<T> {
+impl<T> NumericSetting<T> for Option<T> {
     fn get(self) -> Self {
         self
     }
 }
 
-impl Numeric<u64> for usize {
+impl NumericSetting<u64> for usize {
     fn get(self) -> Option<u64> {
         Some(self as u64)
     }
 }
 
 impl Config {
-    /// Checks every setting. Returns the addresses of the peers by their ids.
+    /// Checks every setting, and returns a map from each peer's id to its address.
     pub(crate) fn validate(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
-        let peers = self.checked_peers()?;
+        let peers = self.validate_peers()?;
         let own = [("advertise", &self.advertise), ("at", &self.at)];
         for (setting, address) in own {
             if let Some(address) = address
@@ -99,9 +99,9 @@ impl Config {
             return Err(ConfigError::OwnTlsName { name });
         }
         for range in self.ranges() {
-            range.check()?;
+            range.check_in_range()?;
         }
-        if self.checked_tls()?.is_some() {
+        if self.validate_tls()?.is_some() {
             self.check_tls_addresses()?;
         }
         Ok(peers)
@@ -128,7 +128,7 @@ impl Config {
         }
     }
 
-    fn checked_peers(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
+    fn validate_peers(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
         let mut peers = BTreeMap::new();
         for (id, address) in &self.peers {
             if id.0 == 0 {
@@ -230,9 +230,9 @@ pub enum ConfigError {
     DuplicateId {
         /// The id that is listed twice.
         id: NodeId,
-        /// The address in its first entry.
+        /// The address in the first list entry with the duplicate id.
         first: String,
-        /// The address in its second entry.
+        /// The address in the second list entry with the duplicate id.
         second: String,
     },
     /// The list of peers contains the same address twice.
@@ -246,35 +246,35 @@ pub enum ConfigError {
         second: NodeId,
     },
     /// The list of peers does not contain the id of this node.
-    #[error("node {id} is not in its own list of peers ({})", ids(.listed))]
+    #[error("node {id} is not in its own list of peers ({})", format_ids(.listed))]
     NotListed {
         /// The id of this node.
         id: NodeId,
-        /// The ids in the list.
+        /// The ids in the list of peers.
         listed: Vec<NodeId>,
     },
     /// An address in the list of peers is not of the form `host:port`, or other nodes cannot connect to it, as with
     /// `0.0.0.0:7001`.
-    #[error("{}", Wording::current().listed_address_error(*.id, .address))]
+    #[error("{}", SettingSyntax::current().listed_address_error(*.id, .address))]
     Address {
-        /// The node with this address.
+        /// The id of the node that has the invalid address.
         id: NodeId,
-        /// The address as given.
+        /// The invalid address, as it was configured.
         address: String,
     },
     /// The address of this node is not of the form `host:port`, or other nodes cannot connect to it, as with
     /// `0.0.0.0:7001`.
-    #[error("{}", Wording::current().own_address(.setting, .address))]
+    #[error("{}", SettingSyntax::current().own_address_error(.setting, .address))]
     OwnAddress {
         /// The setting with the address: `at` or `advertise`.
         setting: &'static str,
-        /// The address as given.
+        /// The invalid address, as it was configured.
         address: String,
     },
     /// The name for [`Config::own_tls_name`] is not a DNS name.
     #[error("the TLS name of this node, {name:?}, is not a valid DNS name")]
     OwnTlsName {
-        /// The name as given.
+        /// The invalid TLS name, as it was configured.
         name: String,
     },
     /// The configuration has neither an address ([`Config::at`]) nor an id with a list of peers.
@@ -308,7 +308,7 @@ pub enum ConfigError {
          `join` a cluster with this folder"
     )]
     Unborn {
-        /// The id of the node in the folder.
+        /// The node id that is stored in the data folder.
         id: NodeId,
     },
     /// None of [`Config::data_dir`], [`Config::custom_store`] and [`Config::memory`] was called.
@@ -321,11 +321,11 @@ pub enum ConfigError {
         setting: &'static str,
         /// The configured value.
         value: SettingValue,
-        /// The minimum. It can depend on other settings.
+        /// The lowest allowed value. It can depend on other settings.
         min: SettingValue,
-        /// The maximum. It can depend on other settings.
+        /// The highest allowed value. It can depend on other settings.
         max: SettingValue,
-        /// The reason for this range, as a phrase.
+        /// A phrase that explains why the setting is limited to this range.
         why: &'static str,
     },
     /// One or two of the three TLS files are set. Set all of them or none.
@@ -347,17 +347,17 @@ pub enum ConfigError {
     /// The TLS name of a node is not a DNS name.
     #[error("the TLS name of node {id}, {name:?}, is not a valid DNS name")]
     TlsName {
-        /// The node with this name.
+        /// The id of the node that has the invalid TLS name.
         id: NodeId,
-        /// The name as given.
+        /// The invalid TLS name, as it was configured.
         name: String,
     },
     /// Two nodes have the same TLS name, so each could impersonate the other.
     #[error("nodes {first} and {second} have the same TLS name, {name}: each node needs its own")]
     TlsNameTwice {
-        /// The first node with this name.
+        /// The first of the two nodes that share the TLS name.
         first: NodeId,
-        /// The second node with this name.
+        /// The second of the two nodes that share the TLS name.
         second: NodeId,
         /// The DNS name that both nodes use.
         name: String,
@@ -368,9 +368,9 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// The setting that the error is about.
+    /// Returns the name of the setting that caused this error, if a single setting did.
     #[cfg(feature = "cli")]
-    pub(crate) fn setting(&self) -> Option<&'static str> {
+    pub(crate) fn setting_name(&self) -> Option<&'static str> {
         match self {
             Self::NodeIdZero
             | Self::DuplicateId { .. }
@@ -390,7 +390,7 @@ impl ConfigError {
 }
 
 /// Formats ids as a list, separated by commas.
-pub(crate) fn ids(ids: &[NodeId]) -> String {
+pub(crate) fn format_ids(ids: &[NodeId]) -> String {
     ids.iter()
         .map(NodeId::to_string)
         .collect::<Vec<_>>()

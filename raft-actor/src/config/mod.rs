@@ -74,21 +74,21 @@ impl Default for SnapshotPolicy {
 #[derive(Clone)]
 pub(crate) enum Store {
     /// No store is configured.
-    Missing,
+    NotConfigured,
     /// A data folder.
     Folder(PathBuf),
     /// A simulated disk in memory, for tests.
     Memory(MemoryDisk),
     /// A store that the application implements. `AssertUnwindSafe` keeps `Config` unwind safe.
-    Custom(Arc<AssertUnwindSafe<Box<OpenStore>>>),
+    Custom(Arc<AssertUnwindSafe<Box<OpenStoreFn>>>),
 }
 
-type OpenStore = dyn Fn(Option<NodeId>) -> Result<OpenedStore, OpenError> + Send + Sync;
+type OpenStoreFn = dyn Fn(Option<NodeId>) -> Result<OpenedStore, OpenError> + Send + Sync;
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Missing => f.write_str("Missing"),
+            Self::NotConfigured => f.write_str("Missing"),
             Self::Folder(dir) => f.debug_tuple("Folder").field(dir).finish(),
             Self::Memory(_) => f.write_str("Memory"),
             Self::Custom(_) => f.write_str("Custom"),
@@ -102,7 +102,7 @@ type TlsSettings = (TlsFiles, BTreeMap<NodeId, TlsName>);
 /// The interval at which a node checks its timeouts. Timeouts are multiples of this interval.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
-/// The bytes that a frame reserves for headers, in addition to a batch of entries.
+/// The number of bytes that a network frame reserves for headers, in addition to a batch of entries.
 const FRAME_MARGIN_BYTES: usize = 1 << 20;
 
 impl Config {
@@ -320,7 +320,7 @@ impl Config {
     ///
     /// # Errors
     /// Only some of the three files are configured, a name is not a DNS name, or two nodes have the same name.
-    pub(crate) fn checked_tls(&self) -> Result<Option<TlsSettings>, ConfigError> {
+    pub(crate) fn validate_tls(&self) -> Result<Option<TlsSettings>, ConfigError> {
         let mut names = BTreeMap::new();
         for (node, name) in &self.tls_names {
             let name = TlsName::new(name.clone()).map_err(|_| ConfigError::TlsName {
@@ -368,7 +368,7 @@ impl Config {
     }
 
     /// The address that this node announces to other nodes.
-    pub(crate) fn own_address(&self) -> Option<String> {
+    pub(crate) fn advertised_address(&self) -> Option<String> {
         let listed = || {
             let own = self.peers.iter().find(|(id, _)| Some(*id) == self.id);
             own.map(|(_, address)| address.clone())
@@ -379,22 +379,23 @@ impl Config {
 
     /// The maximum length of a frame between peers, in bytes. It allows for a batch of entries that exceeds the batch
     /// size limit by one command.
-    pub(crate) fn frame_len_max(&self, append_bytes_max: usize) -> usize {
+    pub(crate) fn max_frame_bytes(&self, append_bytes_max: usize) -> usize {
         append_bytes_max + self.max_command_bytes + FRAME_MARGIN_BYTES
     }
 
     /// Converts these settings to a configuration of `raft-core`. The caller sets the fields that depend on the node.
-    pub(crate) fn core(
+    pub(crate) fn to_core_config(
         &self,
         id: NodeId,
         voters: impl IntoIterator<Item = NodeId>,
     ) -> raft_core::Config {
         let mut core = raft_core::Config::new(id, voters);
-        core.heartbeat_ticks = Self::ticks(self.heartbeat_interval);
-        core.election_timeout_ticks_min = Self::ticks(self.election_timeout_min);
-        core.election_timeout_ticks_max = Self::ticks(self.election_timeout_max);
-        core.alone_ticks = Self::ticks(sole_voter_delay(self.election_timeout_max));
-        // The drift is rounded up, and everything else down, because a lease must not be longer than intended.
+        core.heartbeat_ticks = Self::duration_to_ticks(self.heartbeat_interval);
+        core.election_timeout_ticks_min = Self::duration_to_ticks(self.election_timeout_min);
+        core.election_timeout_ticks_max = Self::duration_to_ticks(self.election_timeout_max);
+        core.alone_ticks = Self::duration_to_ticks(sole_voter_delay(self.election_timeout_max));
+        // The clock drift is rounded up to whole ticks and all other durations are rounded down, so that a lease is
+        // never longer than intended.
         core.lease_drift_ticks = self.lease_reads.map(|drift| {
             u32::try_from(drift.as_nanos().div_ceil(TICK.as_nanos())).unwrap_or(u32::MAX)
         });
@@ -407,11 +408,11 @@ impl Config {
     /// The highest clock drift that leaves time for a lease. `raft-core` counts in ticks: one tick is lost to the
     /// resolution of its clock, and the lease must last at least one tick.
     fn max_clock_drift(&self) -> Duration {
-        TICK * Self::ticks(self.election_timeout_min).saturating_sub(2)
+        TICK * Self::duration_to_ticks(self.election_timeout_min).saturating_sub(2)
     }
 
     /// Converts `duration` to ticks. The result is rounded down, and is at least 1.
-    pub(crate) fn ticks(duration: Duration) -> u32 {
+    pub(crate) fn duration_to_ticks(duration: Duration) -> u32 {
         u32::try_from((duration.as_millis() / TICK.as_millis()).max(1)).unwrap_or(u32::MAX)
     }
 }

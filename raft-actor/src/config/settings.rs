@@ -25,7 +25,7 @@ use raft_storage::StoreKind;
 
 #[cfg(feature = "cli")]
 use super::args::{ON_OFF_PLACEHOLDER, Setting, parse_into};
-use super::check::{Range, SettingValue};
+use super::check::{SettingRange, SettingValue};
 use super::step::StepHook;
 #[cfg(feature = "cli")]
 use super::text;
@@ -74,12 +74,12 @@ macro_rules! settings {
             )?)*
 
             /// Returns the current value and the range of each setting that has a range.
-            pub(super) fn ranges(&self) -> Vec<Range> {
+            pub(super) fn ranges(&self) -> Vec<SettingRange> {
                 let $config = self;
                 let mut ranges = Vec::new();
                 $(
                     let (_name, _value) = (setting_name!($field $($name)?), &self.$field $(.$part)?);
-                    $(ranges.push(Range::new(_name, *_value, SettingValue::$unit, $min, $max, $why));)?
+                    $(ranges.push(SettingRange::new(_name, *_value, SettingValue::$unit, $min, $max, $why));)?
                 )*
                 ranges
             }
@@ -90,14 +90,14 @@ macro_rules! settings {
         pub(super) const SETTINGS: &[Setting] = &[$(Setting {
             name: setting_name!($field $($name)?),
             value_name: $value_name,
-            default: concat!($($default_text)?),
+            default_text: concat!($($default_text)?),
             help: $help,
             set: |config, text| parse_into(&mut config.$field $(.$part)?, text, $parse),
         }),*];
     };
 }
 
-/// The name after `as` if the row has one, and otherwise the name of the field.
+/// Expands to a setting's name: the name after `as` if its table row has one, and otherwise the name of its field.
 macro_rules! setting_name {
     ($field:ident) => {
         stringify!($field)
@@ -140,24 +140,24 @@ settings! {
     rows(config):
 
     id: Option<NodeId> = None => {
-        flag: "ID", text::node_id;
+        flag: "ID", text::parse_node_id;
         help: "The id of this node, which must be one of the ids in --peers";
     }
 
     peers: Vec<(NodeId, String)> = Vec::new() => {
-        flag: "ID=HOST:PORT,…", text::peers;
+        flag: "ID=HOST:PORT,…", text::parse_peers;
         help: "The ids and addresses of all nodes, including this one; the same list on every node: \
                1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003";
     }
 
     at: Option<String> = None => {
-        flag: "HOST:PORT", text::string;
+        flag: "HOST:PORT", text::parse_string;
         help: "The address at which other nodes reach this one. Use it instead of --id and --peers to lead or join a \
                cluster, or to restart a node that has done so";
     }
 
-    store as "data": Store = Store::Missing => {
-        flag: "DIR", |dir| text::path(dir).map(Store::Folder);
+    store as "data": Store = Store::NotConfigured => {
+        flag: "DIR", |dir| text::parse_path(dir).map(Store::Folder);
         help: "The data folder of this node. It is created if it does not exist. No other node may use it";
         /// Sets the folder that stores the log, the term, the vote, the snapshots and the identity of the node. A node
         /// that starts again with the same folder continues where it stopped. A missing folder is created. The node
@@ -169,7 +169,7 @@ settings! {
     }
 
     store_kind as "store": Option<StoreKind> = None => {
-        flag: "rocksdb|segments", text::store_kind;
+        flag: "rocksdb|segments", text::parse_store_kind;
         help: "The store of a new data folder; an existing folder keeps its store. The default is rocksdb if the \
                program includes it";
         /// Sets the store of a new [data folder](Self::data_dir). The default is RocksDB if the feature `rocksdb` is
@@ -182,7 +182,7 @@ settings! {
     }
 
     listen: Option<String> = None => {
-        flag: "IP:PORT", text::string;
+        flag: "IP:PORT", text::parse_string;
         help: "The address to listen on, if it differs from the one that other nodes use. 0.0.0.0:7001 listens on all \
                interfaces";
         /// Sets the address to listen on (`ip:port`, or [`memory/NAME:PORT`](Self::peers)). For example, `0.0.0.0:7001`
@@ -191,7 +191,7 @@ settings! {
     }
 
     advertise: Option<String> = None => {
-        flag: "HOST:PORT", text::string;
+        flag: "HOST:PORT", text::parse_string;
         help: "The address at which other nodes reach this one, if it differs from its address in --peers";
         /// Sets the address (`host:port`) that this node announces to the other nodes. The default is its address in
         /// [`at`](Self::at) or in the list of peers.
@@ -202,7 +202,7 @@ settings! {
     }
 
     heartbeat_interval: Duration = Duration::from_millis(100) => {
-        flag: "TIME", text::duration, default "100ms";
+        flag: "TIME", text::parse_duration, default "100ms";
         help: "How often the leader sends heartbeats";
         range: Time(TICK, DAY), "nodes measure time in steps of 10 ms";
         /// Sets how often a leader sends heartbeats. The default is 100 ms, the range 10 ms to 1 day. The value is
@@ -211,21 +211,21 @@ settings! {
     }
 
     election_timeout_min: Duration = Duration::from_millis(500) => {
-        flag: "TIME", text::duration, default "500ms";
+        flag: "TIME", text::parse_duration, default "500ms";
         help: "The minimum time without a heartbeat after which a follower starts an election";
         range: Time(config.heartbeat_interval.saturating_add(TICK), DAY),
             "a follower must be able to receive a heartbeat before it starts an election";
     }
 
     election_timeout_max: Duration = Duration::from_millis(1000) => {
-        flag: "TIME", text::duration, default "1s";
+        flag: "TIME", text::parse_duration, default "1s";
         help: "The maximum time without a heartbeat after which a follower starts an election";
         range: Time(config.election_timeout_min.saturating_add(TICK), DAY),
             "if all nodes waited equally long, they would start elections at the same time and split the votes";
     }
 
     early_campaign: bool = true => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
         help: "Start an election at once when the leader's process has died, instead of waiting for the election \
                timeout";
         /// Sets whether a follower starts an election at once when the leader's process has died. On by default.
@@ -237,7 +237,7 @@ settings! {
     }
 
     sync_inline: bool = false => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
         help: "Write the log without a separate thread. This is faster for up to 16 concurrent callers, but while the \
                disk does not respond, the node does not respond either";
         /// Sets whether the node's main thread also writes and syncs the log. Off by default: a separate thread does
@@ -256,7 +256,7 @@ settings! {
     }
 
     max_command_bytes: usize = 1 << 20 => {
-        flag: "SIZE", text::usize_bytes, default "1MiB";
+        flag: "SIZE", text::parse_byte_size_usize, default "1MiB";
         help: "The maximum size of a command. The smallest limit of all members applies";
         range: Bytes(1, 4 << 20), "a longer command would delay heartbeats";
         /// Sets the maximum size of a command, in bytes. The default is 1 MiB, the range 1 byte to 4 MiB. A longer
@@ -266,19 +266,19 @@ settings! {
     }
 
     max_pending_proposals: usize = 65_536 => {
-        flag: "COUNT", text::count, default "65536";
+        flag: "COUNT", text::parse_count, default "65536";
         help: "How many proposals can wait for their outcome. Further ones fail as busy";
         range: Count(1, 1 << 24), "each waiting proposal needs memory";
     }
 
     max_pending_proposal_bytes: usize = 64 << 20 => {
-        flag: "SIZE", text::usize_bytes, default "64MiB";
+        flag: "SIZE", text::parse_byte_size_usize, default "64MiB";
         help: "How many bytes of proposals can wait for their outcome. Further ones fail as busy";
         range: Bytes(config.max_command_bytes as u64, MAX_BYTES_SETTING), "the longest command must fit";
     }
 
     propose_timeout: Duration = Duration::from_secs(10) => {
-        flag: "TIME", text::duration, default "10s";
+        flag: "TIME", text::parse_duration, default "10s";
         help: "How long a proposal waits for its outcome, unless the caller sets another timeout";
         range: Time(Duration::from_millis(1), DAY),
             "every proposal must end at some time, and none can be committed in less than a millisecond";
@@ -293,7 +293,7 @@ settings! {
     }
 
     session_timeout: Duration = Duration::from_secs(60 * 60) => {
-        flag: "TIME", text::duration, default "1h";
+        flag: "TIME", text::parse_duration, default "1h";
         help: "The time after which the cluster removes an idle session";
         range: Time(Duration::from_secs(10), 30 * DAY),
             "a session must survive a change of the leader, and must expire at some time";
@@ -304,26 +304,26 @@ settings! {
     }
 
     snapshots.every_entries as "snapshot_every_entries" => {
-        flag: "COUNT", text::number, default "100000";
+        flag: "COUNT", text::parse_number, default "100000";
         help: "Take a snapshot after this many entries. 0 turns this threshold off";
         range: Count(0, MAX_ENTRIES_SETTING), "0 turns the threshold off, and a higher one would never be reached";
     }
 
     snapshots.every_bytes as "snapshot_every_bytes" => {
-        flag: "SIZE", text::bytes, default "256MiB";
+        flag: "SIZE", text::parse_byte_size, default "256MiB";
         help: "Take a snapshot after this many bytes of entries. 0 turns this threshold off";
         range: Bytes(0, MAX_BYTES_SETTING), "0 turns the threshold off, and a higher one would never be reached";
     }
 
     snapshots.margin_entries as "snapshot_margin_entries" => {
-        flag: "COUNT", text::number, default "10000";
+        flag: "COUNT", text::parse_number, default "10000";
         help: "How many entries before the snapshot stay in the log, so that a node that was offline briefly does not \
                need the snapshot";
         range: Count(0, MAX_ENTRIES_SETTING), "with more, the log would never be compacted";
     }
 
     retention as "retention_entries": Option<u64> = None => {
-        flag: "COUNT|off", text::or_off(text::number), default "off";
+        flag: "COUNT|off", text::allow_off(text::parse_number), default "off";
         help: "About how many entries the log keeps, for programs without a state machine. off keeps all of them";
         range: Count(1, MAX_ENTRIES_SETTING), "the log always keeps its last entry; without this setting, it keeps all entries";
         /// Sets the approximate number of log entries to keep on a node without a state machine. The minimum is 1. The
@@ -337,7 +337,7 @@ settings! {
     }
 
     lease_reads as "lease_clock_drift": Option<Duration> = None => {
-        flag: "TIME|off", text::or_off(text::duration), default "off";
+        flag: "TIME|off", text::allow_off(text::parse_duration), default "off";
         help: "Answer linearizable reads by lease. The value is how far two clocks can drift apart within an election \
                timeout; use a fifth of --election-timeout-min, on all nodes or none. Unsafe on virtual machines that \
                can be paused";
@@ -360,7 +360,7 @@ settings! {
     }
 
     max_unapplied_bytes: usize = 64 << 20 => {
-        flag: "SIZE", text::usize_bytes, default "64MiB";
+        flag: "SIZE", text::parse_byte_size_usize, default "64MiB";
         help: "How many bytes of committed entries can wait for the state machine. While the leader exceeds this, \
                proposals fail as busy";
         range: Bytes(config.max_command_bytes as u64, MAX_BYTES_SETTING), "the longest command must fit";
@@ -372,7 +372,7 @@ settings! {
     }
 
     max_snapshot_bytes_per_second: Option<u64> = Some(32 << 20) => {
-        flag: "SIZE|off", text::or_off(text::bytes), default "32MiB";
+        flag: "SIZE|off", text::allow_off(text::parse_byte_size), default "32MiB";
         help: "How many bytes of snapshots this node sends per second, to all other nodes together. off sets no limit";
         range: Bytes(64 << 10, MAX_BYTES_SETTING), "at a lower rate, a node might never catch up with the log";
         /// Limits the total rate at which this node sends snapshots to other nodes, in bytes per second. The default is
@@ -385,29 +385,29 @@ settings! {
     }
 
     tls_ca: Option<PathBuf> = None => {
-        flag: "FILE", text::path;
+        flag: "FILE", text::parse_path;
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs \
                --tls-cert and --tls-key";
     }
 
     tls_cert: Option<PathBuf> = None => {
-        flag: "FILE", text::path;
+        flag: "FILE", text::parse_path;
         help: "The certificate of this node (PEM), for the DNS name node-ID or the one in --tls-names. A changed file \
                is loaded while the node runs";
     }
 
     tls_key: Option<PathBuf> = None => {
-        flag: "FILE", text::path;
+        flag: "FILE", text::parse_path;
         help: "The private key of the certificate (PEM). The node refuses a key that every user of the host can read";
     }
 
     tls_names: BTreeMap<NodeId, String> = BTreeMap::new() => {
-        flag: "ID=NAME,…", text::tls_names;
+        flag: "ID=NAME,…", text::parse_tls_names;
         help: "The DNS names in the certificates of the nodes, where they differ from node-ID; the same on every node";
     }
 
     own_tls_name: Option<String> = None => {
-        flag: "NAME", text::string;
+        flag: "NAME", text::parse_string;
         help: "When the node joins: the DNS name in its certificate, if it differs from node-ID";
         /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. The default
         /// is `node-<id>`: without this setting, you need a certificate for the id that the cluster will assign, which
@@ -416,7 +416,7 @@ settings! {
     }
 
     learner: bool = false => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
         help: "When the node joins: stay a learner, which receives the log but never votes";
         /// Sets whether a node that [joins](crate::RaftActor::join) remains a learner, which receives the log and does
         /// not vote. Off by default: the leader then promotes the node to a voter as soon as this lets the cluster
@@ -429,7 +429,7 @@ settings! {
     }
 
     replacing: Option<NodeId> = None => {
-        flag: "ID", text::node_id;
+        flag: "ID", text::parse_node_id;
         help: "When the node joins: replace this member, which is lost";
         /// Makes a node that [joins](crate::RaftActor::join) replace the member `node`, which is removed in the same
         /// step. Use it if `node` has failed permanently. If `node` is still running, the join is refused
@@ -442,7 +442,7 @@ settings! {
     }
 
     accept_joins: bool = true => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
         help: "Let new nodes join while this node leads";
         /// Sets whether new nodes can join the cluster while this node is the leader. On by default. If it is off, they
         /// are refused with [`Refusal::NoJoins`](crate::Refusal::NoJoins). Without TLS, anyone who can reach the port
@@ -453,7 +453,7 @@ settings! {
     }
 
     join_timeout: Duration = Duration::from_secs(60) => {
-        flag: "TIME", text::duration, default "60s";
+        flag: "TIME", text::parse_duration, default "60s";
         help: "When the node joins: how long it tries";
         range: Time(Duration::from_secs(1), DAY),
             "a node needs time to find a member and be admitted, and must give up at some time";
@@ -463,7 +463,7 @@ settings! {
     }
 
     pending_member_timeout: Duration = Duration::from_secs(10 * 60) => {
-        flag: "TIME", text::duration, default "10min";
+        flag: "TIME", text::parse_duration, default "10min";
         help: "The time after which the leader removes an admitted node that has not connected";
         range: Time(Duration::from_secs(1), 30 * DAY),
             "an admitted node needs time to connect, and is removed at some time if it does not";
@@ -477,7 +477,7 @@ settings! {
     }
 
     automatic_upgrade: bool = true => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "on";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
         help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can still \
                return to the older program";
         /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
@@ -492,7 +492,7 @@ settings! {
     }
 
     insecure: bool = false => {
-        flag: ON_OFF_PLACEHOLDER, text::on_or_off, default "off";
+        flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
         help: "Listen on a non-loopback address without TLS. Use this only in a trusted network";
         /// Allows this node to listen without TLS on an address that other hosts can reach. Without this setting, the
         /// node does not start on such an address ([`StartError::Insecure`](crate::StartError::Insecure)).

@@ -6,17 +6,17 @@
 /// happen on the node that joins or leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
-    /// The node is about to ask a member to admit it.
+    /// The joining node is about to ask a member to admit it to the cluster.
     JoinAsked,
     /// The joining node has received its id.
     JoinTold,
     /// The joining node has recorded its id and its cluster on its disk.
     JoinRecorded,
-    /// The log of the joining node lists it as a member.
+    /// The joining node's own log now lists that node as a member.
     Joined,
     /// The leader has received the request of a node that wants to join.
     HostAsked,
-    /// The leader has reached the joining node at its address.
+    /// The leader has confirmed that the joining node is reachable at its address.
     HostReached,
     /// The leader has appended the entry that admits the node.
     HostAppended,
@@ -65,12 +65,12 @@ impl Step {
     }
 }
 
-/// The function that is called at each step.
+/// An optional function that tests set to be called at each step of joining or leaving a cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StepHook(pub(crate) Option<fn(Step)>);
 
 impl StepHook {
-    pub(crate) fn at(self, step: Step) {
+    pub(crate) fn reach(self, step: Step) {
         if let Some(hook) = self.0 {
             hook(step);
         }

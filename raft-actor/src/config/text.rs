@@ -40,8 +40,8 @@ pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
     })
 }
 
-pub(super) fn number(text: &str) -> Result<u64, String> {
-    // `parse` would also accept a sign.
+pub(super) fn parse_number(text: &str) -> Result<u64, String> {
+    // Check for digits first, because `str::parse` would also accept a leading sign.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let wrong = |what: &str| format!("{text:?} {what}");
     if !digits {
@@ -50,42 +50,42 @@ pub(super) fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| wrong("is too large"))
 }
 
-pub(super) fn string(text: &str) -> Result<String, String> {
+pub(super) fn parse_string(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-pub(super) fn node_id(text: &str) -> Result<NodeId, String> {
-    number(text).map(NodeId)
+pub(super) fn parse_node_id(text: &str) -> Result<NodeId, String> {
+    parse_number(text).map(NodeId)
 }
 
-pub(super) fn store_kind(text: &str) -> Result<StoreKind, String> {
+pub(super) fn parse_store_kind(text: &str) -> Result<StoreKind, String> {
     text.parse::<StoreKind>().map_err(|error| error.to_string())
 }
 
-pub(super) fn count(text: &str) -> Result<usize, String> {
-    usize::try_from(number(text)?).map_err(|_| format!("{text:?} is too large"))
+pub(super) fn parse_count(text: &str) -> Result<usize, String> {
+    usize::try_from(parse_number(text)?).map_err(|_| format!("{text:?} is too large"))
 }
 
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
         .map_err(|error| format!("{text:?} is not a duration such as 500ms, 10s or 1h: {error}"))
 }
 
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn parse_byte_size(text: &str) -> Result<u64, String> {
     let size: ByteSize = text.parse().map_err(|error| {
         format!("{text:?} is not a size such as 4096, 512KiB or 64MiB: {error}")
     })?;
     Ok(size.as_u64())
 }
 
-pub(super) fn usize_bytes(text: &str) -> Result<usize, String> {
-    usize::try_from(bytes(text)?).map_err(|_| format!("{text:?} is too large"))
+pub(super) fn parse_byte_size_usize(text: &str) -> Result<usize, String> {
+    usize::try_from(parse_byte_size(text)?).map_err(|_| format!("{text:?} is too large"))
 }
 
 /// Parses a path and expands a leading `~` to the home folder. The shell does not do this in a file or in `--data=~/a`.
 ///
 /// If the literal path exists, it is not expanded, because a node may already have its data there.
-pub(super) fn path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
+pub(super) fn parse_path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     let path = text.as_ref();
     if !path.to_string_lossy().starts_with(['~', '$']) || path.exists() {
         return Ok(path.to_owned());
@@ -98,7 +98,7 @@ pub(super) fn path(text: impl AsRef<Path>) -> Result<PathBuf, String> {
     }
 }
 
-pub(super) fn on_or_off(text: &str) -> Result<bool, String> {
+pub(super) fn parse_on_off(text: &str) -> Result<bool, String> {
     match text {
         "on" => Ok(true),
         "off" => Ok(false),
@@ -107,7 +107,7 @@ pub(super) fn on_or_off(text: &str) -> Result<bool, String> {
 }
 
 /// Returns a parser that accepts the word `off` in addition to the values of `parse`.
-pub(super) fn or_off<T>(
+pub(super) fn allow_off<T>(
     parse: fn(&str) -> Result<T, String>,
 ) -> impl Fn(&str) -> Result<Option<T>, String> {
     move |text| match text {
@@ -119,7 +119,7 @@ pub(super) fn or_off<T>(
 }
 
 /// Parses items of the form `ID=HOST:PORT`, separated by commas. [`Config`](super::Config) checks the list as a whole.
-pub(super) fn peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
+pub(super) fn parse_peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
     list.split(',')
         .enumerate()
         .map(|(at, item)| {
@@ -132,7 +132,7 @@ pub(super) fn peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
                 .split_once('=')
                 .ok_or_else(|| wrong("it has no '=', but must be ID=HOST:PORT"))?;
             let (id, address) = (id.trim(), address.trim());
-            let id = number(id).map_err(|error| wrong(&format!("its id, {error}")))?;
+            let id = parse_number(id).map_err(|error| wrong(&format!("its id, {error}")))?;
             let (host, port) = address
                 .rsplit_once(':')
                 .ok_or_else(|| wrong("its address is not HOST:PORT"))?;
@@ -148,14 +148,14 @@ pub(super) fn peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
 }
 
 /// Parses items of the form `ID=NAME`, separated by commas.
-pub(super) fn tls_names(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
+pub(super) fn parse_tls_names(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
     let mut names = BTreeMap::new();
     for (at, item) in list.split(',').enumerate() {
         let wrong = |what: &str| format!("item {} ({item:?}): {what}", at + 1);
         let (id, name) = item
             .split_once('=')
             .ok_or_else(|| wrong("it has no '=', but must be ID=NAME"))?;
-        let id = number(id.trim()).map_err(|error| wrong(&format!("its id, {error}")))?;
+        let id = parse_number(id.trim()).map_err(|error| wrong(&format!("its id, {error}")))?;
         if names.insert(NodeId(id), name.trim().to_owned()).is_some() {
             return Err(wrong("this node already has a name"));
         }
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_list_of_peers_is_parsed() {
-        let read = peers("1=127.0.0.1:7001, 2=host:7002,3=[::1]:7003").unwrap();
+        let read = parse_peers("1=127.0.0.1:7001, 2=host:7002,3=[::1]:7003").unwrap();
         let expected = [(1, "127.0.0.1:7001"), (2, "host:7002"), (3, "[::1]:7003")];
         assert_eq!(
             read,
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_parser_leaves_duplicate_ids_to_validation() {
-        assert_eq!(peers("1=a:1,1=b:2").unwrap().len(), 2);
+        assert_eq!(parse_peers("1=a:1,1=b:2").unwrap().len(), 2);
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
             ("1=host:0", "its port"),
             ("1=host:65536", "its port"),
         ] {
-            let error = peers(list).unwrap_err();
+            let error = parse_peers(list).unwrap_err();
             assert!(
                 error.contains(expected) && error.starts_with("item "),
                 "{list}: {error}"
@@ -234,20 +234,22 @@ mod tests {
 
     #[test]
     fn sizes_and_durations_have_units() {
-        assert_eq!(bytes("64MiB"), Ok(64 << 20));
-        assert_eq!(bytes("4096"), Ok(4096));
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1h 30min"), Ok(Duration::from_secs(5400)));
+        assert_eq!(parse_byte_size("64MiB"), Ok(64 << 20));
+        assert_eq!(parse_byte_size("4096"), Ok(4096));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("1h 30min"), Ok(Duration::from_secs(5400)));
         for wrong in ["", "64 parsecs", "-1"] {
             assert!(
-                bytes(wrong).unwrap_err().contains("not a size such as"),
+                parse_byte_size(wrong)
+                    .unwrap_err()
+                    .contains("not a size such as"),
                 "{wrong}"
             );
         }
-        // A bare number could be seconds or milliseconds.
+        // A duration without a unit is rejected, because it could mean seconds or milliseconds.
         for wrong in ["", "10", "10 parsecs", "-1s"] {
             assert!(
-                duration(wrong)
+                parse_duration(wrong)
                     .unwrap_err()
                     .contains("not a duration such as"),
                 "{wrong}"
@@ -257,7 +259,7 @@ mod tests {
 
     #[test]
     fn tls_names_are_parsed() {
-        let read = tls_names("1=a.example, 2 = b.example").unwrap();
+        let read = parse_tls_names("1=a.example, 2 = b.example").unwrap();
         let expected = [(1, "a.example"), (2, "b.example")];
         assert!(
             read.into_iter()
@@ -268,16 +270,16 @@ mod tests {
             ("1=a,x=b", "item 2 (\"x=b\"): its id, \"x\" is not a number"),
             ("1=a,1=b", "item 2 (\"1=b\"): this node already has a name"),
         ] {
-            let error = tls_names(list).unwrap_err();
+            let error = parse_tls_names(list).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
     fn optional_settings_accept_off() {
-        assert_eq!(or_off(number)("off"), Ok(None));
-        assert_eq!(or_off(number)("7"), Ok(Some(7)));
-        let error = or_off(number)("none").unwrap_err();
+        assert_eq!(allow_off(parse_number)("off"), Ok(None));
+        assert_eq!(allow_off(parse_number)("7"), Ok(Some(7)));
+        let error = allow_off(parse_number)("none").unwrap_err();
         assert!(error.ends_with("(\"off\" is allowed too)"), "{error}");
     }
 }

@@ -10,48 +10,49 @@ use raft_net::{AddressProblem, ListenError, LookupError};
 /// Whether [`ConfigArgs`](crate::ConfigArgs) has read the settings of a node in this process.
 static USES_FLAGS: AtomicBool = AtomicBool::new(false);
 
-/// Whether the flags of this application have the [`PREFIX`].
-static USES_PREFIX: AtomicBool = AtomicBool::new(false);
+/// Whether this application's flags begin with [`FLAG_PREFIX`].
+static USES_FLAG_PREFIX: AtomicBool = AtomicBool::new(false);
 
 /// The prefix of the flags of [`PrefixedConfigArgs`](crate::PrefixedConfigArgs).
-pub(crate) const PREFIX: &str = "raft-";
+pub(crate) const FLAG_PREFIX: &str = "raft-";
 
-/// Whether messages name a setting by its method or by its flag.
+/// Whether error messages refer to a setting by its `Config` method or by its command-line flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wording {
-    Methods,
-    Flags,
+pub(crate) enum SettingSyntax {
+    ConfigMethods,
+    CommandLineFlags,
 }
 
-impl Wording {
-    /// Returns the wording for this process.
+impl SettingSyntax {
+    /// Returns whether error messages in this process refer to settings by method or by flag.
     pub(crate) fn current() -> Self {
         match USES_FLAGS.load(Ordering::Relaxed) {
-            true => Self::Flags,
-            false => Self::Methods,
+            true => Self::CommandLineFlags,
+            false => Self::ConfigMethods,
         }
     }
 
-    /// Makes all later messages refer to flags. The flags include [`PREFIX`] if any call has set `is_prefixed`.
+    /// Makes all later error messages refer to settings by their flags. The flags include [`FLAG_PREFIX`] if any call
+    /// has set `is_prefixed`.
     #[cfg(feature = "cli")]
     pub(crate) fn use_flags(is_prefixed: bool) {
         USES_FLAGS.store(true, Ordering::Relaxed);
-        USES_PREFIX.fetch_or(is_prefixed, Ordering::Relaxed);
+        USES_FLAG_PREFIX.fetch_or(is_prefixed, Ordering::Relaxed);
     }
 
     /// The prefix of this application's flags, which can be empty.
     pub(crate) fn flag_prefix() -> &'static str {
-        match USES_PREFIX.load(Ordering::Relaxed) {
-            true => PREFIX,
+        match USES_FLAG_PREFIX.load(Ordering::Relaxed) {
+            true => FLAG_PREFIX,
             false => "",
         }
     }
 
     /// The method call or the flag that sets `setting` to `value`.
-    fn assignment(self, setting: &str, value: &str) -> String {
+    fn format_assignment(self, setting: &str, value: &str) -> String {
         match self {
-            Self::Methods => format!("Config::{setting}({value:?})"),
-            Self::Flags => {
+            Self::ConfigMethods => format!("Config::{setting}({value:?})"),
+            Self::CommandLineFlags => {
                 let prefix = Self::flag_prefix();
                 format!("--{prefix}{} {value}", setting.replace('_', "-"))
             }
@@ -59,16 +60,16 @@ impl Wording {
     }
 
     /// The method call or the flag that makes a node listen on all interfaces, at the port of `address`.
-    fn listen_on_all_interfaces(self, address: &str) -> String {
+    fn format_listen_on_all(self, address: &str) -> String {
         let ip = match address.parse() {
             Ok(SocketAddr::V6(_)) => "[::]",
             _ => "0.0.0.0",
         };
-        self.assignment("listen", &format!("{ip}:{}", port(address)))
+        self.format_assignment("listen", &format!("{ip}:{}", port_of_address(address)))
     }
 
     /// Explains why `address` cannot be the address of this node in `setting`, and what to write instead.
-    pub(super) fn own_address(self, setting: &str, address: &str) -> String {
+    pub(super) fn own_address_error(self, setting: &str, address: &str) -> String {
         let subject = match setting {
             "at" => "address of this node",
             _ => "address to advertise",
@@ -78,8 +79,9 @@ impl Wording {
         if problem != AddressProblem::Unspecified {
             return text;
         }
-        let example = self.assignment(setting, &format!("10.0.0.2:{}", port(address)));
-        let listen = self.listen_on_all_interfaces(address);
+        let example =
+            self.format_assignment(setting, &format!("10.0.0.2:{}", port_of_address(address)));
+        let listen = self.format_listen_on_all(address);
         format!(
             "{text}: give the address at which they reach this host, for example {example}, and add {listen} to listen on \
              all interfaces"
@@ -93,7 +95,7 @@ impl Wording {
         if problem != AddressProblem::Unspecified {
             return text;
         }
-        let (port, listen) = (port(address), self.listen_on_all_interfaces(address));
+        let (port, listen) = (port_of_address(address), self.format_listen_on_all(address));
         format!(
             "{text}: list the address at which they reach it, for example 10.0.0.2:{port}, and start node {id} with {listen} \
              to listen on all interfaces"
@@ -101,11 +103,11 @@ impl Wording {
     }
 
     /// Explains why a node does not listen on `address` without TLS, and what to do.
-    pub(crate) fn insecure(self, address: SocketAddr) -> String {
+    pub(crate) fn insecure_address_error(self, address: SocketAddr) -> String {
         let prefix = Self::flag_prefix();
         let (tls, insecure) = match self {
-            Self::Methods => ("Config::tls".to_owned(), "Config::insecure".to_owned()),
-            Self::Flags => (
+            Self::ConfigMethods => ("Config::tls".to_owned(), "Config::insecure".to_owned()),
+            Self::CommandLineFlags => (
                 format!("--{prefix}tls-ca, --{prefix}tls-cert and --{prefix}tls-key"),
                 format!("--{prefix}insecure"),
             ),
@@ -125,7 +127,7 @@ impl Wording {
         let lookup = inner.and_then(|inner| inner.downcast_ref::<LookupError>());
         let source = match lookup {
             Some(LookupError::Unknown { .. }) => {
-                let listen = self.listen_on_all_interfaces(&address);
+                let listen = self.format_listen_on_all(&address);
                 let text = format!(
                     "{source}. If the name is published only after the node has started, as in Kubernetes, add {listen}"
                 );
@@ -137,6 +139,6 @@ impl Wording {
     }
 }
 
-fn port(address: &str) -> &str {
+fn port_of_address(address: &str) -> &str {
     address.rsplit_once(':').map_or("7001", |(_, port)| port)
 }

@@ -7,64 +7,64 @@ use raft_core::NodeId;
 use raft_net::Answer;
 
 use super::message::Returned;
-use crate::ledger::Settlement;
+use crate::ledger::EntryOutcome;
 use crate::proposals::{BatchClock, Proposal, ProposalOutcome, Settled};
 use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.
 ///
-/// Callers are answered one after another at the end of a turn. So a caller with several proposals finds all answers
-/// when it wakes up, and does not go to sleep between them.
-pub(super) struct Answers {
+/// Callers are answered one after another after each time slice of applying. So a caller with several proposals finds
+/// all answers when it wakes up, and does not go to sleep between them.
+pub(super) struct AnswerBatch {
     clock: BatchClock,
     /// The answers for peers that have forwarded proposals.
-    pub(super) peers: BTreeMap<NodeId, Vec<Answer>>,
+    pub(super) peer_answers: BTreeMap<NodeId, Vec<Answer>>,
     /// The proposals that are returned to the node, which may send them again.
     pub(super) returned: Vec<Returned>,
 }
 
-impl Answers {
+impl AnswerBatch {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             clock: BatchClock::new(now),
-            peers: BTreeMap::new(),
+            peer_answers: BTreeMap::new(),
             returned: Vec::new(),
         }
     }
 
-    pub(super) fn answer(&mut self, proposal: Proposal, outcome: ProposalOutcome) {
-        if let Some((peer, answer)) = proposal.answer_at(outcome, &mut self.clock) {
-            self.peers.entry(peer).or_default().push(answer);
+    pub(super) fn answer_proposal(&mut self, proposal: Proposal, outcome: ProposalOutcome) {
+        if let Some((peer, answer)) = proposal.answer_with_clock(outcome, &mut self.clock) {
+            self.peer_answers.entry(peer).or_default().push(answer);
         }
     }
 
-    pub(super) fn settled(&mut self, proposal: Proposal, settled: Settled) {
+    pub(super) fn resolve(&mut self, proposal: Proposal, settled: Settled) {
         let may_retry = proposal.ticket.is_some()
             && matches!(
-                settled.settlement,
-                Settlement::SessionExpired | Settlement::BeyondWindow { .. }
+                settled.outcome,
+                EntryOutcome::SessionExpired | EntryOutcome::SequenceTooHigh { .. }
             );
         if may_retry {
-            self.returned.push(Returned::Settled(proposal, settled));
+            self.returned.push(Returned::WithOutcome(proposal, settled));
         } else {
-            self.answer(proposal, Ok(settled));
+            self.answer_proposal(proposal, Ok(settled));
         }
     }
 
-    pub(super) fn superseded(&mut self, proposal: Proposal) {
+    pub(super) fn handle_superseded(&mut self, proposal: Proposal) {
         if proposal.is_from_peer() {
-            self.answer(proposal, Err(ProposeError::Superseded));
+            self.answer_proposal(proposal, Err(ProposeError::Superseded));
         } else {
             self.returned.push(Returned::Superseded(proposal));
         }
     }
 
-    pub(super) fn may_be_applied(&mut self, proposal: Proposal, cause: UnknownCause) {
+    pub(super) fn on_unknown(&mut self, proposal: Proposal, cause: UnknownCause) {
         if proposal.may_be_sent_again() {
             self.returned.push(Returned::MayBeApplied(proposal));
         } else {
-            let error = proposal.unknown(cause);
-            self.answer(proposal, Err(error));
+            let error = proposal.unknown_outcome_error(cause);
+            self.answer_proposal(proposal, Err(error));
         }
     }
 }

@@ -9,7 +9,7 @@
 //! - A proposal gets the outcome that the ledger returns when its entry is applied. The proposal is superseded only
 //!   when an entry of another term is applied in its place.
 //! - If the application does not support the cluster's current versions, nothing is applied until it is upgraded.
-//! - Applying yields after [`MAX_TURN_TIME`], so other messages wait at most for that time plus one command.
+//! - Applying yields after [`MAX_TIME_SLICE`], so other messages wait at most for that time plus one command.
 //!
 //! Limit: the node limits the memory used by committed entries that are not applied yet. Above that limit, the node
 //! sends the applier only the commit index.
@@ -26,49 +26,49 @@ use raft_core::{Entry, LogId, LogIndex, NodeId};
 use raft_net::Frame;
 use raft_storage::{ReadEntries, Snapshots};
 
-use super::answers::Answers;
+use super::answers::AnswerBatch;
 use super::digests::Digests;
 use super::message::{Apply, FromDelivery, ToDelivery};
 use super::reads::WaitingReads;
 use super::replica::Replica;
-use super::subscription::Log;
-use crate::delivery::lag::Lag;
-use crate::ledger::{ApplyProgress, Settlement};
+use super::subscription::SubscriptionLog;
+use crate::delivery::lag::BacklogCounters;
+use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::proposals::router::AnswerSender;
 use crate::proposals::{Proposal, Settled};
-use crate::view::NotSent;
+use crate::view::SendFailure;
 use crate::{NodeFailure, UnknownCause};
 
-/// The minimum interval between two digest announcements.
+/// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the applier works before it yields to other messages. Such a period is a *turn*.
-pub(super) const MAX_TURN_TIME: Duration = Duration::from_millis(5);
+/// How long the applier applies entries before it yields to other messages.
+pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
 /// While applying, the clock is read after the first, second, fourth and eighth entry, and then after every 16th.
-const CLOCK_CHECK_STRIDE: usize = 16;
+const ENTRIES_PER_CLOCK_CHECK: usize = 16;
 /// The maximum number of bytes to read from the log at a time.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// What an [`Applier`] needs from the outside world. No method blocks or calls back into the applier.
+/// The I/O, clock and scheduling operations that an [`Applier`] needs. No method blocks or calls back into the applier.
 pub(crate) trait ApplierPorts {
     /// The connection to one peer.
     type Link;
 
     fn now(&self) -> Instant;
-    /// The current time, on the same clock as [`Now::boot`](crate::view::Now::boot).
+    /// The current time, on the same clock as [`Now::since_boot`](crate::view::Now::since_boot).
     fn boot_time(&self) -> Duration;
-    fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), NotSent>;
+    fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), SendFailure>;
     fn send_to_node(&mut self, message: FromDelivery);
-    /// Reports that no more entries can be applied.
+    /// Reports a failure after which no more entries can be applied.
     fn fail(&mut self, failure: NodeFailure);
-    /// Starts reading entries from the log. The result is passed to [`Applier::entries_read`].
+    /// Starts reading entries from the log. The result is passed to [`Applier::on_entries_read`].
     fn read(&mut self, read: ReadEntries);
     /// Schedules a call to [`Applier::resume`] after the messages that are already in the mailbox.
     fn resume_later(&mut self);
     /// Calls [`Applier::apply_committed`] after a short delay. Used when the log does not have the entries yet.
     fn retry_later(&mut self);
-    /// The state that the subscriptions share: recent entries, and the start of the log.
-    fn log(&self) -> &Log;
+    /// Returns the state that all subscriptions share: the recently applied entries, and the first index of the log.
+    fn log(&self) -> &SubscriptionLog;
     /// Publishes how far the log has been applied.
     fn publish(&mut self, progress: ApplyProgress);
 }
@@ -76,35 +76,35 @@ pub(crate) trait ApplierPorts {
 /// Drops the waiting proposals, so their callers learn that the node has ended even if the applier's thread has died.
 impl<P: ApplierPorts> Drop for Applier<P> {
     fn drop(&mut self) {
-        self.lag.proposals.lock().take(|_| true);
+        self.backlog.proposals.lock().take(|_| true);
     }
 }
 
-/// See the [module](self).
+/// Applies committed entries, and answers the proposals and reads that wait for them. See the [module](self).
 pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) ports: P,
     pub(super) replica: Rc<RefCell<Replica>>,
-    lag: Arc<Lag>,
+    backlog: Arc<BacklogCounters>,
     snapshots: Arc<dyn Snapshots>,
-    peers: BTreeMap<NodeId, P::Link>,
+    peer_links: BTreeMap<NodeId, P::Link>,
     voters: BTreeSet<NodeId>,
     /// The committed entries that are in memory and not applied yet.
-    committed_runs: VecDeque<Arc<[Entry]>>,
+    committed_batches: VecDeque<Arc<[Entry]>>,
     /// The index of the last committed entry.
-    target: LogIndex,
+    commit_index: LogIndex,
     /// Whether entries are being read from the log.
-    reading: bool,
+    is_reading_log: bool,
     is_resume_scheduled: bool,
     answer_sender: AnswerSender,
     waiting_reads: WaitingReads,
     pub(super) digests: Digests,
     is_leader: bool,
-    announced_at: Instant,
+    digest_announced_at: Instant,
     pub(super) metrics: DeliveryMetrics,
     /// The most recently published progress.
-    published: ApplyProgress,
+    published_progress: ApplyProgress,
     /// Whether applying has failed, or the node is ending.
-    pub(super) ended: bool,
+    pub(super) has_ended: bool,
     /// Whether the callers of proposals run on the applier's thread.
     shares_caller_thread: bool,
 }
@@ -114,31 +114,31 @@ impl<P: ApplierPorts> Applier<P> {
         id: NodeId,
         metrics: &Registry,
         replica: Rc<RefCell<Replica>>,
-        lag: Arc<Lag>,
+        backlog: Arc<BacklogCounters>,
         snapshots: Arc<dyn Snapshots>,
         shares_caller_thread: bool,
         ports: P,
     ) -> Self {
-        let published = replica.borrow().progress();
+        let published_progress = replica.borrow().progress();
         Self {
-            announced_at: ports.now(),
+            digest_announced_at: ports.now(),
             ports,
             replica,
-            lag,
+            backlog,
             snapshots,
-            peers: BTreeMap::new(),
+            peer_links: BTreeMap::new(),
             voters: BTreeSet::new(),
-            committed_runs: VecDeque::new(),
-            target: published.index,
-            reading: false,
+            committed_batches: VecDeque::new(),
+            commit_index: published_progress.index,
+            is_reading_log: false,
             is_resume_scheduled: false,
             answer_sender: AnswerSender::default(),
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
             is_leader: false,
             metrics: DeliveryMetrics::new(metrics),
-            published,
-            ended: false,
+            published_progress,
+            has_ended: false,
             shares_caller_thread,
         }
     }
@@ -156,19 +156,21 @@ impl<P: ApplierPorts> Applier<P> {
     /// Handles a message from the node.
     pub(crate) fn handle(&mut self, message: ToDelivery<P::Link>) {
         match message {
-            ToDelivery::Apply(apply) => self.commit(apply),
-            ToDelivery::LeadershipChanged { leads } => self.set_leader(leads),
-            ToDelivery::Peers { links, voters } => (self.peers, self.voters) = (links, voters),
+            ToDelivery::Apply(apply) => self.handle_apply(apply),
+            ToDelivery::LeadershipChanged { is_leader } => self.set_leader(is_leader),
+            ToDelivery::PeersChanged { links, voters } => {
+                (self.peer_links, self.voters) = (links, voters)
+            }
             ToDelivery::NewLogStart(log) => self.set_log_start(log.first, log.snapshot),
-            // Once the applier has ended, all other messages are dropped. A dropped read fails with
+            // Once the applier has stopped, all other messages are dropped. The caller of a dropped read receives
             // `ReadError::NodeEnded`.
-            _ if self.ended => {}
+            _ if self.has_ended => {}
             ToDelivery::Digest(peer) => {
                 self.digests
                     .record_peer_digest(peer.from, peer.index, peer.digest, peer.announced);
                 self.compare_digests(self.ports.now());
             }
-            ToDelivery::Capture => self.capture(),
+            ToDelivery::CaptureState => self.capture_state(),
             ToDelivery::Reads(ready) => {
                 self.waiting_reads.add(ready);
                 if !self.is_resume_scheduled {
@@ -178,19 +180,20 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    fn commit(&mut self, message: Apply) {
+    fn handle_apply(&mut self, message: Apply) {
         match message {
             Apply::Commits(commits) => {
                 for commit in commits {
-                    self.target = self.target.max(commit.through);
+                    self.commit_index = self.commit_index.max(commit.through);
                     if !commit.entries.is_empty() {
-                        self.committed_runs.push_back(commit.entries);
+                        self.committed_batches.push_back(commit.entries);
                     }
                 }
             }
             Apply::Restore(meta) => self.restore(&meta),
         }
-        // A scheduled resume runs after the queued messages, so a series of commits does not delay those messages.
+        // If a call to `resume` is scheduled, leave the work to it. It runs after the queued messages, so a series of
+        // commits does not delay those messages.
         if !self.is_resume_scheduled {
             self.apply_committed();
         }
@@ -204,11 +207,16 @@ impl<P: ApplierPorts> Applier<P> {
 
     fn set_leader(&mut self, is_leader: bool) {
         if self.is_leader && !is_leader {
-            // The next leader may or may not have these entries. The node resends the proposals, and the ledger
-            // ensures that each is applied only once.
-            let mut answers = self.answers();
-            for proposal in self.lag.proposals.lock().take(Proposal::may_be_sent_again) {
-                answers.may_be_applied(proposal, UnknownCause::NodeEnded);
+            // The next leader may or may not have the entries of the waiting proposals. The node resends the proposals,
+            // and the ledger of applied proposals ensures that each is applied only once.
+            let mut answers = self.new_answers();
+            for proposal in self
+                .backlog
+                .proposals
+                .lock()
+                .take(Proposal::may_be_sent_again)
+            {
+                answers.on_unknown(proposal, UnknownCause::NodeEnded);
             }
             self.send_answers(answers);
         }
@@ -216,12 +224,13 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Captures the state for a snapshot.
-    fn capture(&mut self) {
-        // An outdated application has not restored the state machine, so the state would not match the ledger.
-        if !self.replica.borrow().has_state() {
-            return self.ports.send_to_node(FromDelivery::NotCaptured);
+    fn capture_state(&mut self) {
+        // If the application is too old for the stored state, the state machine was never restored, so a snapshot of it
+        // would not match the applied entries.
+        if !self.replica.borrow().has_current_state() {
+            return self.ports.send_to_node(FromDelivery::CaptureUnsupported);
         }
-        let captured = self.replica.borrow_mut().capture();
+        let captured = self.replica.borrow_mut().capture_state();
         match captured {
             Ok(captured) => self
                 .ports
@@ -231,43 +240,43 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Answers all waiting callers when the node ends.
-    pub(crate) fn finish(&mut self) {
-        self.ended = true;
-        let mut answers = self.answers();
-        for proposal in self.lag.proposals.lock().take(|_| true) {
-            let error = proposal.unknown(UnknownCause::NodeEnded);
-            answers.answer(proposal, Err(error));
+    pub(crate) fn shut_down(&mut self) {
+        self.has_ended = true;
+        let mut answers = self.new_answers();
+        for proposal in self.backlog.proposals.lock().take(|_| true) {
+            let error = proposal.unknown_outcome_error(UnknownCause::NodeEnded);
+            answers.answer_proposal(proposal, Err(error));
         }
         self.send_answers(answers);
         self.waiting_reads = WaitingReads::default();
     }
 
-    fn answers(&self) -> Answers {
-        Answers::new(self.ports.now())
+    fn new_answers(&self) -> AnswerBatch {
+        AnswerBatch::new(self.ports.now())
     }
 
-    pub(super) fn applied(&self) -> LogIndex {
-        self.replica.borrow().applied().index
+    pub(super) fn applied_index(&self) -> LogIndex {
+        self.replica.borrow().last_applied().index
     }
 
-    fn is_turn_over(&self, began: Instant) -> bool {
-        self.ports.now().saturating_duration_since(began) >= MAX_TURN_TIME
+    fn is_time_up(&self, began: Instant) -> bool {
+        self.ports.now().saturating_duration_since(began) >= MAX_TIME_SLICE
     }
 
-    fn waits_for_program(&self) -> bool {
-        self.replica.borrow().waits_for_program()
+    fn is_waiting_for_upgrade(&self) -> bool {
+        self.replica.borrow().is_waiting_for_upgrade()
     }
 
     fn publish_if_changed(&mut self, progress: ApplyProgress) {
-        if self.published != progress {
-            self.published = progress;
+        if self.published_progress != progress {
+            self.published_progress = progress;
             self.ports.publish(progress);
         }
     }
 
     /// Answers the reads whose read index has been applied.
     fn answer_reads(&mut self) {
-        if self.ended {
+        if self.has_ended {
             // The state must not be read if applying has failed or the replica has diverged. Dropping the reads
             // answers their callers with `ReadError::NodeEnded`.
             self.waiting_reads = WaitingReads::default();
@@ -276,9 +285,9 @@ impl<P: ApplierPorts> Applier<P> {
         let ports = &mut self.ports;
         let (again, has_more) = self
             .waiting_reads
-            .answer(&self.replica.borrow(), || ports.boot_time());
+            .run_ready_reads(&self.replica.borrow(), || ports.boot_time());
         if !again.is_empty() {
-            self.ports.send_to_node(FromDelivery::Reads(again));
+            self.ports.send_to_node(FromDelivery::StaleReads(again));
         }
         if has_more {
             self.resume_later();
@@ -291,20 +300,21 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Answers the proposals of the `settled` entries, and any proposals that these entries have superseded.
-    fn answer(&mut self, settled: Vec<(LogId, Option<Settlement>)>) {
+    /// Answers the proposals of the applied entries in `settled`, and any proposals whose entries were overwritten by
+    /// these entries.
+    fn answer_proposals(&mut self, settled: Vec<(LogId, Option<EntryOutcome>)>) {
         if settled.is_empty() {
             return;
         }
-        let mut answers = self.answers();
-        let mut waiting = self.lag.proposals.lock();
-        for (at, settlement) in settled {
-            let proposal = waiting.take_committed(at, |other| answers.superseded(other));
-            match (proposal, settlement) {
-                (Some(proposal), Some(settlement)) => {
-                    answers.settled(proposal, Settled { at, settlement });
+        let mut answers = self.new_answers();
+        let mut waiting = self.backlog.proposals.lock();
+        for (at, outcome) in settled {
+            let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
+            match (proposal, outcome) {
+                (Some(proposal), Some(outcome)) => {
+                    answers.resolve(proposal, Settled { at, outcome });
                 }
-                (Some(proposal), None) => answers.may_be_applied(proposal, UnknownCause::NodeEnded),
+                (Some(proposal), None) => answers.on_unknown(proposal, UnknownCause::NodeEnded),
                 (None, _) => {}
             }
         }
@@ -312,16 +322,17 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
-    /// Announces this node's digest, and compares it with the peers' digests. Called every 50 ms.
-    pub(crate) fn sweep(&mut self) {
-        // An empty batch still notifies peers of earlier answers that were dropped.
-        self.send_answers(self.answers());
+    /// Announces this node's digest (a hash of all applied entries), and compares it with the peers' digests. It is
+    /// called every 50 ms.
+    pub(crate) fn run_periodic_tasks(&mut self) {
+        // Sending an empty batch of answers still notifies the peers whose earlier answers were dropped.
+        self.send_answers(self.new_answers());
         let now = self.ports.now();
         if self.is_leader
-            && now.saturating_duration_since(self.announced_at) >= MIN_ANNOUNCE_INTERVAL
-            && let Some((index, digest)) = self.digests.announce()
+            && now.saturating_duration_since(self.digest_announced_at) >= MIN_ANNOUNCE_INTERVAL
+            && let Some((index, digest)) = self.digests.next_announcement()
         {
-            self.announced_at = now;
+            self.digest_announced_at = now;
             self.send_digest(index, digest, true);
         }
         self.compare_digests(now);
@@ -331,7 +342,7 @@ impl<P: ApplierPorts> Applier<P> {
         for (index, digest) in self.digests.take_due_digests() {
             self.send_digest(index, digest, false);
         }
-        if let Err(failure) = self.digests.check(&self.voters, now) {
+        if let Err(failure) = self.digests.check_divergence(&self.voters, now) {
             self.fail(failure);
         }
     }
@@ -342,16 +353,16 @@ impl<P: ApplierPorts> Applier<P> {
             digest,
             announced,
         };
-        for link in self.peers.values() {
-            // A lost digest does no harm, because the next digest replaces it.
+        for link in self.peer_links.values() {
+            // A send error is ignored, because the next digest replaces a lost one.
             let _ = self.ports.send(link, frame.clone());
         }
     }
 
     /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.
-    fn send_answers(&mut self, answers: Answers) {
-        self.answer_sender.send(answers.peers, |id, frame| {
-            let link = self.peers.get(&id).ok_or(NotSent::Dropped)?;
+    fn send_answers(&mut self, answers: AnswerBatch) {
+        self.answer_sender.send(answers.peer_answers, |id, frame| {
+            let link = self.peer_links.get(&id).ok_or(SendFailure::NotConnected)?;
             self.ports.send(link, frame)
         });
         if !answers.returned.is_empty() {
@@ -362,7 +373,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Stops applying, and ends the node.
     pub(super) fn fail(&mut self, failure: NodeFailure) {
-        self.ended = true;
+        self.has_ended = true;
         self.ports.fail(failure);
     }
 }

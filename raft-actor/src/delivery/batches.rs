@@ -17,24 +17,25 @@ use raft_core::LogIndex;
 use crate::Delivered;
 use crate::proposals::{Budget, Permit};
 
-/// With up to this many subscriptions, batches need no permit.
+/// With up to this many subscriptions, event batches are not counted against the shared memory budget.
 pub(super) const MAX_SUBSCRIPTIONS_WITHOUT_BUDGET: usize = 16;
-/// The maximum size of a batch that needs no permit, in bytes.
+/// The maximum size in bytes of a batch that is not counted against the shared memory budget.
 pub(super) const SMALL_BATCH_BYTES: usize = 48 << 10;
-/// The limit for the total size of all batches that need a permit.
+/// The shared memory budget: the maximum total size in bytes of all large batches that subscribers have not handled
+/// yet.
 const MAX_LARGE_BATCH_TOTAL_BYTES: usize = 32 << 20;
 /// Commands of up to this many bytes are copied into a batch. Longer commands are shared.
-const MAX_COPIED_BYTES: usize = 128 << 10;
+const MAX_COPIED_COMMAND_BYTES: usize = 128 << 10;
 
-/// See the [module](self).
+/// Limits the memory used by the event batches that subscribers have not handled yet. See the [module](self).
 pub(crate) struct BatchMemory {
     budget: Arc<Budget>,
     long_commands: BTreeMap<LogIndex, Weak<Bytes>>,
 }
 
-struct LongCommand(Arc<Bytes>);
+struct SharedLongCommand(Arc<Bytes>);
 
-impl AsRef<[u8]> for LongCommand {
+impl AsRef<[u8]> for SharedLongCommand {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -50,9 +51,9 @@ impl Default for BatchMemory {
 }
 
 impl BatchMemory {
-    /// Reserves room for a large batch.
+    /// Reserves `bytes` of the memory budget for a large batch. Returns `None` if the budget is exhausted.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Permit> {
-        self.budget.take(bytes)
+        self.budget.try_reserve(bytes)
     }
 
     /// Prepares a batch for a subscriber that may stall. `last` is the batch's last entry. Returns the memory permit
@@ -64,7 +65,7 @@ impl BatchMemory {
         reserved: Option<Permit>,
     ) -> Option<Permit> {
         // The last entry of a batch can exceed the batch's size limit by a large amount.
-        let is_long = |event: &Delivered| event.command.len() > MAX_COPIED_BYTES;
+        let is_long = |event: &Delivered| event.command.len() > MAX_COPIED_COMMAND_BYTES;
         if reserved.is_none()
             && events.len() > 1
             && let Some(long) = events.pop_if(|event| is_long(event))
@@ -78,7 +79,7 @@ impl BatchMemory {
         for event in events {
             bytes += event.command.len();
             event.command = if is_long(event) {
-                self.share(event)
+                self.share_long_command(event)
             } else {
                 copies.extend_from_slice(&event.command);
                 copies.split().freeze()
@@ -89,12 +90,12 @@ impl BatchMemory {
         Some(reserved.resize(bytes))
     }
 
-    fn share(&mut self, event: &Delivered) -> Bytes {
+    fn share_long_command(&mut self, event: &Delivered) -> Bytes {
         self.long_commands.retain(|_, long| long.strong_count() > 0);
         let known = self.long_commands.get(&event.index).and_then(Weak::upgrade);
         let long = known.unwrap_or_else(|| Arc::new(Bytes::copy_from_slice(&event.command)));
         self.long_commands
             .insert(event.index, Arc::downgrade(&long));
-        Bytes::from_owner(LongCommand(long))
+        Bytes::from_owner(SharedLongCommand(long))
     }
 }

@@ -17,11 +17,11 @@ use crate::delivery::subscription::Cursor;
 
 /// How often cursors are saved. Each save needs a disk sync.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum length of a cursor's name. This limit and the next one are imposed by the storage.
+/// The maximum length of a cursor's name, in bytes. The storage imposes this limit and [`MAX_CURSORS`].
 const MAX_NAME_BYTES: usize = 255;
 const MAX_CURSORS: usize = 1000;
 
-/// See the [module](self).
+/// The named subscriber positions that this node saves to disk. See the [module](self).
 pub(crate) struct Cursors {
     cursors: BTreeMap<String, CursorState>,
     storage: Addr<LogStorage>,
@@ -29,17 +29,17 @@ pub(crate) struct Cursors {
 }
 
 struct CursorState {
-    at: Rc<Cell<LogIndex>>,
+    position: Rc<Cell<LogIndex>>,
     /// The position that is saved on disk, or `None` if the cursor has not been saved yet.
-    on_disk: Option<LogIndex>,
+    saved_position: Option<LogIndex>,
 }
 
 impl Cursors {
     pub(crate) fn new(cursors: BTreeMap<String, LogIndex>, storage: Addr<LogStorage>) -> Self {
         let state = |(name, at): (String, LogIndex)| {
             let state = CursorState {
-                at: Rc::new(Cell::new(at)),
-                on_disk: Some(at),
+                position: Rc::new(Cell::new(at)),
+                saved_position: Some(at),
             };
             (name, state)
         };
@@ -51,7 +51,7 @@ impl Cursors {
     }
 
     /// Reserves the cursor with this name for one subscription.
-    pub(crate) fn take(&mut self, name: &str) -> Result<Cursor, SubscribeError> {
+    pub(crate) fn reserve(&mut self, name: &str) -> Result<Cursor, SubscribeError> {
         let refused = |why: String| SubscribeError::Cursor {
             name: name.to_owned(),
             why,
@@ -71,18 +71,18 @@ impl Cursors {
             .cursors
             .entry(name.to_owned())
             .or_insert_with(|| CursorState {
-                at: Rc::new(Cell::new(LogIndex::ZERO)),
-                on_disk: None,
+                position: Rc::new(Cell::new(LogIndex::ZERO)),
+                saved_position: None,
             });
-        if Rc::strong_count(&state.at) > 1 {
+        if Rc::strong_count(&state.position) > 1 {
             return Err(SubscribeError::CursorInUse(name.to_owned()));
         }
-        Ok(Cursor(Rc::clone(&state.at)))
+        Ok(Cursor(Rc::clone(&state.position)))
     }
 
     /// Deletes the cursor with this name.
-    pub(crate) fn forget(&mut self, name: String) -> ResponseFuture<Result<(), SubscribeError>> {
-        let in_use = |state: &CursorState| Rc::strong_count(&state.at) > 1;
+    pub(crate) fn delete(&mut self, name: String) -> ResponseFuture<Result<(), SubscribeError>> {
+        let in_use = |state: &CursorState| Rc::strong_count(&state.position) > 1;
         if self.cursors.get(&name).is_some_and(in_use) {
             return Box::pin(std::future::ready(Err(SubscribeError::CursorInUse(name))));
         }
@@ -109,19 +109,19 @@ impl Cursors {
     fn take_changes(&mut self) -> BTreeMap<String, Option<LogIndex>> {
         let mut take_changes = BTreeMap::new();
         for (name, state) in &mut self.cursors {
-            let at = state.at.get();
+            let at = state.position.get();
             if state
-                .on_disk
+                .saved_position
                 .map_or(at > LogIndex::ZERO, |on_disk| on_disk != at)
             {
-                state.on_disk = Some(at);
+                state.saved_position = Some(at);
                 take_changes.insert(name.clone(), Some(at));
             }
         }
         take_changes
     }
 
-    fn send_changes(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
+    fn write_changes(&mut self) -> Option<Request<LogStorage, MetadataUpdate>> {
         let cursors = self.take_changes();
         let record = MetadataUpdate {
             cursors,
@@ -136,18 +136,18 @@ impl Cursors {
             return;
         }
         self.saved_at = now;
-        if let Some(sent) = self.send_changes() {
-            // If the write fails, the storage reports the error to the node.
+        if let Some(sent) = self.write_changes() {
+            // The result is ignored, because the storage reports a failed write to the node itself.
             actix_rt::spawn(async move { drop(sent.await) });
         }
     }
 
     /// Saves all cursors that have moved, before the node ends.
     pub(crate) fn save_all(&mut self) -> impl Future<Output = ()> + use<> {
-        let sent = self.send_changes();
+        let sent = self.write_changes();
         async move {
             if let Some(sent) = sent {
-                // If the write fails, the storage reports the error to the node.
+                // The result is ignored, because the storage reports a failed write to the node itself.
                 drop(sent.await);
             }
         }

@@ -1,4 +1,4 @@
-//! Compares this node's digest with those of the other nodes.
+//! Compares this node's digest (a hash of all applied entries) with those of the other nodes.
 //!
 //! The leader announces its digest at an entry that it has applied. Every other node then broadcasts its own digest at
 //! that entry. A node that differs from a majority has diverged: either its state machine is not deterministic, or its
@@ -13,53 +13,54 @@ mod disagreement;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
-use disagreement::Disagreement;
+use disagreement::DigestDisagreement;
 use raft_core::{LogIndex, NodeId};
 
 use crate::metrics::Registry;
 use crate::{HealthWarning, NodeFailure};
 
-/// The number of entries for which this node keeps its own digest. Announcements of older entries are not answered.
+/// The number of recent entries for which this node keeps its own digest. If the leader asks for the digest of an older
+/// entry, this node does not answer.
 const MAX_OWN_DIGESTS: usize = 65_536;
 /// The number of entries for which the digests of peers are kept.
 const MAX_COMPARED_ENTRIES: usize = 64;
 
-/// See the [module](self).
+/// Compares this node's digests with those of its peers, to detect replicas that have diverged. See the [module](self).
 pub(crate) struct Digests {
-    own: NodeId,
-    /// This node's digests for the most recent entries, up to and including `last`.
+    own_id: NodeId,
+    /// This node's digests for the most recent entries, up to and including `last_index`.
     own_digests: VecDeque<u128>,
-    last: LogIndex,
+    last_index: LogIndex,
     /// The digests that each node has reported, by log index.
     reported: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
-    /// The announced entries that this node has not applied yet.
+    /// The indexes for which the leader has requested this node's digest, and which this node has not applied yet.
     unanswered: Vec<LogIndex>,
     /// The highest index for which this node has sent its digest. Digests go to all nodes, so each is sent only once.
-    answered: LogIndex,
-    announced: LogIndex,
-    disagreement: Disagreement,
+    last_answered_index: LogIndex,
+    last_announced_index: LogIndex,
+    disagreement: DigestDisagreement,
 }
 
 impl Digests {
-    pub(crate) fn new(own: NodeId, metrics: &Registry) -> Self {
+    pub(crate) fn new(own_id: NodeId, metrics: &Registry) -> Self {
         Self {
-            own,
+            own_id,
             own_digests: VecDeque::new(),
-            last: LogIndex::ZERO,
+            last_index: LogIndex::ZERO,
             reported: BTreeMap::new(),
             unanswered: Vec::new(),
-            answered: LogIndex::ZERO,
-            announced: LogIndex::ZERO,
-            disagreement: Disagreement::new(metrics),
+            last_answered_index: LogIndex::ZERO,
+            last_announced_index: LogIndex::ZERO,
+            disagreement: DigestDisagreement::new(metrics),
         }
     }
 
     /// Records the digest after the entry at `index`, which was just applied.
     pub(crate) fn push(&mut self, index: LogIndex, digest: u128) {
-        if index != self.last.next() {
+        if index != self.last_index.next() {
             self.own_digests.clear();
         }
-        self.last = index;
+        self.last_index = index;
         self.own_digests.push_back(digest);
         if self.own_digests.len() > MAX_OWN_DIGESTS {
             self.own_digests.pop_front();
@@ -67,19 +68,19 @@ impl Digests {
     }
 
     fn digest_at(&self, index: LogIndex) -> Option<u128> {
-        let returned = usize::try_from(self.last.0.checked_sub(index.0)?).ok()?;
+        let returned = usize::try_from(self.last_index.0.checked_sub(index.0)?).ok()?;
         let at = self.own_digests.len().checked_sub(returned + 1)?;
         self.own_digests.get(at).copied()
     }
 
     /// Returns the next digest for the leader to announce, or `None` if nothing was applied since the last one.
-    pub(crate) fn announce(&mut self) -> Option<(LogIndex, u128)> {
+    pub(crate) fn next_announcement(&mut self) -> Option<(LogIndex, u128)> {
         let digest = self
-            .digest_at(self.last)
-            .filter(|_| self.last > self.announced)?;
-        self.announced = self.last;
-        self.record(self.own, self.last, digest);
-        Some((self.last, digest))
+            .digest_at(self.last_index)
+            .filter(|_| self.last_index > self.last_announced_index)?;
+        self.last_announced_index = self.last_index;
+        self.record(self.own_id, self.last_index, digest);
+        Some((self.last_index, digest))
     }
 
     /// Records the digest of a peer. If `announced`, the peer also asks for this node's digest.
@@ -90,13 +91,13 @@ impl Digests {
         digest: u128,
         announced: bool,
     ) {
-        let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last.0;
+        let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last_index.0;
         let known = self.reported.contains_key(&index);
         if too_old || (!announced && !known && self.reported.len() >= MAX_COMPARED_ENTRIES) {
             return;
         }
         self.record(from, index, digest);
-        if announced && index > self.answered && !self.unanswered.contains(&index) {
+        if announced && index > self.last_answered_index && !self.unanswered.contains(&index) {
             self.unanswered.push(index);
             if self.unanswered.len() > MAX_COMPARED_ENTRIES {
                 self.unanswered.sort_unstable();
@@ -110,7 +111,7 @@ impl Digests {
         while self.reported.len() > MAX_COMPARED_ENTRIES {
             let ahead = self
                 .reported
-                .range(self.last.next()..)
+                .range(self.last_index.next()..)
                 .next_back()
                 .is_some();
             if ahead {
@@ -121,18 +122,19 @@ impl Digests {
         }
     }
 
-    /// Returns the digests that this node must send now: those of announced entries that it has applied.
+    /// Returns the digests that this node must send now: one for each entry that the leader has announced and this node
+    /// has applied.
     pub(crate) fn take_due_digests(&mut self) -> Vec<(LogIndex, u128)> {
         let unanswered = std::mem::take(&mut self.unanswered);
         let mut answers = Vec::new();
         for index in unanswered {
-            if index > self.last {
+            if index > self.last_index {
                 self.unanswered.push(index);
                 continue;
             }
-            self.answered = self.answered.max(index);
+            self.last_answered_index = self.last_answered_index.max(index);
             if let Some(digest) = self.digest_at(index) {
-                self.record(self.own, index, digest);
+                self.record(self.own_id, index, digest);
                 answers.push((index, digest));
             }
         }
@@ -143,7 +145,7 @@ impl Digests {
     ///
     /// # Errors
     /// Fails if this node's digest differs from the majority's.
-    pub(crate) fn check(
+    pub(crate) fn check_divergence(
         &mut self,
         voters: &BTreeSet<NodeId>,
         now: Instant,
@@ -163,8 +165,11 @@ impl Digests {
         let (mut last_agreed, mut differ) = (None, None);
         for (index, reported) in &self.reported {
             let index = *index;
-            match compare(reported, self.own, voters) {
-                Comparison::Majority { own, majority } if own != majority => {
+            match compare_digests(reported, self.own_id, voters) {
+                Comparison::Majority {
+                    own_digest: own,
+                    majority_digest: majority,
+                } if own != majority => {
                     return Err(NodeFailure::Diverged {
                         index,
                         own,
@@ -172,9 +177,9 @@ impl Digests {
                     });
                 }
                 Comparison::Majority { .. } => (last_agreed, differ) = (Some(index), None),
-                Comparison::Differ { decided } => {
-                    let before = differ.filter(|(_, before)| *before || !decided);
-                    differ = before.or(Some((index, decided)));
+                Comparison::NoMajority { is_final } => {
+                    let before = differ.filter(|(_, before)| *before || !is_final);
+                    differ = before.or(Some((index, is_final)));
                 }
                 Comparison::Inconclusive => {}
             }
@@ -195,21 +200,20 @@ enum Comparison {
     /// This node's digest is missing, or the known digests all match but are too few to form a majority.
     Inconclusive,
     Majority {
-        own: u128,
-        majority: u128,
+        own_digest: u128,
+        majority_digest: u128,
     },
-    /// No majority agrees. If `decided` is false, the voters that have not reported can still form a majority.
-    Differ {
-        decided: bool,
-    },
+    /// No majority has the same digest. If `is_final` is false, the voters that have not reported yet can still form a
+    /// majority.
+    NoMajority { is_final: bool },
 }
 
-fn compare(
+fn compare_digests(
     reported: &BTreeMap<NodeId, u128>,
-    own: NodeId,
+    own_digest: NodeId,
     voters: &BTreeSet<NodeId>,
 ) -> Comparison {
-    let Some(own) = reported.get(&own).copied() else {
+    let Some(own_digest) = reported.get(&own_digest).copied() else {
         return Comparison::Inconclusive;
     };
     let voted: Vec<u128> = voters
@@ -223,10 +227,13 @@ fn compare(
     let missing = voters.len() - voted.len();
     let needed = raft_core::quorum::majority(voters.len());
     if count(majority) >= needed {
-        Comparison::Majority { own, majority }
-    } else if voted.iter().any(|digest| *digest != own) {
-        let decided = count(majority) + missing < needed;
-        Comparison::Differ { decided }
+        Comparison::Majority {
+            own_digest,
+            majority_digest: majority,
+        }
+    } else if voted.iter().any(|digest| *digest != own_digest) {
+        let is_final = count(majority) + missing < needed;
+        Comparison::NoMajority { is_final }
     } else {
         Comparison::Inconclusive
     }
@@ -237,13 +244,13 @@ mod tests {
     use super::*;
 
     /// The failure of a node whose digest at entry 9 is 10 instead of 9.
-    const DIVERGED: Result<(), NodeFailure> = Err(NodeFailure::Diverged {
+    const DIVERGED_FAILURE: Result<(), NodeFailure> = Err(NodeFailure::Diverged {
         index: LogIndex(9),
         own: 10,
         majority: 9,
     });
 
-    fn digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
+    fn node_digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
         let mut digests = Digests::new(NodeId(own), &Registry::new(NodeId(own)));
         for index in 1..=through {
             digests.push(LogIndex(index), digest(index));
@@ -252,19 +259,19 @@ mod tests {
     }
 
     /// Lets the nodes exchange their digests, and returns the result of each node's check.
-    fn exchange(nodes: &mut [Digests]) -> Vec<Result<(), NodeFailure>> {
+    fn exchange_digests(nodes: &mut [Digests]) -> Vec<Result<(), NodeFailure>> {
         let mut sent: Vec<(NodeId, LogIndex, u128, bool)> = Vec::new();
-        let (index, digest) = nodes[0].announce().unwrap();
-        sent.push((nodes[0].own, index, digest, true));
+        let (index, digest) = nodes[0].next_announcement().unwrap();
+        sent.push((nodes[0].own_id, index, digest, true));
         while let Some((from, index, digest, announced)) = sent.pop() {
-            for node in nodes.iter_mut().filter(|node| node.own != from) {
+            for node in nodes.iter_mut().filter(|node| node.own_id != from) {
                 node.record_peer_digest(from, index, digest, announced);
                 let answers = node.take_due_digests();
-                sent.extend(answers.into_iter().map(|(i, d)| (node.own, i, d, false)));
+                sent.extend(answers.into_iter().map(|(i, d)| (node.own_id, i, d, false)));
             }
         }
-        let voters = nodes.iter().map(|node| node.own).collect();
-        let check = |node: &mut Digests| node.check(&voters, Instant::now());
+        let voters = nodes.iter().map(|node| node.own_id).collect();
+        let check = |node: &mut Digests| node.check_divergence(&voters, Instant::now());
         nodes.iter_mut().map(check).collect()
     }
 
@@ -272,24 +279,30 @@ mod tests {
     fn only_the_node_that_differs_from_the_majority_has_diverged() {
         let good = |index: u64| u128::from(index);
         let bad = |index: u64| u128::from(index) + u128::from(index >= 7);
-        let mut same = [1, 2, 3].map(|id| digests(id, 9, good));
-        assert!(exchange(&mut same).iter().all(Result::is_ok));
+        let mut same = [1, 2, 3].map(|id| node_digests(id, 9, good));
+        assert!(exchange_digests(&mut same).iter().all(Result::is_ok));
         for wrong in 1..=3 {
             let digest = |id| move |i| if id == wrong { bad(i) } else { good(i) };
-            let mut nodes = [1, 2, 3].map(|id| digests(id, 9, digest(id)));
-            let expected = [1, 2, 3].map(|id| if id == wrong { DIVERGED } else { Ok(()) });
-            assert_eq!(exchange(&mut nodes), expected);
+            let mut nodes = [1, 2, 3].map(|id| node_digests(id, 9, digest(id)));
+            let expected = [1, 2, 3].map(|id| {
+                if id == wrong {
+                    DIVERGED_FAILURE
+                } else {
+                    Ok(())
+                }
+            });
+            assert_eq!(exchange_digests(&mut nodes), expected);
         }
     }
 
     /// One node sends digests for entries that will never exist. That must not hide the divergence of another node.
     #[test]
-    fn a_node_cannot_prevent_the_comparison_of_others() {
+    fn bogus_digests_do_not_hide_the_divergence_of_another_node() {
         let bad = |index: u64| u128::from(index) + 1;
         let mut nodes = [
-            digests(1, 9, u128::from),
-            digests(2, 9, u128::from),
-            digests(3, 9, bad),
+            node_digests(1, 9, u128::from),
+            node_digests(2, 9, u128::from),
+            node_digests(3, 9, bad),
         ];
         for node in &mut nodes {
             for index in 0..1000 {
@@ -297,12 +310,15 @@ mod tests {
                 node.record_peer_digest(NodeId(2), LogIndex(far), 0, index % 2 == 0);
             }
         }
-        assert_eq!(exchange(&mut nodes), [Ok(()), Ok(()), DIVERGED]);
+        assert_eq!(
+            exchange_digests(&mut nodes),
+            [Ok(()), Ok(()), DIVERGED_FAILURE]
+        );
     }
 
     #[test]
     fn repeated_announcements_are_answered_once() {
-        let mut digests = digests(1, 9, u128::from);
+        let mut digests = node_digests(1, 9, u128::from);
         for _ in 0..3 {
             digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
             digests.record_peer_digest(NodeId(2), LogIndex(8), 8, true);
@@ -315,7 +331,7 @@ mod tests {
         assert_eq!(digests.take_due_digests(), []);
     }
 
-    fn warning(agreed: u64, index: u64) -> Option<HealthWarning> {
+    fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
         let (agreed, index) = (LogIndex(agreed), LogIndex(index));
         Some(HealthWarning::ReplicasDiffer { agreed, index })
     }
@@ -324,36 +340,41 @@ mod tests {
     fn all_nodes_warn_until_a_majority_agrees_again() {
         let differ =
             |node: u64| move |i: u64| u128::from(i) + u128::from(i >= 7) * u128::from(node);
-        let mut nodes = [1, 2, 3].map(|id| digests(id, 6, differ(id)));
-        assert!(exchange(&mut nodes).iter().all(Result::is_ok));
+        let mut nodes = [1, 2, 3].map(|id| node_digests(id, 6, differ(id)));
+        assert!(exchange_digests(&mut nodes).iter().all(Result::is_ok));
         assert!(nodes.iter().all(|node| node.warning().is_none()));
         for through in 7..=9 {
             for (node, id) in nodes.iter_mut().zip(1..) {
                 node.push(LogIndex(through), differ(id)(through));
             }
-            // The entries on which the nodes agreed are compared again each time. That must not make any node fail.
-            assert!(exchange(&mut nodes).iter().all(Result::is_ok));
-            assert!(nodes.iter().all(|node| node.warning() == warning(6, 7)));
+            // Each check compares the already agreed entries again. Repeating that comparison must not make any node
+            // fail.
+            assert!(exchange_digests(&mut nodes).iter().all(Result::is_ok));
+            assert!(
+                nodes
+                    .iter()
+                    .all(|node| node.warning() == replicas_differ_warning(6, 7))
+            );
         }
         // Node 3 takes over the state of node 1.
         for (node, id) in nodes.iter_mut().zip([1, 2, 1]) {
             node.push(LogIndex(10), differ(id)(10));
         }
-        assert!(exchange(&mut nodes)[1].is_err());
+        assert!(exchange_digests(&mut nodes)[1].is_err());
         assert!(nodes[0].warning().is_none() && nodes[2].warning().is_none());
     }
 
     #[test]
-    fn a_later_entry_decides_when_digests_are_missing() {
-        let mut digests = digests(1, 9, u128::from);
+    fn divergence_is_detected_at_a_later_entry_if_digests_are_missing() {
+        let mut digests = node_digests(1, 9, u128::from);
         let voters = [1, 2, 3].map(NodeId).into();
         digests.record_peer_digest(NodeId(2), LogIndex(8), 1000, true);
         digests.take_due_digests();
-        assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
+        assert_eq!(digests.check_divergence(&voters, Instant::now()), Ok(()));
         assert!(digests.disagreement.differ_since.is_some());
-        digests.announce();
+        digests.next_announcement();
         digests.record_peer_digest(NodeId(3), LogIndex(9), 9, false);
-        assert_eq!(digests.check(&voters, Instant::now()), Ok(()));
+        assert_eq!(digests.check_divergence(&voters, Instant::now()), Ok(()));
         assert!(digests.disagreement.differ_since.is_none());
     }
 
@@ -361,17 +382,21 @@ mod tests {
     fn learners_are_compared_but_do_not_count_for_the_majority() {
         let voters = [1, 2, 3].map(NodeId).into();
         let digest = |id| move |index| u128::from(index) + u128::from(id > 3);
-        let mut nodes = [1, 2, 3, 4, 5, 6].map(|id| digests(id, 9, digest(id)));
-        exchange(&mut nodes);
+        let mut nodes = [1, 2, 3, 4, 5, 6].map(|id| node_digests(id, 9, digest(id)));
+        exchange_digests(&mut nodes);
         for (node, id) in nodes.iter_mut().zip(1..) {
-            let expected = if id > 3 { DIVERGED } else { Ok(()) };
-            assert_eq!(node.check(&voters, Instant::now()), expected, "node {id}");
+            let expected = if id > 3 { DIVERGED_FAILURE } else { Ok(()) };
+            assert_eq!(
+                node.check_divergence(&voters, Instant::now()),
+                expected,
+                "node {id}"
+            );
         }
     }
 
     #[test]
     fn a_node_that_is_behind_answers_when_it_has_caught_up() {
-        let mut late = digests(2, 5, u128::from);
+        let mut late = node_digests(2, 5, u128::from);
         late.record_peer_digest(NodeId(1), LogIndex(7), 7, true);
         assert_eq!(late.take_due_digests(), []);
         late.push(LogIndex(6), 6);

@@ -3,34 +3,34 @@
 use super::*;
 use crate::GetHealthWarnings;
 #[cfg(feature = "simulation")]
-use crate::simulation::{Work, tape};
+use crate::simulation::{Work, recording};
 
 impl Actor for Delivery {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(SWEEP_INTERVAL, |delivery, ctx| {
-            delivery.sweep(ctx);
-            if delivery.is_orphaned() {
+        ctx.run_interval(PERIODIC_TASK_INTERVAL, |delivery, ctx| {
+            delivery.run_periodic_tasks(ctx);
+            if delivery.is_node_gone() {
                 ctx.stop();
             }
         });
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        for subscription in self.subscriptions.drain(..) {
+        for subscription in self.subscription_tasks.drain(..) {
             subscription.abort();
         }
-        if self.thread == Thread::Own {
+        if self.thread == Thread::Dedicated {
             Arbiter::current().stop();
         }
     }
 }
 
-impl Handler<Stop> for Delivery {
+impl Handler<StopNodeActors> for Delivery {
     type Result = ();
 
-    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: StopNodeActors, ctx: &mut Self::Context) {
         ctx.stop();
     }
 }
@@ -40,18 +40,18 @@ impl Handler<ToDelivery<PeerSender>> for Delivery {
 
     fn handle(&mut self, message: ToDelivery<PeerSender>, ctx: &mut Self::Context) {
         #[cfg(feature = "simulation")]
-        tape::applier(self.applier.ports.id, Work::Apply);
+        recording::record_applier_work(self.applier.ports.id, Work::Apply);
         self.applier.handle(message);
         self.run_deferred(ctx);
     }
 }
 
-impl Handler<Resume> for Delivery {
+impl Handler<ResumeApplying> for Delivery {
     type Result = ();
 
-    fn handle(&mut self, _: Resume, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: ResumeApplying, ctx: &mut Self::Context) {
         #[cfg(feature = "simulation")]
-        tape::applier(self.applier.ports.id, Work::ApplyMore);
+        recording::record_applier_work(self.applier.ports.id, Work::ApplyMore);
         self.applier.resume();
         self.run_deferred(ctx);
     }
@@ -61,31 +61,37 @@ impl Handler<Subscribe> for Delivery {
     type Result = Result<crate::Subscription, SubscribeError>;
 
     fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
-        if self.applier.ended {
+        if self.applier.has_ended {
             return Err(SubscribeError::NodeEnded);
         }
-        let (next, cursor) = match message.from {
-            Start::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
-            Start::Index(index) => (index, None),
-            Start::Now => (self.applier.applied().next(), None),
-            Start::Cursor(name) => {
-                let cursor = self.cursors.take(&name)?;
-                (cursor.next(), Some(cursor))
+        let (next, cursor) = match message.start {
+            StartPosition::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
+            StartPosition::Index(index) => (index, None),
+            StartPosition::Now => (self.applier.applied_index().next(), None),
+            StartPosition::Cursor(name) => {
+                let cursor = self.cursors.reserve(&name)?;
+                (cursor.next_index(), Some(cursor))
             }
         };
-        let (first, _) = self.log().begins.get();
+        let (first, _) = self.log().log_start.get();
         if next < first && message.compacted.is_none() {
             return Err(SubscribeError::Compacted { first });
         }
         let progress = self.applier.ports.progress.subscribe();
-        let mut subscription =
-            Subscription::new(self.log(), progress, next, message.to, message.compacted);
-        (subscription.cursor, subscription.first_request) = (cursor, message.first_request);
-        let ending = subscription.ending.clone();
+        let mut subscription = Subscription::new(
+            self.log(),
+            progress,
+            next,
+            message.subscriber,
+            message.compacted,
+        );
+        (subscription.cursor, subscription.first_request_signal) =
+            (cursor, message.first_poll_signal);
+        let ending = subscription.end_signal.clone();
         self.positions.push(Rc::downgrade(&subscription.position));
         let delivery = ctx.address();
-        self.subscriptions.retain(|task| !task.is_finished());
-        self.subscriptions.push(actix_rt::spawn(async move {
+        self.subscription_tasks.retain(|task| !task.is_finished());
+        self.subscription_tasks.push(actix_rt::spawn(async move {
             if let Err(error) = subscription.run().await {
                 // The failure ends the node. If `Delivery` has already stopped, the node is ending anyway.
                 delivery.do_send(LogReadFailed(error));
@@ -99,11 +105,11 @@ impl Handler<ForgetCursor> for Delivery {
     type Result = ResponseFuture<Result<(), SubscribeError>>;
 
     fn handle(&mut self, ForgetCursor(name): ForgetCursor, _: &mut Self::Context) -> Self::Result {
-        self.cursors.forget(name)
+        self.cursors.delete(name)
     }
 }
 
-/// A subscription could not read the log.
+/// A message that reports that a subscription could not read the log.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct LogReadFailed(NodeFailure);
@@ -116,13 +122,13 @@ impl Handler<LogReadFailed> for Delivery {
     }
 }
 
-impl Handler<Finish> for Delivery {
+impl Handler<StopDelivery> for Delivery {
     type Result = ResponseActFuture<Self, ()>;
 
-    fn handle(&mut self, _: Finish, ctx: &mut Self::Context) -> Self::Result {
-        self.applier.finish();
+    fn handle(&mut self, _: StopDelivery, ctx: &mut Self::Context) -> Self::Result {
+        self.applier.shut_down();
         self.run_deferred(ctx);
-        for task in self.subscriptions.drain(..) {
+        for task in self.subscription_tasks.drain(..) {
             task.abort();
         }
         let kept = self.cursors.save_all().into_actor(self);

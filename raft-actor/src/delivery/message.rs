@@ -6,20 +6,20 @@ use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::reads::{ReadJob, ReadsReady};
+use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
 use crate::proposals::{Proposal, Settled};
 use crate::snapshots::NewLogStart;
 use crate::snapshots::file::CapturedState;
 
-/// A part of the node has failed.
+/// A message that reports that a component of the node has failed.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct PartFailed(pub(crate) NodeFailure);
+pub(crate) struct ComponentFailed(pub(crate) NodeFailure);
 
 /// Proposals that this leader has appended in `term`, at consecutive indexes starting at `first`.
 pub(crate) struct AppendedProposals {
-    pub(crate) first: LogIndex,
+    pub(crate) first_index: LogIndex,
     pub(crate) term: Term,
     pub(crate) proposals: Vec<Proposal>,
 }
@@ -31,10 +31,10 @@ pub(crate) enum ToDelivery<L> {
     Apply(Apply),
     /// This node has become the leader, or has stopped leading.
     LeadershipChanged {
-        leads: bool,
+        is_leader: bool,
     },
     /// The peers have changed. A majority of `voters` decides which digest is correct.
-    Peers {
+    PeersChanged {
         links: BTreeMap<NodeId, L>,
         voters: BTreeSet<NodeId>,
     },
@@ -42,9 +42,9 @@ pub(crate) enum ToDelivery<L> {
     NewLogStart(NewLogStart),
     Digest(PeerDigest),
     /// Asks the applier to capture the state for a snapshot.
-    Capture,
-    /// Confirmed reads, to be answered when enough entries are applied.
-    Reads(ReadsReady),
+    CaptureState,
+    /// Reads that the leader has confirmed. Each is answered once its read index is applied.
+    Reads(ConfirmedReads),
 }
 
 /// Committed entries or a snapshot, to be applied in log order.
@@ -55,7 +55,7 @@ pub(crate) enum Apply {
     Restore(SnapshotMeta),
 }
 
-/// The digest of a peer's state after the entry at `index`.
+/// A peer's digest (a hash of all entries that it has applied) after the entry at `index`.
 pub(crate) struct PeerDigest {
     pub(crate) from: NodeId,
     pub(crate) index: LogIndex,
@@ -65,10 +65,10 @@ pub(crate) struct PeerDigest {
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-/// Stops the actor. Before replying, the actor answers all callers and saves the cursors.
+/// A message that stops the `Delivery` actor. Before replying, the actor answers all callers and saves the cursors.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Finish;
+pub(crate) struct StopDelivery;
 
 /// A message from the applier to the node.
 #[derive(Message)]
@@ -79,16 +79,16 @@ pub(crate) enum FromDelivery {
     /// The captured state, to be written to a snapshot.
     CapturedState(Box<CapturedState>),
     /// The state cannot be captured, because the application does not support the state's version.
-    NotCaptured,
+    CaptureUnsupported,
     /// The cluster id found in a restored snapshot.
     Cluster(ClusterId),
-    /// The lease for these reads has ended, so they must be confirmed again.
-    Reads(Vec<ReadJob>),
+    /// Reads whose leader lease expired before they could run. The node must confirm them again.
+    StaleReads(Vec<ReadJob>),
 }
 
 /// A proposal that the applier returns to the node. The node then answers the caller or resends the proposal.
 pub(crate) enum Returned {
     Superseded(Proposal),
     MayBeApplied(Proposal),
-    Settled(Proposal, Settled),
+    WithOutcome(Proposal, Settled),
 }

@@ -31,101 +31,102 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
 use crate::clocks::boot_time;
-use crate::delivery::lag::Lag;
-use crate::delivery::recent::Recent;
-use crate::delivery::subscription::{Log, Subscription};
+use crate::delivery::lag::BacklogCounters;
+use crate::delivery::recent::RecentEntries;
+use crate::delivery::subscription::{Subscription, SubscriptionLog};
 use crate::ledger::ApplyProgress;
-use crate::message::{Start, Stop, Subscribe};
+use crate::message::{StartPosition, StopNodeActors, Subscribe};
 use crate::metrics::Registry;
 use crate::view::link::send_frame;
-use crate::view::{NotSent, Urgency};
+use crate::view::{SendFailure, Urgency};
 use crate::{ForgetCursor, NodeFailure, SubscribeError};
 
 pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
 pub(crate) use message::{
-    AppendedProposals, Apply, Finish, FromDelivery, PartFailed, PeerDigest, Returned, ToDelivery,
+    AppendedProposals, Apply, ComponentFailed, FromDelivery, PeerDigest, Returned, StopDelivery,
+    ToDelivery,
 };
-pub(crate) use reads::{ReadJob, ReadTimeouts, ReadsReady};
+pub(crate) use reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
 pub(crate) use replica::{RecoverError, Replica};
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.
 const MAX_RECENT_BYTES: usize = 8 << 20;
 /// How many subscriptions may read the log at the same time. These reads use memory, and delay Raft's own reads.
 const MAX_LOG_READS: usize = 4;
-/// How often the actor saves cursors and announces digests, if either is due.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// `Delivery` stops when its node has been gone for this long. An orderly shutdown takes less.
-const ORPHAN_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the `Delivery` actor checks whether cursors must be saved or a digest must be announced.
+const PERIODIC_TASK_INTERVAL: Duration = Duration::from_millis(50);
+/// `Delivery` stops itself when the node's actor has been gone for this long. An orderly shutdown takes less time.
+const NODE_GONE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Makes the applier continue with the remaining entries.
+/// A message that makes the applier continue applying committed entries after it has yielded.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Resume;
+struct ResumeApplying;
 
 /// The thread on which `Delivery` runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Thread {
-    /// The node's thread.
+    /// `Delivery` runs on the node's thread.
     SharedWithNode,
     /// A dedicated thread, which ends when the actor stops.
-    Own,
-    /// A thread that the configuration specifies.
+    Dedicated,
+    /// The thread that the application has set with `Config::delivery_arbiter`.
     Configured,
 }
 
 /// The arguments for creating a [`Delivery`].
-pub(crate) struct DeliveryParts {
+pub(crate) struct DeliveryArgs {
     pub(crate) id: NodeId,
     pub(crate) metrics: Registry,
     pub(crate) replica: Replica,
     pub(crate) progress: watch::Sender<ApplyProgress>,
-    pub(crate) lag: Arc<Lag>,
-    pub(crate) reads: Addr<LogReads>,
+    pub(crate) backlog_counters: Arc<BacklogCounters>,
+    pub(crate) log_reader: Addr<LogReads>,
     pub(crate) storage: Addr<LogStorage>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
     pub(crate) node: Recipient<FromDelivery>,
-    pub(crate) failed: Recipient<PartFailed>,
+    pub(crate) failure_recipient: Recipient<ComponentFailed>,
     pub(crate) encoder: FrameEncoder,
-    /// The first entry of the log.
-    pub(crate) first: LogIndex,
+    /// The index of the first entry in the log.
+    pub(crate) first_index: LogIndex,
     /// The last entry of the snapshot that precedes the log.
-    pub(crate) snapshot: LogId,
-    /// The last entry of the log when the node was started.
-    pub(crate) last: LogIndex,
+    pub(crate) snapshot_last: LogId,
+    /// The index of the last log entry when the node started.
+    pub(crate) last_index: LogIndex,
     pub(crate) cursors: BTreeMap<String, LogIndex>,
 }
 
-/// See the [module](self).
+/// The actor that applies committed entries, answers callers and serves subscribers. See the [module](self).
 pub(crate) struct Delivery {
     applier: Applier<ActorPorts>,
     cursors: Cursors,
-    subscriptions: Vec<tokio::task::JoinHandle<()>>,
-    /// The positions of the current subscriptions.
+    subscription_tasks: Vec<tokio::task::JoinHandle<()>>,
+    /// For each active subscription, the last log index that its subscriber has handled.
     positions: Vec<Weak<Cell<LogIndex>>>,
     thread: Thread,
     /// When this actor first noticed that the node's actor had disappeared without stopping it.
-    orphaned_since: Option<Instant>,
+    node_gone_since: Option<Instant>,
 }
 
 /// The [`ApplierPorts`] of a running node.
 struct ActorPorts {
     #[cfg(feature = "simulation")]
     id: NodeId,
-    log: Rc<Log>,
+    log: Rc<SubscriptionLog>,
     progress: watch::Sender<ApplyProgress>,
     node: Recipient<FromDelivery>,
-    failed: Recipient<PartFailed>,
+    failure_recipient: Recipient<ComponentFailed>,
     encoder: FrameEncoder,
-    deferred: DeferredActions,
+    deferred_actions: DeferredActions,
 }
 
 /// Actions that need the actor's context, and are therefore run after the applier has handled a message.
 #[derive(Default)]
 struct DeferredActions {
-    resume: bool,
-    retry_later: bool,
-    read: Option<ReadEntries>,
+    should_resume: bool,
+    should_retry_later: bool,
+    log_read: Option<ReadEntries>,
 }
 
 impl ApplierPorts for ActorPorts {
@@ -139,10 +140,10 @@ impl ApplierPorts for ActorPorts {
         boot_time()
     }
 
-    fn send(&mut self, to: &PeerSender, frame: Frame) -> Result<(), NotSent> {
+    fn send(&mut self, to: &PeerSender, frame: Frame) -> Result<(), SendFailure> {
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::sent(self.id, to.peer(), &frame);
-        send_frame(&mut self.encoder, to, frame, Urgency::Gathered)
+        crate::simulation::recording::record_sent_frame(self.id, to.peer(), &frame);
+        send_frame(&mut self.encoder, to, frame, Urgency::Batched)
     }
 
     fn send_to_node(&mut self, message: FromDelivery) {
@@ -150,22 +151,22 @@ impl ApplierPorts for ActorPorts {
     }
 
     fn fail(&mut self, failure: NodeFailure) {
-        self.failed.do_send(PartFailed(failure));
+        self.failure_recipient.do_send(ComponentFailed(failure));
     }
 
     fn read(&mut self, read: ReadEntries) {
-        self.deferred.read = Some(read);
+        self.deferred_actions.log_read = Some(read);
     }
 
     fn resume_later(&mut self) {
-        self.deferred.resume = true;
+        self.deferred_actions.should_resume = true;
     }
 
     fn retry_later(&mut self) {
-        self.deferred.retry_later = true;
+        self.deferred_actions.should_retry_later = true;
     }
 
-    fn log(&self) -> &Log {
+    fn log(&self) -> &SubscriptionLog {
         &self.log
     }
 
@@ -175,19 +176,19 @@ impl ApplierPorts for ActorPorts {
 }
 
 impl Delivery {
-    pub(crate) fn new(parts: DeliveryParts, thread: Thread) -> Self {
+    pub(crate) fn new(parts: DeliveryArgs, thread: Thread) -> Self {
         let replica = Rc::new(RefCell::new(parts.replica));
-        let log = Log {
-            recent: RefCell::new(Recent::new(MAX_RECENT_BYTES)),
+        let log = SubscriptionLog {
+            recent: RefCell::new(RecentEntries::new(MAX_RECENT_BYTES)),
             replica: Rc::clone(&replica),
             snapshots: Arc::clone(&parts.snapshots),
-            reads: parts.reads,
-            begins: Cell::new((parts.first, parts.snapshot)),
-            last_index_at_start: parts.last,
-            subscriptions: Cell::new(0),
-            shared: RefCell::new(None),
-            memory: RefCell::default(),
-            log_reads: Semaphore::new(MAX_LOG_READS),
+            log_reader: parts.log_reader,
+            log_start: Cell::new((parts.first_index, parts.snapshot_last)),
+            last_index_at_start: parts.last_index,
+            subscription_count: Cell::new(0),
+            shared_batch: RefCell::new(None),
+            batch_memory: RefCell::default(),
+            log_read_permits: Semaphore::new(MAX_LOG_READS),
         };
         let actors = ActorPorts {
             #[cfg(feature = "simulation")]
@@ -195,11 +196,11 @@ impl Delivery {
             log: Rc::new(log),
             progress: parts.progress,
             node: parts.node,
-            failed: parts.failed,
+            failure_recipient: parts.failure_recipient,
             encoder: parts.encoder,
-            deferred: DeferredActions::default(),
+            deferred_actions: DeferredActions::default(),
         };
-        let (lag, snapshots) = (parts.lag, parts.snapshots);
+        let (lag, snapshots) = (parts.backlog_counters, parts.snapshots);
         let shares_caller_thread = thread == Thread::SharedWithNode;
         Self {
             applier: Applier::new(
@@ -212,74 +213,74 @@ impl Delivery {
                 actors,
             ),
             cursors: Cursors::new(parts.cursors, parts.storage),
-            subscriptions: Vec::new(),
+            subscription_tasks: Vec::new(),
             positions: Vec::new(),
             thread,
-            orphaned_since: None,
+            node_gone_since: None,
         }
     }
 
     /// Carries out the actions that the applier has requested in [`DeferredActions`].
     fn run_deferred(&mut self, ctx: &mut Context<Self>) {
-        let next = std::mem::take(&mut self.applier.ports.deferred);
-        if let Some(read) = next.read {
-            let sent = self.log().reads.send(read).into_actor(self);
+        let next = std::mem::take(&mut self.applier.ports.deferred_actions);
+        if let Some(read) = next.log_read {
+            let sent = self.log().log_reader.send(read).into_actor(self);
             ctx.spawn(sent.map(|result, delivery, ctx| {
-                // An error means that the node is ending.
+                // A mailbox error is ignored, because it means that the node is ending.
                 if let Ok(result) = result {
-                    delivery.applier.entries_read(result);
+                    delivery.applier.on_entries_read(result);
                     delivery.run_deferred(ctx);
                 }
             }));
         }
-        if next.retry_later {
-            ctx.run_later(SWEEP_INTERVAL, |delivery, ctx| {
+        if next.should_retry_later {
+            ctx.run_later(PERIODIC_TASK_INTERVAL, |delivery, ctx| {
                 delivery.applier.apply_committed();
                 delivery.run_deferred(ctx);
             });
         }
-        if next.resume {
-            // The applier continues after up to 256 waiting messages and the other tasks of this thread, which may
-            // include the node. Without the yield, the message would be handled before those tasks.
+        if next.should_resume {
+            // Yield, so that the applier continues only after up to 256 waiting messages and the other tasks of this
+            // thread, which may include the node. Otherwise, `ResumeApplying` would be handled before those tasks.
             ctx.wait(yield_now().into_actor(self));
-            ctx.notify(Resume);
+            ctx.notify(ResumeApplying);
         }
     }
 
-    fn log(&self) -> &Rc<Log> {
+    fn log(&self) -> &Rc<SubscriptionLog> {
         &self.applier.ports.log
     }
 
-    fn sweep(&mut self, ctx: &mut Context<Self>) {
+    fn run_periodic_tasks(&mut self, ctx: &mut Context<Self>) {
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::sweep(self.applier.ports.id);
-        self.applier.sweep();
+        crate::simulation::recording::record_deadline_check(self.applier.ports.id);
+        self.applier.run_periodic_tasks();
         self.run_deferred(ctx);
-        if !self.applier.ended {
+        if !self.applier.has_ended {
             self.cursors.save_if_due(Instant::now());
         }
         self.update_metrics();
     }
 
-    /// Whether the node's actor has been gone for [`ORPHAN_TIMEOUT`], for example because its thread has ended.
-    fn is_orphaned(&mut self) -> bool {
+    /// Whether the node's actor has been gone for [`NODE_GONE_TIMEOUT`], for example because its thread has ended.
+    fn is_node_gone(&mut self) -> bool {
         if self.applier.ports.node.connected() {
             return false;
         }
-        self.orphaned_since
+        self.node_gone_since
             .get_or_insert_with(Instant::now)
             .elapsed()
-            >= ORPHAN_TIMEOUT
+            >= NODE_GONE_TIMEOUT
     }
 
     fn update_metrics(&mut self) {
-        let applied = self.applier.applied();
+        let applied = self.applier.applied_index();
         self.positions.retain(|at| at.strong_count() > 0);
         let lags = self.positions.iter().filter_map(Weak::upgrade);
         let lag = lags.map(|at| applied.0.saturating_sub(at.get().0)).max();
-        let sessions = self.applier.replica.borrow().ledger.sessions();
+        let sessions = self.applier.replica.borrow().ledger.session_count();
         let metrics = &self.applier.metrics;
-        metrics.sample(sessions, self.positions.len(), lag.unwrap_or(0));
+        metrics.update_gauges(sessions, self.positions.len(), lag.unwrap_or(0));
     }
 }
 

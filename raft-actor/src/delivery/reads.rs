@@ -8,60 +8,61 @@ use raft_core::LogIndex;
 use raft_net::lock;
 
 use super::Replica;
-use super::applier::MAX_TURN_TIME;
+use super::applier::MAX_TIME_SLICE;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
 use crate::message::Consistency;
 use crate::proposals::Permit;
 
-/// Runs the read, and answers the caller.
-pub(crate) type RunRead = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
+/// A closure that runs a read against the replica, or handles the read's error, and answers the caller.
+pub(crate) type ReadCallback = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
 
-/// One read. If it is dropped, its caller receives `ReadError::NodeEnded`.
+/// A pending read request. If it is dropped, its caller receives `ReadError::NodeEnded`.
 pub(crate) struct ReadJob {
     /// Whether the timeout starts only once a new cluster has formed. True if the caller has not set a timeout.
     pub(crate) timeout_starts_after_formation: bool,
     pub(crate) consistency: Consistency,
-    pub(crate) since: Instant,
+    pub(crate) requested_at: Instant,
     pub(crate) deadline: Instant,
     /// What the read is currently waiting for, reported in the timeout error.
     pub(crate) timeout_reason: ReadTimeoutReason,
-    pub(crate) run: RunRead,
+    pub(crate) callback: ReadCallback,
     pub(crate) _permit: Permit,
 }
 
 impl ReadJob {
     /// Answers the caller with a timeout error.
     pub(crate) fn time_out(self, now: Instant) {
-        let waited = now.saturating_duration_since(self.since);
+        let waited = now.saturating_duration_since(self.requested_at);
         let why = self.timeout_reason;
-        (self.run)(Err(ReadError::TimedOut { waited, why }));
+        (self.callback)(Err(ReadError::TimedOut { waited, why }));
     }
 
     pub(crate) fn refuse(self, error: ReadError) {
-        (self.run)(Err(error));
+        (self.callback)(Err(error));
     }
 }
 
 /// Reads that can run once the entry at `index` is applied.
-pub(crate) struct ReadsReady {
+pub(crate) struct ConfirmedReads {
     pub(crate) index: LogIndex,
-    /// When the lease that the reads rely on expires, measured on the [`Now::boot`](crate::view::Now::boot) clock.
+    /// When the lease that the reads rely on expires, measured on the [`Now::since_boot`](crate::view::Now::since_boot) clock.
     pub(crate) until: Option<Duration>,
     jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
 
-/// A handle to the pending reads of a [`ReadsReady`]. The node uses it to time them out even if the applier is blocked.
-pub(crate) struct ReadTimeouts(Weak<Mutex<VecDeque<ReadJob>>>);
+/// A handle to the pending reads in [`ConfirmedReads`]. The node uses it to time them out even if the applier is
+/// blocked.
+pub(crate) struct ReadTimeoutHandle(Weak<Mutex<VecDeque<ReadJob>>>);
 
-impl ReadsReady {
+impl ConfirmedReads {
     pub(crate) fn new(index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) -> Self {
         let jobs = Arc::new(Mutex::new(jobs.into()));
         Self { index, until, jobs }
     }
 
-    pub(crate) fn timeouts(&self) -> ReadTimeouts {
-        ReadTimeouts(Arc::downgrade(&self.jobs))
+    pub(crate) fn timeout_handle(&self) -> ReadTimeoutHandle {
+        ReadTimeoutHandle(Arc::downgrade(&self.jobs))
     }
 
     fn pop(&self) -> Option<ReadJob> {
@@ -69,7 +70,7 @@ impl ReadsReady {
     }
 }
 
-impl ReadTimeouts {
+impl ReadTimeoutHandle {
     /// Fails the reads whose deadline has passed. Returns whether any reads remain.
     pub(crate) fn expire(&self, now: Instant) -> bool {
         let Some(jobs) = self.0.upgrade() else {
@@ -88,40 +89,40 @@ impl ReadTimeouts {
     }
 }
 
-/// See the [module](self).
+/// The confirmed reads that wait until this node has applied their read index.
 #[derive(Default)]
-pub(crate) struct WaitingReads(Vec<ReadsReady>);
+pub(crate) struct WaitingReads(Vec<ConfirmedReads>);
 
 impl WaitingReads {
-    pub(crate) fn add(&mut self, ready: ReadsReady) {
+    pub(crate) fn add(&mut self, ready: ConfirmedReads) {
         self.0.push(ready);
     }
 
-    /// Runs the reads whose index `replica` has applied, for at most [`MAX_TURN_TIME`]. Returns the reads whose lease
+    /// Runs the reads whose index `replica` has applied, for at most [`MAX_TIME_SLICE`]. Returns the reads whose lease
     /// has expired, and whether any runnable reads remain.
-    pub(crate) fn answer(
+    pub(crate) fn run_ready_reads(
         &mut self,
         replica: &Replica,
         boot_time: impl Fn() -> Duration,
     ) -> (Vec<ReadJob>, bool) {
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
         // If the application is too old to restore the stored state, there is nothing to read, so the reads time out.
-        if self.0.is_empty() || !replica.has_state() {
+        if self.0.is_empty() || !replica.has_current_state() {
             return (Vec::new(), false);
         }
-        let applied = replica.applied().index;
+        let applied = replica.last_applied().index;
         let began = boot_time();
         let (mut now, mut again) = (began, Vec::new());
-        let is_due = |ready: &ReadsReady| ready.index <= applied;
+        let is_due = |ready: &ConfirmedReads| ready.index <= applied;
         for ready in self.0.iter().filter(|ready| is_due(ready)) {
             // The clock is read after each read, because a read can take long, and the lease may end meanwhile.
-            while now.saturating_sub(began) < MAX_TURN_TIME
+            while now.saturating_sub(began) < MAX_TIME_SLICE
                 && let Some(job) = ready.pop()
             {
                 if ready.until.is_some_and(|until| now >= until) {
                     again.push(job);
                 } else {
-                    (job.run)(Ok(replica));
+                    (job.callback)(Ok(replica));
                     now = boot_time();
                 }
             }
@@ -145,17 +146,17 @@ mod tests {
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {
         let mut newer = Replica::new(None);
         let (library, machine) = (0, 1);
-        let switch = Versions { library, machine }.switch(0);
+        let switch = Versions { library, machine }.to_switch(0);
         let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
         newer.apply(&entry).unwrap();
-        let last = newer.applied();
+        let last = newer.last_applied();
         let meta = SnapshotMeta {
             last,
             configuration: Arc::new(Configuration::of([NodeId(1)])),
         };
         let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
         let snapshots = opened.store.snapshots();
-        let captured = newer.capture().unwrap();
+        let captured = newer.capture_state().unwrap();
         captured.write(snapshots.as_ref(), &meta).unwrap();
         let mut replica = Replica::new(None);
         assert!(replica.recover(snapshots.as_ref(), Some(last)).is_ok());
@@ -164,15 +165,15 @@ mod tests {
         let job = ReadJob {
             timeout_starts_after_formation: false,
             consistency: Consistency::Linearizable,
-            since: now,
+            requested_at: now,
             deadline: now,
             timeout_reason: ReadTimeoutReason::Behind,
-            run: Box::new(|_| panic!("the state was not restored")),
-            _permit: Budget::new(1, 0).take(0).unwrap(),
+            callback: Box::new(|_| panic!("the state was not restored")),
+            _permit: Budget::new(1, 0).try_reserve(0).unwrap(),
         };
         let mut reads = WaitingReads::default();
-        reads.add(ReadsReady::new(last.index, None, vec![job]));
-        let (again, has_more) = reads.answer(&replica, Duration::default);
+        reads.add(ConfirmedReads::new(last.index, None, vec![job]));
+        let (again, has_more) = reads.run_ready_reads(&replica, Duration::default);
         assert!(again.is_empty() && !has_more);
     }
 }

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use raft_core::{Entry, LogIndex};
 
 #[derive(Debug)]
-pub(crate) struct Recent {
+pub(crate) struct RecentEntries {
     runs: VecDeque<EntryRun>,
-    bytes: usize,
+    total_bytes: usize,
     max_bytes: usize,
 }
 
@@ -23,29 +23,29 @@ pub(crate) struct Recent {
 #[derive(Debug)]
 struct EntryRun {
     entries: Arc<[Entry]>,
-    part: Range<usize>,
-    bytes: usize,
+    range: Range<usize>,
+    size_bytes: usize,
 }
 
 impl EntryRun {
     fn entries(&self) -> &[Entry] {
-        &self.entries[self.part.clone()]
+        &self.entries[self.range.clone()]
     }
 
     fn first(&self) -> LogIndex {
-        self.entries[self.part.start].id.index
+        self.entries[self.range.start].id.index
     }
 
     fn last(&self) -> LogIndex {
-        self.entries[self.part.end - 1].id.index
+        self.entries[self.range.end - 1].id.index
     }
 }
 
-impl Recent {
+impl RecentEntries {
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
             runs: VecDeque::new(),
-            bytes: 0,
+            total_bytes: 0,
             max_bytes,
         }
     }
@@ -58,32 +58,32 @@ impl Recent {
     /// Removes all entries.
     pub(crate) fn clear(&mut self) {
         self.runs.clear();
-        self.bytes = 0;
+        self.total_bytes = 0;
     }
 
     /// Adds `entries[part]`, which must end at the applied index.
-    pub(crate) fn extend(&mut self, entries: &Arc<[Entry]>, part: Range<usize>) {
-        if part.is_empty() {
+    pub(crate) fn extend(&mut self, entries: &Arc<[Entry]>, range: Range<usize>) {
+        if range.is_empty() {
             return;
         }
-        let bytes = entries[part.clone()].iter().map(Entry::size_bytes).sum();
+        let bytes = entries[range.clone()].iter().map(Entry::size_bytes).sum();
         let run = EntryRun {
             entries: Arc::clone(entries),
-            part,
-            bytes,
+            range,
+            size_bytes: bytes,
         };
         if let Some(last) = self.runs.back()
             && last.last().next() != run.first()
         {
             self.clear();
         }
-        self.bytes += bytes;
+        self.total_bytes += bytes;
         self.runs.push_back(run);
-        while self.bytes > self.max_bytes
+        while self.total_bytes > self.max_bytes
             && self.runs.len() > 1
             && let Some(run) = self.runs.pop_front()
         {
-            self.bytes -= run.bytes;
+            self.total_bytes -= run.size_bytes;
         }
     }
 
@@ -97,7 +97,8 @@ impl Recent {
         max_bytes: usize,
         mut consume: impl FnMut(&Entry),
     ) {
-        // Subscribers almost always read the newest run of entries, so check it before searching tens of thousands.
+        // Subscribers almost always read the newest group of entries, so check that group before searching tens of
+        // thousands of older ones.
         let at = match self.runs.back() {
             Some(last) if last.first() <= from && from <= last.last() => self.runs.len() - 1,
             _ => self.runs.partition_point(|run| run.last() < from),
@@ -125,12 +126,12 @@ mod tests {
 
     use super::*;
 
-    fn run(from: u64, through: u64) -> Arc<[Entry]> {
+    fn entries_between(from: u64, through: u64) -> Arc<[Entry]> {
         let entry = |i| Entry::new(Term(1), LogIndex(i), EntryKind::Command, Bytes::from("x"));
         (from..=through).map(entry).collect()
     }
 
-    fn read(recent: &Recent, from: u64, through: u64) -> Vec<u64> {
+    fn read_indexes(recent: &RecentEntries, from: u64, through: u64) -> Vec<u64> {
         let (mut indexes, to) = (Vec::new(), usize::MAX);
         recent.read(LogIndex(from), LogIndex(through), 100, to, |entry| {
             indexes.push(entry.id.index.0);
@@ -140,29 +141,29 @@ mod tests {
 
     #[test]
     fn old_entries_are_dropped_first() {
-        let mut recent = Recent::new(4 * run(1, 1)[0].size_bytes());
-        recent.extend(&run(1, 2), 0..2);
-        recent.extend(&run(3, 4), 0..2);
-        let long = run(1, 6);
+        let mut recent = RecentEntries::new(4 * entries_between(1, 1)[0].size_bytes());
+        recent.extend(&entries_between(1, 2), 0..2);
+        recent.extend(&entries_between(3, 4), 0..2);
+        let long = entries_between(1, 6);
         recent.extend(&long, 4..5);
         recent.extend(&long, 5..6);
         recent.extend(&long, 6..6);
-        assert_eq!(read(&recent, 2, 6), [0u64; 0]);
-        assert_eq!(read(&recent, 3, 6), [3, 4, 5, 6]);
-        assert_eq!(read(&recent, 4, 5), [4, 5]);
-        assert_eq!(read(&recent, 7, 9), [0u64; 0]);
-        // The newest run of entries is kept even if it exceeds the limit.
-        recent.extend(&run(7, 20), 0..14);
-        assert_eq!(read(&recent, 6, 20), [0u64; 0]);
-        assert_eq!(read(&recent, 19, 20), [19, 20]);
+        assert_eq!(read_indexes(&recent, 2, 6), [0u64; 0]);
+        assert_eq!(read_indexes(&recent, 3, 6), [3, 4, 5, 6]);
+        assert_eq!(read_indexes(&recent, 4, 5), [4, 5]);
+        assert_eq!(read_indexes(&recent, 7, 9), [0u64; 0]);
+        // The most recently added entries are kept even if they exceed the size limit.
+        recent.extend(&entries_between(7, 20), 0..14);
+        assert_eq!(read_indexes(&recent, 6, 20), [0u64; 0]);
+        assert_eq!(read_indexes(&recent, 19, 20), [19, 20]);
     }
 
     #[test]
     fn reads_respect_their_limits() {
-        let mut recent = Recent::new(1 << 20);
-        recent.extend(&run(1, 3), 0..3);
-        recent.extend(&run(4, 6), 0..3);
-        let size = run(1, 1)[0].size_bytes();
+        let mut recent = RecentEntries::new(1 << 20);
+        recent.extend(&entries_between(1, 3), 0..3);
+        recent.extend(&entries_between(4, 6), 0..3);
+        let size = entries_between(1, 1)[0].size_bytes();
         for (count, bytes, expected) in [
             (3, usize::MAX, &[2, 3, 4][..]),
             (9, 2 * size, &[2, 3]),
@@ -180,10 +181,10 @@ mod tests {
 
     #[test]
     fn a_gap_removes_all_earlier_entries() {
-        let mut recent = Recent::new(1 << 20);
-        recent.extend(&run(1, 3), 0..3);
-        recent.extend(&run(7, 8), 0..2);
-        assert_eq!(read(&recent, 3, 8), [0u64; 0]);
-        assert_eq!(read(&recent, 7, 8), [7, 8]);
+        let mut recent = RecentEntries::new(1 << 20);
+        recent.extend(&entries_between(1, 3), 0..3);
+        recent.extend(&entries_between(7, 8), 0..2);
+        assert_eq!(read_indexes(&recent, 3, 8), [0u64; 0]);
+        assert_eq!(read_indexes(&recent, 7, 8), [7, 8]);
     }
 }

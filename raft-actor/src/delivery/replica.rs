@@ -1,4 +1,5 @@
-//! The replicated state of this node: the state machine and the ledger, which always reflect the same entry.
+//! The replicated state of this node: the state machine and the ledger of applied proposals, which always reflect the
+//! same entry.
 //!
 //! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
@@ -11,31 +12,32 @@ use raft_storage::Snapshots;
 
 use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
-use crate::ledger::{ApplyStep, LIBRARY_VERSION, Ledger, OutOfOrder, Settlement, Versions};
+use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::snapshots::file::{self, CapturedMachine, CapturedState};
 
-/// See the [module](self).
+/// This node's copy of the replicated state: the state machine and the ledger of applied proposals. See the
+/// [module](self).
 pub(crate) struct Replica {
     machine: Option<Box<dyn Machine>>,
     /// The cluster id from the restored snapshot, if the snapshot contained one.
-    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) snapshot_cluster_id: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// The highest versions that the application supports.
     supported: Versions,
-    stall: Stall,
+    upgrade_stall: Stall,
 }
 
 /// Whether applying has stopped because the application is too old, and at which point.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stall {
-    No,
+    NotStalled,
     /// The next entry switches to versions that the application does not support.
-    BeforeSwitch,
+    BeforeVersionSwitch,
     /// The stored state has unsupported versions, so it was not restored into the state machine.
-    WithoutState,
+    StateNotRestored,
 }
 
 impl Replica {
@@ -47,9 +49,9 @@ impl Replica {
                 machine: machine.as_ref().map_or(0, |m| m.supported_version()),
             },
             machine,
-            cluster: None,
+            snapshot_cluster_id: None,
             ledger: Ledger::new(),
-            stall: Stall::No,
+            upgrade_stall: Stall::NotStalled,
         }
     }
 
@@ -73,10 +75,10 @@ impl Replica {
             if let Some(persisted) = persisted {
                 let ledger = Ledger::decode(&persisted)
                     .map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
-                if snapshot.is_none_or(|last| ledger.applied() >= last) {
+                if snapshot.is_none_or(|last| ledger.last_applied() >= last) {
                     self.ledger = ledger;
                     if !self.supported.supports(self.ledger.versions()) {
-                        self.stall_until_upgrade(Stall::WithoutState, self.ledger.versions());
+                        self.stall_until_upgrade(Stall::StateNotRestored, self.ledger.versions());
                         return Ok(());
                     }
                     return self.notify_version().map_err(RecoverError::MachineStorage);
@@ -86,20 +88,20 @@ impl Replica {
         match snapshot {
             Some(last) => self
                 .restore(snapshots, last)
-                .map_err(|why| RecoverError::Snapshot { last, why }),
+                .map_err(|reason| RecoverError::Snapshot { last, reason }),
             None => self.notify_version().map_err(RecoverError::MachineStorage),
         }
     }
 
-    /// Passes the current version to the state machine.
+    /// Tells the state machine which of its versions the cluster currently uses.
     fn notify_version(&mut self) -> Result<(), String> {
         let version = self.ledger.versions().machine;
-        self.call(|machine| machine.version_changed(version, version))
+        self.call_machine(|machine| machine.version_changed(version, version))
             .map(drop)
     }
 
     /// Calls the state machine, if there is one, with the current versions. A panic becomes an error.
-    fn call<T>(
+    fn call_machine<T>(
         &mut self,
         call: impl FnOnce(&mut dyn BytesStateMachine) -> T,
     ) -> Result<Option<T>, String> {
@@ -130,7 +132,7 @@ impl Replica {
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
         let opened = file::open(snapshots, last)?;
-        match (&self.machine, &opened.machine) {
+        match (&self.machine, &opened.machine_reader) {
             (None, None) | (Some(_), Some(_)) => {}
             (None, Some(_)) => {
                 return Err(
@@ -146,16 +148,17 @@ impl Replica {
             }
         }
         self.ledger = opened.ledger;
-        self.cluster = opened.cluster.or(self.cluster);
+        self.snapshot_cluster_id = opened.cluster.or(self.snapshot_cluster_id);
         let versions = self.ledger.versions();
         if !self.supported.supports(versions) {
-            self.stall_until_upgrade(Stall::WithoutState, versions);
+            self.stall_until_upgrade(Stall::StateNotRestored, versions);
             return Ok(());
         }
-        if let Some(mut reading) = opened.machine {
-            // The state machine may need the version to decode the state. Restoring may then overwrite that version.
+        if let Some(mut reading) = opened.machine_reader {
+            // Set the state machine's version both before and after restoring: it may be needed to decode the state,
+            // and restoring may overwrite it.
             self.notify_version()?;
-            let restored = self.call(|machine| machine.restore(&mut reading))?;
+            let restored = self.call_machine(|machine| machine.restore(&mut reading))?;
             restored.transpose().map_err(|error| error.to_string())?;
             self.notify_version()?;
         }
@@ -163,19 +166,19 @@ impl Replica {
     }
 
     /// The last applied entry.
-    pub(crate) fn applied(&self) -> LogId {
-        self.ledger.applied()
+    pub(crate) fn last_applied(&self) -> LogId {
+        self.ledger.last_applied()
     }
 
-    /// The progress that other parts of the node can see.
+    /// Returns how far the log has been applied, in the form that is published to the node's other components.
     pub(crate) fn progress(&self) -> ApplyProgress {
         ApplyProgress {
-            index: self.applied().index,
-            term: self.applied().term,
-            time_ms: self.ledger.time_ms(),
+            index: self.last_applied().index,
+            term: self.last_applied().term,
+            log_time_ms: self.ledger.log_time_ms(),
             versions: self.ledger.versions(),
             supported: self.supported,
-            waits_for_program: self.waits_for_program(),
+            is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
         }
     }
 
@@ -184,21 +187,22 @@ impl Replica {
         self.machine.is_some()
     }
 
-    /// Whether the state machine's state matches the ledger. Reads are allowed only if it does.
-    pub(crate) fn has_state(&self) -> bool {
-        self.stall != Stall::WithoutState
+    /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
+    /// restored. Reads are allowed only if it does.
+    pub(crate) fn has_current_state(&self) -> bool {
+        self.upgrade_stall != Stall::StateNotRestored
     }
 
     /// Whether applying has stopped until the application is upgraded.
-    pub(crate) fn waits_for_program(&self) -> bool {
-        self.stall != Stall::No
+    pub(crate) fn is_waiting_for_upgrade(&self) -> bool {
+        self.upgrade_stall != Stall::NotStalled
     }
 
     /// Whether `entry` switches to versions that the application does not support. If so, `entry` is not applied.
-    pub(crate) fn stops_before(&mut self, entry: &Entry) -> bool {
+    pub(crate) fn check_stall(&mut self, entry: &Entry) -> bool {
         match Versions::from_switch_entry(entry) {
             Some((_, versions)) if !self.supported.supports(versions) => {
-                self.stall_until_upgrade(Stall::BeforeSwitch, versions);
+                self.stall_until_upgrade(Stall::BeforeVersionSwitch, versions);
                 true
             }
             _ => false,
@@ -206,15 +210,15 @@ impl Replica {
     }
 
     fn stall_until_upgrade(&mut self, stall: Stall, needed: Versions) {
-        if self.stall == Stall::No {
-            let (index, supported) = (self.applied().index, self.supported);
+        if self.upgrade_stall == Stall::NotStalled {
+            let (index, supported) = (self.last_applied().index, self.supported);
             tracing::error!(
                 %index,
                 "stopped applying commands: the cluster uses {needed}, but this program supports only {supported}. Start \
                  this node with the newer program. Until then, it stores the log and votes, but answers no reads"
             );
         }
-        self.stall = stall;
+        self.upgrade_stall = stall;
     }
 
     /// Returns the state machine as `Any`, so that a read can downcast it to its concrete type.
@@ -226,20 +230,22 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine panicked.
-    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<Settlement>, NodeFailure> {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<EntryOutcome>, NodeFailure> {
         let bug =
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
         let panicked = |message| NodeFailure::StateMachinePanicked { index, message };
-        match self.ledger.begin(entry).map_err(bug)? {
-            ApplyStep::Nothing => Ok(None),
-            ApplyStep::Settled(settlement) => Ok(Some(settlement)),
-            ApplyStep::Switched { from } => {
+        match self.ledger.begin_entry(entry).map_err(bug)? {
+            ApplyStep::InternalEntry => Ok(None),
+            ApplyStep::ReportOutcome(settlement) => Ok(Some(settlement)),
+            ApplyStep::VersionSwitched { previous } => {
                 let to = self.ledger.versions();
                 tracing::info!(%index, "the cluster has switched to {to}");
-                if from.machine != to.machine {
-                    self.call(|machine| machine.version_changed(from.machine, to.machine))
-                        .map_err(panicked)?;
+                if previous.machine != to.machine {
+                    self.call_machine(|machine| {
+                        machine.version_changed(previous.machine, to.machine)
+                    })
+                    .map_err(panicked)?;
                 }
                 Ok(None)
             }
@@ -253,9 +259,9 @@ impl Replica {
                 let at = EntryContext {
                     index,
                     term: entry.id.term,
-                    log_time_ms: self.ledger.time_ms(),
+                    log_time_ms: self.ledger.log_time_ms(),
                 };
-                let answer = self.call(|machine| machine.apply(at, &command));
+                let answer = self.call_machine(|machine| machine.apply(at, &command));
                 let answer = answer.map_err(panicked)?;
                 let answer = answer.unwrap_or_else(|| Ok(Bytes::new()));
                 let answer = answer.map_err(Into::into);
@@ -269,12 +275,12 @@ impl Replica {
     /// # Errors
     /// The state machine could not save its state.
     pub(crate) fn persist(&mut self) -> Result<(), NodeFailure> {
-        let index = self.applied().index;
+        let index = self.last_applied().index;
         if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
             return Ok(());
         }
         let ledger = self.ledger.encode();
-        let persisted = self.call(|machine| machine.persist(index, &ledger));
+        let persisted = self.call_machine(|machine| machine.persist(index, &ledger));
         let persisted = persisted
             .and_then(|persisted| persisted.transpose().map_err(|error| error.to_string()));
         persisted
@@ -286,23 +292,25 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine panicked.
-    pub(crate) fn capture(&mut self) -> Result<CapturedState, NodeFailure> {
-        let index = self.applied().index;
+    pub(crate) fn capture_state(&mut self) -> Result<CapturedState, NodeFailure> {
+        let index = self.last_applied().index;
         let version = self.ledger.versions().machine;
-        let machine = self.call(|machine| CapturedMachine {
-            // Many small commands can build a state that is nested more deeply than any decoded value.
-            state: DropOnLargeStack(Some(stack::with_large_stack(|| machine.snapshot()))),
+        let machine = self.call_machine(|machine| CapturedMachine {
+            // Use a large stack, because many small commands can build a state that is nested more deeply than any
+            // decoded value.
+            writer: DropOnLargeStack(Some(stack::with_large_stack(|| machine.snapshot()))),
             check: snapshot_check_of(machine, version),
         });
         Ok(CapturedState {
-            cluster: self.cluster,
+            cluster: self.snapshot_cluster_id,
             ledger: self.ledger.clone(),
             machine: machine.map_err(|message| NodeFailure::StateMachine { index, message })?,
         })
     }
 
-    /// Records that the log now begins at `first`. The ledger forgets which earlier commands were suppressed.
-    pub(crate) fn log_begins_at(&mut self, first: LogIndex) {
+    /// Records that the log now begins at `first`, and forgets which earlier commands were skipped, for example as
+    /// duplicates.
+    pub(crate) fn set_log_start(&mut self, first: LogIndex) {
         self.ledger.forget_before(first);
     }
 }
@@ -317,5 +325,5 @@ impl Drop for Replica {
 /// Why the state could not be restored when the node started.
 pub(crate) enum RecoverError {
     MachineStorage(String),
-    Snapshot { last: LogId, why: String },
+    Snapshot { last: LogId, reason: String },
 }

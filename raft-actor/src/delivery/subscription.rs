@@ -31,87 +31,91 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
-use crate::delivery::recent::Recent;
+use crate::delivery::recent::RecentEntries;
 use crate::ledger::{ApplyProgress, Request};
-use crate::message::ending::Ending;
+use crate::message::ending::SubscriptionControl;
 use crate::message::{Compacted, SnapshotReader, Subscriber, SubscriptionEnd};
 use crate::proposals::Permit;
 use crate::snapshots::file;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.
-const MAX_SINGLE_EVENTS: usize = 64;
+const MAX_UNBATCHED_EVENTS: usize = 64;
 /// The maximum number of events in a batch. It must be large enough for a subscriber on a busy thread to keep up: a
 /// subscriber that falls behind the entries in memory has to read the log, and becomes even slower. With a quarter of
 /// this limit, the subscribers of 4,096 clients in one process fell behind the beginning of the log.
 const MAX_BATCH_EVENTS: usize = 16_384;
-/// The maximum number of events in a batch with a cursor. It is low because a crash causes the last batch to be resent.
+/// The maximum number of events in a batch for a subscription with a cursor. The limit is low because the last batch is
+/// delivered again after a crash.
 const MAX_CURSOR_BATCH_EVENTS: usize = 512;
 /// The maximum size of a batch, in bytes. The entry that reaches the limit is still included.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// The maximum size in bytes of a batch with a cursor, and of all unhandled events that are sent one by one.
+/// The maximum size in bytes of a batch for a subscription with a cursor. It also limits the unhandled events of a
+/// subscriber that receives events one by one.
 const MAX_SHORT_BATCH_BYTES: usize = 256 << 10;
-/// After this time without new entries, the task checks whether the last batch is handled.
+/// After this time without new entries, the subscription task checks whether the subscriber has handled the last batch.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state that all subscriptions of a node share.
-pub(crate) struct Log {
-    pub(crate) recent: RefCell<Recent>,
+pub(crate) struct SubscriptionLog {
+    pub(crate) recent: RefCell<RecentEntries>,
     pub(crate) replica: Rc<RefCell<Replica>>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
-    pub(crate) reads: Addr<LogReads>,
+    pub(crate) log_reader: Addr<LogReads>,
     /// The first index of the log, and the last entry of the snapshot that precedes it.
-    pub(crate) begins: Cell<(LogIndex, LogId)>,
+    pub(crate) log_start: Cell<(LogIndex, LogId)>,
     /// The last log index when the node started. Entries up to this index may have been delivered before the restart.
     pub(crate) last_index_at_start: LogIndex,
-    pub(crate) subscriptions: Cell<usize>,
-    /// The most recently built batch, reused by other subscribers at the same position. It never contains replays.
-    pub(crate) shared: RefCell<Option<Batch>>,
-    pub(crate) memory: RefCell<BatchMemory>,
-    pub(crate) log_reads: Semaphore,
+    pub(crate) subscription_count: Cell<usize>,
+    /// The most recently built batch, which other subscribers at the same position reuse. It never contains events that
+    /// are marked as replays.
+    pub(crate) shared_batch: RefCell<Option<Batch>>,
+    pub(crate) batch_memory: RefCell<BatchMemory>,
+    pub(crate) log_read_permits: Semaphore,
 }
 
-impl Log {
+impl SubscriptionLog {
     fn has_many_subscriptions(&self) -> bool {
-        self.subscriptions.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
+        self.subscription_count.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
     }
 
-    /// Records that the log now begins at `first`, after `snapshot`. Returns the lowest index for which the ledger must
-    /// still know whether the command was suppressed.
+    /// Records that the log now begins at `first`, after `snapshot`. Returns the lowest index for which the node must
+    /// still remember whether the command was skipped, for example as a duplicate.
     pub(crate) fn set_start(&self, first: LogIndex, snapshot: LogId) -> LogIndex {
-        self.begins.set((first, snapshot));
+        self.log_start.set((first, snapshot));
         let in_memory = self.recent.borrow().first();
         in_memory.map_or(first, |in_memory| in_memory.min(first))
     }
 }
 
-/// The events for the log entries from `from` to `last`. Only applied commands become events.
+/// The events for the log entries from `first_index` to `last_index`. Only applied commands become events.
 #[derive(Clone)]
 pub(crate) struct Batch {
-    from: LogIndex,
-    last: LogIndex,
+    first_index: LogIndex,
+    last_index: LogIndex,
     events: Arc<Vec<Delivered>>,
-    permit: Option<Rc<Permit>>,
+    memory_permit: Option<Rc<Permit>>,
 }
 
 pub(crate) struct Subscription {
-    to: Subscriber,
-    compacted: Option<Recipient<Compacted>>,
-    next: LogIndex,
+    subscriber: Subscriber,
+    compaction_recipient: Option<Recipient<Compacted>>,
+    next_index: LogIndex,
     /// Entries up to this index are marked as replays: they were applied or stored before the subscription began.
     replays_through: LogIndex,
     pub(crate) cursor: Option<Cursor>,
     progress: watch::Receiver<ApplyProgress>,
-    log: Rc<Log>,
-    pub(crate) ending: Ending,
+    log: Rc<SubscriptionLog>,
+    pub(crate) end_signal: SubscriptionControl,
     /// The batch that was sent last, and the index of its last entry.
-    in_flight: Option<(BatchHandled, LogIndex)>,
+    in_flight_batch: Option<(BatchHandled, LogIndex)>,
     /// The memory permit of the batch in flight, if it needs one.
-    permit: Option<Rc<Permit>>,
+    memory_permit: Option<Rc<Permit>>,
     /// Whether the subscriber has handled a batch yet. Until it has, it receives only small batches.
     has_handled_batch: bool,
-    /// See [`Subscribe::first_request`](crate::Subscribe::first_request).
-    pub(crate) first_request: Option<oneshot::Receiver<()>>,
+    /// Signals that the subscriber has asked for its first event; see
+    /// [`Subscribe::first_request_signal`](crate::Subscribe::first_request_signal).
+    pub(crate) first_request_signal: Option<oneshot::Receiver<()>>,
     /// The last index that the subscriber has handled, used for the subscriber lag metric.
     pub(crate) position: Rc<Cell<LogIndex>>,
 }
@@ -122,7 +126,7 @@ pub(crate) struct Cursor(pub(crate) Rc<Cell<LogIndex>>);
 
 impl Cursor {
     /// The first entry that the subscriber has not handled.
-    pub(crate) fn next(&self) -> LogIndex {
+    pub(crate) fn next_index(&self) -> LogIndex {
         self.0.get().next()
     }
 }
@@ -130,12 +134,12 @@ impl Cursor {
 /// Dropping the task ends the subscription.
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let subscriptions = &self.log.subscriptions;
+        let subscriptions = &self.log.subscription_count;
         subscriptions.set(subscriptions.get() - 1);
         if subscriptions.get() < 2 {
-            self.log.shared.take();
+            self.log.shared_batch.take();
         }
-        self.ending.set(SubscriptionEnd::NodeEnded);
+        self.end_signal.set_end_reason(SubscriptionEnd::NodeEnded);
     }
 }
 
@@ -151,7 +155,7 @@ impl From<SubscriptionEnd> for StopReason {
     }
 }
 
-/// What to deliver next.
+/// The result of reading a subscription's next batch.
 enum NextBatch {
     /// The next batch, or `None` if no entry was found.
     Entries(Option<Batch>),
@@ -162,31 +166,31 @@ enum NextBatch {
 impl Subscription {
     /// Creates a subscription without a cursor that starts at index `next`.
     pub(crate) fn new(
-        log: &Rc<Log>,
+        log: &Rc<SubscriptionLog>,
         progress: watch::Receiver<ApplyProgress>,
         next: LogIndex,
-        to: Subscriber,
+        subscriber: Subscriber,
         compacted: Option<Recipient<Compacted>>,
     ) -> Self {
-        log.subscriptions.update(|count| count + 1);
+        log.subscription_count.update(|count| count + 1);
         Self {
-            to,
-            compacted,
-            next,
+            subscriber,
+            compaction_recipient: compacted,
+            next_index: next,
             replays_through: log
                 .replica
                 .borrow()
-                .applied()
+                .last_applied()
                 .index
                 .max(log.last_index_at_start),
             cursor: None,
             progress,
             log: Rc::clone(log),
-            ending: Ending::default(),
-            in_flight: None,
-            permit: None,
+            end_signal: SubscriptionControl::default(),
+            in_flight_batch: None,
+            memory_permit: None,
             has_handled_batch: false,
-            first_request: None,
+            first_request_signal: None,
             position: Rc::new(Cell::new(next.prev())),
         }
     }
@@ -195,9 +199,9 @@ impl Subscription {
     /// # Errors
     /// The log cannot be read. The caller must then end the node.
     pub(crate) async fn run(mut self) -> Result<(), NodeFailure> {
-        let cancelled = self.ending.cancelled.clone();
+        let cancelled = self.end_signal.cancellation.clone();
         let stop = tokio::select! {
-            stop = self.serve() => stop,
+            stop = self.deliver_until_stopped() => stop,
             () = cancelled.cancelled() => StopReason::End(SubscriptionEnd::Cancelled),
         };
         match stop {
@@ -205,14 +209,14 @@ impl Subscription {
                 if let SubscriptionEnd::Compacted { .. } = end {
                     tracing::warn!("a subscription has ended: {end}");
                 }
-                self.ending.set(end);
+                self.end_signal.set_end_reason(end);
                 Ok(())
             }
             StopReason::Failure(failure) => Err(failure),
         }
     }
 
-    async fn serve(&mut self) -> StopReason {
+    async fn deliver_until_stopped(&mut self) -> StopReason {
         // One timer serves all batches, because creating a timer each time would wake the timer thread.
         let mut idle_check = pin!(sleep(IDLE_CHECK_INTERVAL));
         loop {
@@ -226,15 +230,16 @@ impl Subscription {
         &mut self,
         mut idle_check: Pin<&mut Sleep>,
     ) -> Result<(), StopReason> {
-        let next = self.next;
-        if let Some((mut in_flight, last)) = self.in_flight.take() {
+        let next = self.next_index;
+        if let Some((mut in_flight, last)) = self.in_flight_batch.take() {
             if self.cursor.is_none() {
                 if idle_check.is_elapsed() {
                     idle_check
                         .as_mut()
                         .reset(Instant::now() + IDLE_CHECK_INTERVAL);
                 }
-                // After new entries or a timeout, the code below waits until the last batch is handled.
+                // Whether new entries have arrived or the timer has expired, the code below waits until the subscriber
+                // has handled the last batch.
                 tokio::select! {
                     biased;
                     _ = self.progress.wait_for(|progress| progress.index >= next) => {}
@@ -249,7 +254,7 @@ impl Subscription {
         }
         let more = self.progress.wait_for(|progress| progress.index >= next);
         more.await.map_err(|_| SubscriptionEnd::NodeEnded)?;
-        if let Some(request) = self.first_request.take()
+        if let Some(request) = self.first_request_signal.take()
             && self.log.has_many_subscriptions()
         {
             let _ = request.await;
@@ -263,15 +268,15 @@ impl Subscription {
             _ = self.progress.changed() => {}
         }
         let through = self.progress.borrow().index;
-        match self.read(through).await? {
+        match self.read_batch(through).await? {
             NextBatch::Entries(batch) => {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
-                let (events, last) = (batch.events, batch.last);
-                self.permit = batch.permit;
+                let (events, last) = (batch.events, batch.last_index);
+                self.memory_permit = batch.memory_permit;
                 match self.send_batch(events) {
                     Some(in_flight) => {
-                        self.in_flight = Some((in_flight, last));
-                        self.next = last.next();
+                        self.in_flight_batch = Some((in_flight, last));
+                        self.next_index = last.next();
                     }
                     None => self.mark_handled(last),
                 }
@@ -282,7 +287,8 @@ impl Subscription {
     }
 
     fn mark_handled(&mut self, through: LogIndex) {
-        (self.next, self.permit, self.has_handled_batch) = (through.next(), None, true);
+        (self.next_index, self.memory_permit, self.has_handled_batch) =
+            (through.next(), None, true);
         self.position.set(through);
         if let Some(cursor) = &self.cursor {
             cursor.0.set(through);
@@ -291,8 +297,8 @@ impl Subscription {
 
     /// Returns the maximum number of events and bytes for the next batch, and the batch's memory permit.
     fn batch_limits(&self) -> (usize, usize, Option<Permit>) {
-        let (max_count, bytes_max) = match self.to {
-            Subscriber::Single(_) => (MAX_SINGLE_EVENTS, MAX_SHORT_BATCH_BYTES),
+        let (max_count, bytes_max) = match self.subscriber {
+            Subscriber::Single(_) => (MAX_UNBATCHED_EVENTS, MAX_SHORT_BATCH_BYTES),
             Subscriber::Batched(_) if self.cursor.is_some() => {
                 (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES)
             }
@@ -301,16 +307,16 @@ impl Subscription {
         if !self.log.has_many_subscriptions() {
             return (max_count, bytes_max, None);
         }
-        match self.log.memory.borrow().reserve(bytes_max) {
+        match self.log.batch_memory.borrow().reserve(bytes_max) {
             Some(reserved) if self.has_handled_batch => (max_count, bytes_max, Some(reserved)),
             _ => (max_count, SMALL_BATCH_BYTES, None),
         }
     }
 
     /// Reads the next batch, from memory or from the log.
-    async fn read(&self, through: LogIndex) -> Result<NextBatch, StopReason> {
-        let is_compacted = self.next < self.log.begins.get().0;
-        if (!is_compacted || self.next > self.replays_through)
+    async fn read_batch(&self, through: LogIndex) -> Result<NextBatch, StopReason> {
+        let is_compacted = self.next_index < self.log.log_start.get().0;
+        if (!is_compacted || self.next_index > self.replays_through)
             && let Some(batch) = self.read_recent(through)
         {
             return Ok(NextBatch::Entries(Some(batch)));
@@ -318,18 +324,18 @@ impl Subscription {
         if is_compacted {
             return Ok(NextBatch::Compacted);
         }
-        let _reading = self.log.log_reads.acquire().await;
+        let _reading = self.log.log_read_permits.acquire().await;
         let (max_count, bytes_max, reserved) = self.batch_limits();
-        let through = through.min(LogIndex(self.next.0 + max_count as u64 - 1));
+        let through = through.min(LogIndex(self.next_index.0 + max_count as u64 - 1));
         let read = ReadEntries {
-            from: self.next,
+            from: self.next_index,
             through,
             bytes_max,
         };
-        match self.log.reads.send(read).await {
-            // The log may have been compacted during the read. The ledger does not know which commands before the
-            // new start of the log were suppressed.
-            Ok(Ok(_)) if self.next < self.log.begins.get().0 => Ok(NextBatch::Compacted),
+        match self.log.log_reader.send(read).await {
+            // The log may have been compacted during the read. The node then no longer knows which commands before the
+            // new start of the log were skipped, for example as duplicates.
+            Ok(Ok(_)) if self.next_index < self.log.log_start.get().0 => Ok(NextBatch::Compacted),
             Ok(Ok(entries)) => {
                 let count = entries.len() as u64;
                 let batch =
@@ -337,9 +343,10 @@ impl Subscription {
                 Ok(NextBatch::Entries(batch))
             }
             Ok(Err(StorageError::Compacted { first })) => {
-                // `LogReads` can learn about a compaction slightly earlier than this actor does.
-                let (begins, snapshot) = self.log.begins.get();
-                self.log.begins.set((begins.max(first), snapshot));
+                // The log reader (`LogReads`) can learn about a compaction slightly earlier than the `Delivery` actor
+                // does.
+                let (begins, snapshot) = self.log.log_start.get();
+                self.log.log_start.set((begins.max(first), snapshot));
                 Ok(NextBatch::Compacted)
             }
             Ok(Err(StorageError::Closed)) | Err(_) => Err(SubscriptionEnd::NodeEnded.into()),
@@ -349,23 +356,25 @@ impl Subscription {
 
     /// Returns the next batch if its entries are still in memory.
     fn read_recent(&self, through: LogIndex) -> Option<Batch> {
-        let shares = matches!(self.to, Subscriber::Batched(_))
+        let shares = matches!(self.subscriber, Subscriber::Batched(_))
             && self.cursor.is_none()
-            && self.next > self.replays_through
-            && self.log.subscriptions.get() > 1;
-        let mut shared = self.log.shared.borrow_mut();
-        if let Some(ready) = shared.as_ref().filter(|ready| ready.from == self.next)
+            && self.next_index > self.replays_through
+            && self.log.subscription_count.get() > 1;
+        let mut shared = self.log.shared_batch.borrow_mut();
+        if let Some(ready) = shared
+            .as_ref()
+            .filter(|ready| ready.first_index == self.next_index)
             && shares
         {
             // The shared batch starts at the same index and was built earlier, so it cannot end after `through`.
-            debug_assert!(ready.last <= through);
+            debug_assert!(ready.last_index <= through);
             return Some(ready.clone());
         }
         let (max_count, bytes_max, reserved) = self.batch_limits();
-        let count = (through.0 + 1 - self.next.0).min(max_count as u64);
+        let count = (through.0 + 1 - self.next_index.0).min(max_count as u64);
         let batch = self.build_batch(count, reserved, |consume| {
             let recent = self.log.recent.borrow();
-            recent.read(self.next, through, max_count, bytes_max, consume);
+            recent.read(self.next_index, through, max_count, bytes_max, consume);
         })?;
         if shares {
             *shared = Some(batch.clone());
@@ -373,8 +382,8 @@ impl Subscription {
         Some(batch)
     }
 
-    /// Builds a batch from the applied commands in the entries that `each` yields. `count` is an estimate of how many
-    /// there are.
+    /// Builds a batch from the applied commands in the entries that `each` yields. `count` is the estimated number of
+    /// commands.
     fn build_batch(
         &self,
         count: u64,
@@ -383,14 +392,14 @@ impl Subscription {
     ) -> Option<Batch> {
         let replica = self.log.replica.borrow();
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let (mut events, mut last) = (Vec::new(), None);
+        let (mut events, mut last_index) = (Vec::new(), None);
         let event = |entry: &Entry| {
             let index = entry.id.index;
             if entry.kind != EntryKind::Command || replica.ledger.is_suppressed(index) {
                 return None;
             }
             let (Request::Plain { command } | Request::InSession { command, .. }) =
-                Request::parse(&entry.data).ok()?.1
+                Request::decode_borrowed(&entry.data).ok()?.1
             else {
                 return None;
             };
@@ -402,36 +411,36 @@ impl Subscription {
             })
         };
         each(&mut |entry| {
-            if last.replace(entry.id.index).is_none() {
+            if last_index.replace(entry.id.index).is_none() {
                 events.reserve(count.min(MAX_BATCH_EVENTS));
             }
             if let Some(event) = event(entry) {
                 events.push(event);
             }
         });
-        let (mut last, mut permit) = (last?, None);
+        let (mut last_index, mut memory_permit) = (last_index?, None);
         if self.log.has_many_subscriptions() {
-            let mut memory = self.log.memory.borrow_mut();
-            permit = memory
-                .prepare_batch(&mut events, &mut last, reserved)
+            let mut memory = self.log.batch_memory.borrow_mut();
+            memory_permit = memory
+                .prepare_batch(&mut events, &mut last_index, reserved)
                 .map(Rc::new);
         }
-        let (from, events) = (self.next, Arc::new(events));
+        let (first_index, events) = (self.next_index, Arc::new(events));
         Some(Batch {
-            from,
-            last,
+            first_index,
+            last_index,
             events,
-            permit,
+            memory_permit,
         })
     }
 
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
     async fn skip_compacted(&mut self) -> Result<(), StopReason> {
-        let (first, last) = self.log.begins.get();
-        let Some(to) = &self.compacted else {
+        let (first, last) = self.log.log_start.get();
+        let Some(to) = &self.compaction_recipient else {
             return Err(SubscriptionEnd::Compacted { first }.into());
         };
-        let from = self.next;
+        let from = self.next_index;
         if !self.log.replica.borrow().has_machine() {
             let gap = Compacted::Gap { from, first };
             let sent = to.send(gap).await;
@@ -447,9 +456,9 @@ impl Subscription {
         }
         // Opening the file is quick. The subscriber then reads the file on its own thread.
         let reading = match file::open(self.log.snapshots.as_ref(), last) {
-            Ok(opened) => opened.machine,
+            Ok(opened) => opened.machine_reader,
             // A newer snapshot may have just replaced this one, before this actor has received the new id.
-            Err(_) if self.log.begins.get().1 == last && self.is_snapshot_deleted(last) => {
+            Err(_) if self.log.log_start.get().1 == last && self.is_snapshot_deleted(last) => {
                 sleep(Duration::from_millis(10)).await;
                 return Ok(());
             }
@@ -491,10 +500,10 @@ impl Subscription {
         if events.is_empty() {
             return None;
         }
-        let handled = match &self.to {
+        let handled = match &self.subscriber {
             Subscriber::Batched(to) => to.send(DeliveredBatch(events)).boxed_local(),
             // Messages are handled in order, so it is enough to wait for the last one. They are sent even if the
-            // mailbox is full: there are at most `MAX_SINGLE_EVENTS`, and no more are sent until they are handled.
+            // mailbox is full: there are at most `MAX_UNBATCHED_EVENTS`, and no more are sent until they are handled.
             Subscriber::Single(to) => {
                 let mut events = Arc::unwrap_or_clone(events);
                 let last = events.pop()?;

@@ -1,4 +1,4 @@
-//! Tests which answers callers receive, and when.
+//! Tests the answers that `Delivery` sends to callers, and when it sends them.
 
 use std::sync::Mutex;
 
@@ -8,7 +8,7 @@ use raft_net::Limits;
 use raft_storage::MemoryDisk;
 
 use super::*;
-use crate::ledger::{Request as LedgerRequest, Settlement};
+use crate::ledger::{EntryOutcome, Request as LedgerRequest};
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::proposals::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::{
@@ -26,10 +26,10 @@ impl Actor for FakeNode {
     type Context = Context<Self>;
 }
 
-impl Handler<PartFailed> for FakeNode {
+impl Handler<ComponentFailed> for FakeNode {
     type Result = ();
 
-    fn handle(&mut self, _: PartFailed, _: &mut Self::Context) {}
+    fn handle(&mut self, _: ComponentFailed, _: &mut Self::Context) {}
 }
 
 impl Handler<FromDelivery> for FakeNode {
@@ -50,19 +50,19 @@ impl Handler<raft_storage::WriteResult> for FakeNode {
 
 type Outcome = Result<Committed, ProposeError>;
 
-/// Receives an answer through a mailbox, as callers do.
+/// A message that asks for a proposal's outcome, so that the test receives it through a mailbox, as real callers do.
 #[derive(Message)]
 #[rtype(result = "Outcome")]
 struct GetOutcome;
 
 /// An actor that answers [`GetOutcome`] once, with the given reply.
-struct Caller(Option<DeferredReply<Outcome>>);
+struct ReplyActor(Option<DeferredReply<Outcome>>);
 
-impl Actor for Caller {
+impl Actor for ReplyActor {
     type Context = Context<Self>;
 }
 
-impl Handler<GetOutcome> for Caller {
+impl Handler<GetOutcome> for ReplyActor {
     type Result = DeferredReply<Outcome>;
 
     fn handle(&mut self, _: GetOutcome, _: &mut Self::Context) -> Self::Result {
@@ -80,7 +80,7 @@ fn delivery_with_store(node: &FakeNode, opened: raft_storage::OpenedStore) -> Ad
 
 thread_local! {
     /// The backlog counters that the test, acting as the node, shares with its `Delivery`.
-    static LAG: Arc<Lag> = Arc::new(Lag::new(1 << 20));
+    static LAG: Arc<BacklogCounters> = Arc::new(BacklogCounters::new(1 << 20));
 }
 
 fn delivery_with_replica(
@@ -88,53 +88,56 @@ fn delivery_with_replica(
     opened: raft_storage::OpenedStore,
     replica: Replica,
 ) -> Addr<Delivery> {
-    let (reads, snapshots) = (
+    let (log_reader, snapshots) = (
         LogReads::start(opened.store.reader()),
         opened.store.snapshots(),
     );
     let node = node.clone().start();
     let storage = LogStorage::start_on_current_thread(opened.store, node.clone().recipient()).addr;
-    let parts = DeliveryParts {
+    let parts = DeliveryArgs {
         id: NodeId(1),
         metrics: Registry::new(NodeId(1)),
         replica,
         progress: watch::channel(ApplyProgress::default()).0,
-        lag: LAG.with(Arc::clone),
-        reads,
+        backlog_counters: LAG.with(Arc::clone),
+        log_reader,
         storage,
         snapshots,
         node: node.clone().recipient(),
-        failed: node.recipient(),
+        failure_recipient: node.recipient(),
         encoder: FrameEncoder::new(&Limits::default()),
-        first: LogIndex(1),
-        snapshot: LogId::ZERO,
-        last: LogIndex::ZERO,
+        first_index: LogIndex(1),
+        snapshot_last: LogId::ZERO,
+        last_index: LogIndex::ZERO,
         cursors: BTreeMap::new(),
     };
     Delivery::new(parts, Thread::SharedWithNode).start()
 }
 
-fn delivery() -> Addr<Delivery> {
+fn start_delivery() -> Addr<Delivery> {
     delivery_with_node(&FakeNode::default())
 }
 
 /// Creates a proposal without an id, and a request that resolves to the proposal's outcome.
-fn waiter(budget: &Arc<Budget>, timeout: Duration) -> (Proposal, Request<Caller, GetOutcome>) {
+fn pending_proposal(
+    budget: &Arc<Budget>,
+    timeout: Duration,
+) -> (Proposal, Request<ReplyActor, GetOutcome>) {
     let (reply, answer) = deferred_reply(crate::proposals::node_ended);
     let now = Instant::now();
-    let permit = budget.take(1).unwrap();
+    let permit = budget.try_reserve(1).unwrap();
     let waiter = Waiter::new(ReplyTo::Propose(answer), now, now + timeout, permit);
     let command = Bytes::from_static(b"x");
     let mut proposal = Proposal::new(LedgerRequest::Plain { command }, waiter);
-    proposal.copies = 1;
-    (proposal, Caller(Some(reply)).start().send(GetOutcome))
+    proposal.copy_count = 1;
+    (proposal, ReplyActor(Some(reply)).start().send(GetOutcome))
 }
 
-fn unknown(cause: UnknownCause) -> Outcome {
+fn unknown_outcome(cause: UnknownCause) -> Outcome {
     Err(ProposeError::Unknown { cause, id: None })
 }
 
-fn commit(term: u64, from: u64, through: u64) -> Commit {
+fn commit_of_range(term: u64, from: u64, through: u64) -> Commit {
     let mut data = Vec::new();
     let command = Bytes::from_static(b"x");
     LedgerRequest::Plain { command }.encode_into(0, &mut data);
@@ -149,7 +152,7 @@ fn commit(term: u64, from: u64, through: u64) -> Commit {
     }
 }
 
-fn apply(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
+fn apply_message(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
     ToDelivery::Apply(Apply::Commits(commits.into()))
 }
 
@@ -160,15 +163,15 @@ async fn wait_until(condition: impl Fn() -> bool) {
     }
 }
 
-fn add_appended(term: u64, first: u64, proposals: Vec<Proposal>) {
+fn add_appended_proposals(term: u64, first: u64, proposals: Vec<Proposal>) {
     LAG.with(Arc::clone).proposals.add(AppendedProposals {
-        first: LogIndex(first),
+        first_index: LogIndex(first),
         term: Term(term),
         proposals,
     });
 }
 
-fn index(outcome: Outcome) -> u64 {
+fn committed_index(outcome: Outcome) -> u64 {
     outcome.unwrap().index.0
 }
 
@@ -176,17 +179,21 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[actix::test]
 async fn each_proposal_gets_its_own_index() {
-    let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let [first, second, third] = [LONG_TIMEOUT; 3].map(|timeout| waiter(&budget, timeout));
-    add_appended(1, 2, vec![first.0, second.0]);
-    add_appended(1, 4, vec![third.0]);
+    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
+    let [first, second, third] =
+        [LONG_TIMEOUT; 3].map(|timeout| pending_proposal(&budget, timeout));
+    add_appended_proposals(1, 2, vec![first.0, second.0]);
+    add_appended_proposals(1, 4, vec![third.0]);
     delivery
-        .send(apply([commit(1, 1, 2), commit(1, 3, 4)]))
+        .send(apply_message([
+            commit_of_range(1, 1, 2),
+            commit_of_range(1, 3, 4),
+        ]))
         .await
         .unwrap();
-    assert_eq!(index(first.1.await.unwrap()), 2);
-    assert_eq!(index(second.1.await.unwrap()), 3);
-    assert_eq!(index(third.1.await.unwrap()), 4);
+    assert_eq!(committed_index(first.1.await.unwrap()), 2);
+    assert_eq!(committed_index(second.1.await.unwrap()), 3);
+    assert_eq!(committed_index(third.1.await.unwrap()), 4);
     assert_eq!(budget.count(), 0);
 }
 
@@ -194,15 +201,20 @@ async fn each_proposal_gets_its_own_index() {
 async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
     let node = FakeNode::default();
     let (delivery, budget) = (delivery_with_node(&node), Budget::new(9, 99));
-    let [first, second, third] = [LONG_TIMEOUT; 3].map(|timeout| waiter(&budget, timeout));
-    add_appended(1, 2, vec![first.0, second.0]);
-    add_appended(3, 3, vec![third.0]);
+    let [first, second, third] =
+        [LONG_TIMEOUT; 3].map(|timeout| pending_proposal(&budget, timeout));
+    add_appended_proposals(1, 2, vec![first.0, second.0]);
+    add_appended_proposals(3, 3, vec![third.0]);
     delivery
-        .send(apply([commit(1, 1, 1), commit(2, 2, 2), commit(3, 3, 3)]))
+        .send(apply_message([
+            commit_of_range(1, 1, 1),
+            commit_of_range(2, 2, 2),
+            commit_of_range(3, 3, 3),
+        ]))
         .await
         .unwrap();
-    assert_eq!(index(third.1.await.unwrap()), 3);
-    // The node decides whether to resend the other two proposals.
+    assert_eq!(committed_index(third.1.await.unwrap()), 3);
+    // The two superseded proposals are returned to the node, which decides whether to resend them.
     wait_until(|| node.0.lock().unwrap().len() == 2).await;
     let returned = std::mem::take(&mut *node.0.lock().unwrap());
     let superseded = |returned: &Returned| matches!(returned, Returned::Superseded(_));
@@ -213,49 +225,62 @@ async fn an_entry_of_another_term_supersedes_a_proposal_and_all_later_ones() {
 
 #[actix::test]
 async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
-    let (delivery, budget) = (delivery(), Budget::new(9, 99));
+    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
     let (first, second) = (
-        waiter(&budget, Duration::from_millis(1)),
-        waiter(&budget, LONG_TIMEOUT),
+        pending_proposal(&budget, Duration::from_millis(1)),
+        pending_proposal(&budget, LONG_TIMEOUT),
     );
-    add_appended(1, 1, vec![first.0, second.0]);
+    add_appended_proposals(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG_TIMEOUT / 2;
     let expired = LAG.with(|lag| lag.proposals.lock().take_expired(later));
     assert_eq!(expired.len(), 1);
-    delivery.do_send(apply([commit(1, 1, 2)]));
-    assert_eq!(index(second.1.await.unwrap()), 2);
+    delivery.do_send(apply_message([commit_of_range(1, 1, 2)]));
+    assert_eq!(committed_index(second.1.await.unwrap()), 2);
 }
 
 #[actix::test]
 async fn all_callers_are_answered_at_shutdown() {
-    let (delivery, budget) = (delivery(), Budget::new(9, 99));
-    let (proposal, answer) = waiter(&budget, LONG_TIMEOUT);
-    add_appended(1, 1, vec![proposal]);
-    delivery.send(Finish).await.unwrap();
-    assert_eq!(answer.await.unwrap(), unknown(UnknownCause::NodeEnded));
+    let (delivery, budget) = (start_delivery(), Budget::new(9, 99));
+    let (proposal, answer) = pending_proposal(&budget, LONG_TIMEOUT);
+    add_appended_proposals(1, 1, vec![proposal]);
+    delivery.send(StopDelivery).await.unwrap();
+    assert_eq!(
+        answer.await.unwrap(),
+        unknown_outcome(UnknownCause::NodeEnded)
+    );
     assert_eq!(budget.count(), 0);
 }
 
 #[actix::test]
 async fn a_refusal_is_not_final_while_another_copy_may_be_applied() {
     let budget = Budget::new(9, 99);
-    for (copies, settlement, is_known) in [
-        (1, Settlement::BeyondWindow { lowest_pending: 1 }, true),
-        (2, Settlement::BeyondWindow { lowest_pending: 1 }, false),
-        (2, Settlement::Cancelled { at: LogId::ZERO }, true),
+    for (copies, outcome, is_known) in [
+        (1, EntryOutcome::SequenceTooHigh { lowest_pending: 1 }, true),
+        (
+            2,
+            EntryOutcome::SequenceTooHigh { lowest_pending: 1 },
+            false,
+        ),
+        (
+            2,
+            EntryOutcome::Cancelled {
+                cancelled_at: LogId::ZERO,
+            },
+            true,
+        ),
     ] {
-        let (mut proposal, answer) = waiter(&budget, LONG_TIMEOUT);
-        proposal.copies = copies;
+        let (mut proposal, answer) = pending_proposal(&budget, LONG_TIMEOUT);
+        proposal.copy_count = copies;
         let at = LogId::ZERO;
-        proposal.answer(Ok(Settled { at, settlement }), Instant::now());
+        proposal.answer(Ok(Settled { at, outcome }), Instant::now());
         let answer = answer.await.unwrap().unwrap_err();
         assert_eq!(answer.is_certainly_not_applied(), is_known, "{answer}");
     }
 }
 
-/// A state machine that takes a millisecond for each command, or panics if `panics` is set.
+/// A state machine that takes a millisecond for each command, or panics if `should_panic` is set.
 struct SlowMachine {
-    panics: bool,
+    should_panic: bool,
 }
 
 impl StateMachine for SlowMachine {
@@ -263,7 +288,7 @@ impl StateMachine for SlowMachine {
     type Response = ();
 
     fn apply(&mut self, _: EntryContext, _: u8) -> Result<(), ApplyError> {
-        assert!(!self.panics, "intended panic");
+        assert!(!self.should_panic, "intended panic");
         std::thread::sleep(Duration::from_millis(1));
         Ok(())
     }
@@ -293,14 +318,16 @@ fn count_yields() -> Rc<Cell<usize>> {
 #[actix::test]
 async fn a_slow_state_machine_yields_to_other_tasks() {
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(SlowMachine { panics: false })));
+    let replica = Replica::new(Some(Box::new(SlowMachine {
+        should_panic: false,
+    })));
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
     let (budget, count_yields) = (Budget::new(1, 99), count_yields());
-    let (last, answer) = waiter(&budget, LONG_TIMEOUT);
-    add_appended(1, 100, vec![last]);
-    delivery.do_send(apply([commit(1, 1, 100)]));
-    assert_eq!(index(answer.await.unwrap()), 100);
-    // A turn ends after eight commands at most.
+    let (last, answer) = pending_proposal(&budget, LONG_TIMEOUT);
+    add_appended_proposals(1, 100, vec![last]);
+    delivery.do_send(apply_message([commit_of_range(1, 1, 100)]));
+    assert_eq!(committed_index(answer.await.unwrap()), 100);
+    // Each time slice applies at most eight commands, so 100 commands cause at least 12 yields.
     assert!(count_yields.get() >= 12, "{}", count_yields.get());
 }
 
@@ -315,46 +342,46 @@ fn slow_reads(
         ReadJob {
             timeout_starts_after_formation: false,
             consistency: crate::Consistency::Linearizable,
-            since: now,
+            requested_at: now,
             deadline: now + LONG_TIMEOUT,
             timeout_reason: crate::error::ReadTimeoutReason::NoLeader,
-            run: Box::new(move |replica| {
+            callback: Box::new(move |replica| {
                 replica.unwrap();
                 std::thread::sleep(Duration::from_millis(1));
                 *done.lock().unwrap() += 1;
             }),
-            _permit: budget.take(0).unwrap(),
+            _permit: budget.try_reserve(0).unwrap(),
         }
     };
     let jobs = (0..count).map(|_| job()).collect();
-    ToDelivery::Reads(ReadsReady::new(LogIndex::ZERO, None, jobs))
+    ToDelivery::Reads(ConfirmedReads::new(LogIndex::ZERO, None, jobs))
 }
 
 #[actix::test]
 async fn slow_reads_yield_to_other_tasks() {
-    const READS: usize = 100;
-    let (delivery, budget) = (delivery(), Budget::new(READS, usize::MAX));
+    const READ_COUNT: usize = 100;
+    let (delivery, budget) = (start_delivery(), Budget::new(READ_COUNT, usize::MAX));
     let done = Arc::new(Mutex::new(0));
-    delivery.do_send(slow_reads(READS / 2, &budget, &done));
-    delivery.do_send(slow_reads(READS / 2, &budget, &done));
-    delivery.send(apply([])).await.unwrap();
+    delivery.do_send(slow_reads(READ_COUNT / 2, &budget, &done));
+    delivery.do_send(slow_reads(READ_COUNT / 2, &budget, &done));
+    delivery.send(apply_message([])).await.unwrap();
     let before = *done.lock().unwrap();
-    assert!((1..READS / 2).contains(&before), "{before}");
-    wait_until(|| *done.lock().unwrap() == READS).await;
-    assert_eq!(*done.lock().unwrap(), READS);
+    assert!((1..READ_COUNT / 2).contains(&before), "{before}");
+    wait_until(|| *done.lock().unwrap() == READ_COUNT).await;
+    assert_eq!(*done.lock().unwrap(), READ_COUNT);
 }
 
 #[actix::test]
-async fn a_failed_state_cannot_be_read() {
-    const READS: usize = 100;
+async fn reads_stop_after_the_state_machine_panics() {
+    const READ_COUNT: usize = 100;
     let opened = MemoryDisk::new().open(Some(NodeId(1))).unwrap();
-    let replica = Replica::new(Some(Box::new(SlowMachine { panics: true })));
+    let replica = Replica::new(Some(Box::new(SlowMachine { should_panic: true })));
     let delivery = delivery_with_replica(&FakeNode::default(), opened, replica);
-    let budget = Budget::new(READS, usize::MAX);
+    let budget = Budget::new(READ_COUNT, usize::MAX);
     let done = Arc::new(Mutex::new(0));
-    delivery.do_send(slow_reads(READS, &budget, &done));
-    delivery.do_send(apply([commit(1, 1, 1)]));
+    delivery.do_send(slow_reads(READ_COUNT, &budget, &done));
+    delivery.do_send(apply_message([commit_of_range(1, 1, 1)]));
     wait_until(|| budget.count() == 0).await;
     let done = *done.lock().unwrap();
-    assert!(budget.count() == 0 && done < READS, "{done}");
+    assert!(budget.count() == 0 && done < READ_COUNT, "{done}");
 }

@@ -14,14 +14,15 @@ use crate::proposals::Proposal;
 /// blocked. No lock is held while application code runs.
 #[derive(Default)]
 pub(crate) struct SharedProposals {
-    /// Newly appended proposals. They have their own lock, so the node is not blocked while the applier sends answers.
-    added: Mutex<Vec<AppendedProposals>>,
+    /// Newly appended proposals that are not merged into `waiting` yet. They have their own lock, so the node is not
+    /// blocked while the applier sends answers.
+    newly_added: Mutex<Vec<AppendedProposals>>,
     waiting: Mutex<WaitingProposals>,
 }
 
 impl SharedProposals {
     pub(crate) fn add(&self, proposals: AppendedProposals) {
-        lock(&self.added).push(proposals);
+        lock(&self.newly_added).push(proposals);
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, WaitingProposals> {
@@ -36,9 +37,9 @@ impl SharedProposals {
         &self,
         mut waiting: MutexGuard<'w, WaitingProposals>,
     ) -> MutexGuard<'w, WaitingProposals> {
-        let added = std::mem::take(&mut *lock(&self.added));
+        let added = std::mem::take(&mut *lock(&self.newly_added));
         for added in added {
-            waiting.add(added.first, added.term, added.proposals);
+            waiting.add(added.first_index, added.term, added.proposals);
         }
         waiting
     }
@@ -52,7 +53,7 @@ pub(crate) struct WaitingProposals {
     next_deadline: Option<Instant>,
 }
 
-/// Proposals for consecutive entries of one term. The slot of an already answered proposal is `None`.
+/// The proposals for consecutive log entries of one term. A proposal that was already answered is replaced by `None`.
 struct ProposalRun {
     first: LogIndex,
     term: Term,
@@ -93,8 +94,8 @@ impl WaitingProposals {
         id: LogId,
         mut superseded: impl FnMut(Proposal),
     ) -> Option<Proposal> {
-        // The committed entry has a later term than the run's remaining entries, and its index is not higher than
-        // theirs. So those entries can never be committed.
+        // The committed entry has a later term than the entries of this group of proposals, and its index is not higher
+        // than theirs. So those entries can never be committed.
         while self.runs.front().is_some_and(|run| run.term < id.term)
             && let Some(run) = self.runs.pop_front()
         {

@@ -21,7 +21,7 @@ pub enum JoinError {
     /// [`lead`](crate::RaftActor::lead) to create the cluster.
     #[error("could not join a cluster within {} ms: {}", waited.as_millis(), format_answers(.asked))]
     TimedOut {
-        /// How long the node tried.
+        /// How long the node tried to join.
         waited: Duration,
         /// The addresses that were tried, each with the last answer or error.
         asked: Vec<(String, String)>,
@@ -45,9 +45,9 @@ pub enum JoinError {
          at another address"
     )]
     Expected {
-        /// The node that tried to connect to the member.
+        /// The node that tried to connect to the expected member at this address.
         from: NodeId,
-        /// The expected member.
+        /// The member that the existing cluster expects at this address.
         node: NodeId,
         /// The id of the existing cluster.
         cluster: ClusterId,
@@ -63,20 +63,20 @@ pub enum JoinError {
     },
 }
 
-/// The answer of a node that is itself waiting to join. The text must not change, because nodes of other versions
-/// compare it.
+/// The reply to a join request from a node that is itself waiting to join. The text must not change, because nodes of
+/// other versions compare it.
 pub(crate) const ANSWER_JOINING: &str = "this node is joining, and is in no cluster yet";
-/// The answer of a node that is about to create a cluster.
+/// The reply that a node sends to a join request while it is about to create a cluster.
 pub(crate) const ANSWER_ABOUT_TO_LEAD: &str = "this node is about to lead, and does not yet";
-/// The prefix of an answer that gives the leader's address.
-pub(crate) const ANSWER_LEADER_AT: &str = "the leader is at ";
+/// The prefix of a reply that redirects a join request to the leader's address.
+pub(crate) const LEADER_AT_PREFIX: &str = "the leader is at ";
 /// The advice that is added to the error message if all nodes are waiting to join.
 pub(crate) const NO_LEADER_ADVICE: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
                                them with `lead` instead of `join`";
 
 /// Whether at least one of the nodes that answered is waiting to join, and none knows a leader.
 pub(crate) fn all_wait_to_join(asked: &[(String, String)]) -> bool {
-    let knows = |what: &str| what == ANSWER_ABOUT_TO_LEAD || what.starts_with(ANSWER_LEADER_AT);
+    let knows = |what: &str| what == ANSWER_ABOUT_TO_LEAD || what.starts_with(LEADER_AT_PREFIX);
     asked.iter().any(|(_, what)| what == ANSWER_JOINING)
         && !asked.iter().any(|(_, what)| knows(what))
 }
@@ -106,7 +106,7 @@ mod tests {
             let (waited, asked) = (Duration::from_secs(1), asked.collect());
             JoinError::TimedOut { waited, asked }.to_string()
         };
-        let leads = format!("{ANSWER_LEADER_AT}b:1");
+        let leads = format!("{LEADER_AT_PREFIX}b:1");
         for (answers, has_advice) in [
             (&[ANSWER_JOINING, ANSWER_JOINING][..], true),
             (&[ANSWER_JOINING, "connection refused"], true),

@@ -7,7 +7,7 @@ use raft_core::membership::ChangeError;
 use raft_net::Refusal;
 
 use crate::NodeFailure;
-use crate::config::check::ids;
+use crate::config::check::format_ids;
 
 /// Why a membership or leadership request failed. These requests are idempotent, so you can always retry them. The
 /// only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can transfer the
@@ -54,7 +54,7 @@ pub enum MembershipError {
     /// [ready](crate::Health::ready) because it is behind. The old leader continues.
     #[error("node {to} did not take over the leadership in time")]
     NotTransferred {
-        /// The chosen node.
+        /// The node that was chosen to become the leader.
         to: NodeId,
     },
     /// No leader was found before the timeout. Nothing was changed.
@@ -81,15 +81,15 @@ pub enum MembershipError {
     Unreachable {
         /// The address that was tried.
         address: String,
-        /// The reason, for example the connection error.
+        /// Why the address could not be used, for example the connection error.
         why: String,
     },
     /// The leader refuses to add the node. At present, no request returns this error: the new node's own `join` call
     /// returns the reason.
     #[error("refused: {0}")]
     Refused(Box<Refusal>),
-    /// Too many of these requests are waiting. Each node accepts 64 from its own callers, and the leader 64 in total.
-    /// Try again later.
+    /// Too many membership or leadership requests are waiting. Each node accepts 64 from its own callers, and the
+    /// leader 64 in total. Try again later.
     #[error("too many requests are waiting for the leader: try again later")]
     Busy,
     /// The nodes run incompatible versions of this library. Upgrade all nodes before you change the members.
@@ -122,5 +122,5 @@ fn format_nodes(nodes: &[NodeId]) -> String {
     if nodes.is_empty() {
         return "none".to_owned();
     }
-    format!("nodes {}", ids(nodes))
+    format!("nodes {}", format_ids(nodes))
 }

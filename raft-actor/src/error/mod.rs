@@ -12,8 +12,8 @@ use raft_storage::{OpenError, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::config::check::ids;
-use crate::config::wording::Wording;
+use crate::config::check::format_ids;
+use crate::config::wording::SettingSyntax;
 use crate::{ApplyError, ConfigError, JoinError, ProposalId, SessionId};
 
 pub use membership::MembershipError;
@@ -45,7 +45,7 @@ pub enum StartError {
     Tls(#[from] TlsFileError),
     /// Other hosts can reach the address on which the node should listen, and TLS is not configured. Use
     /// [`Config::tls`](crate::Config::tls), or allow this with [`Config::insecure`](crate::Config::insecure).
-    #[error("{}", Wording::current().insecure(*.address))]
+    #[error("{}", SettingSyntax::current().insecure_address_error(*.address))]
     Insecure {
         /// The address on which the node would listen.
         address: std::net::SocketAddr,
@@ -61,7 +61,7 @@ pub enum StartError {
     #[error(
         "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: use the \
          original list",
-        ids(.stored), ids(.listed)
+        format_ids(.stored), format_ids(.listed)
     )]
     OtherPeers {
         /// The nodes with which the cluster was created.
@@ -92,9 +92,9 @@ pub enum StartError {
     /// loaded or does not match the log. The text is the reason.
     #[error("the state that the state machine stores itself cannot be used: {0}")]
     OwnDisk(String),
-    /// Never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
-    // Exists only without the feature `rocksdb`: applications with the feature match this enum exhaustively, and do not
-    // list this variant.
+    /// This variant is never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
+    // This variant exists only without the feature `rocksdb`, because applications with the feature match this enum
+    // exhaustively and do not list it.
     #[cfg(not(feature = "rocksdb"))]
     #[doc(hidden)]
     #[deprecated = "data folders no longer need the feature `rocksdb`: see `OpenError::NoRocksDb`"]
@@ -106,7 +106,7 @@ pub enum StartError {
 
 impl From<ListenError> for StartError {
     fn from(error: ListenError) -> Self {
-        Self::Listen(Wording::current().add_listen_advice(error))
+        Self::Listen(SettingSyntax::current().add_listen_advice(error))
     }
 }
 
@@ -240,7 +240,7 @@ impl ProposeError {
             | Self::SessionExpired(_)
             | Self::Done(_)
             | Self::ResponseForgotten { .. } => false,
-            Self::Refused { reason, .. } => !reason.is_after_apply(),
+            Self::Refused { reason, .. } => !reason.was_command_applied(),
             _ => true,
         }
     }
@@ -303,7 +303,7 @@ pub enum ReadTimeoutReason {
     /// No leader was known, or the leader had not answered yet.
     #[error("no leader is known")]
     NoLeader,
-    /// The leader did not hear from a majority of the voters, which must confirm that it still leads.
+    /// The leader received no response from a majority of the voters, which must confirm that it is still the leader.
     #[error("no majority confirmed the leader")]
     NotConfirmed,
     /// This node had not applied all entries that the read must see.
@@ -410,7 +410,7 @@ pub enum NodeFailure {
     /// started. It probably has the wrong data folder, id or list of peers.
     #[error("node {peer} and a majority of the cluster refuse this node: {refusal}")]
     Refused {
-        /// One of the nodes that refuse it.
+        /// One of the peers that refuse this node.
         peer: NodeId,
         /// The reason that `peer` gave.
         #[serde(with = "crate::serialized::refusal")]
@@ -434,16 +434,16 @@ pub enum NodeFailure {
          recover --help`"
     )]
     OldCopy {
-        /// A node that joined after the copy was made.
+        /// A node that joined the cluster after the data folder was copied.
         newer: NodeId,
     },
-    /// This node was removed from the cluster. To take part again, it must join with an empty data folder.
+    /// This node was removed from the cluster. To become a member again, it must join with an empty data folder.
     #[error(
         "this node was removed from the cluster{}: to use it again, let it `join` with an empty data folder",
         cluster.map(|cluster| format!(" {cluster}")).unwrap_or_default()
     )]
     Removed {
-        /// The cluster, if it is known.
+        /// The id of the cluster that removed this node, if it is known.
         cluster: Option<ClusterId>,
     },
     /// A bug in this library: its protocol implementation returned a response that was never requested. The string
@@ -514,10 +514,10 @@ pub enum NodeFailure {
     Diverged {
         /// The log index at which the states were compared.
         index: LogIndex,
-        /// The digest of all commands and responses up to this index, on this node.
+        /// This node's digest: a hash of all commands and responses up to `index`.
         #[serde(with = "crate::serialized::digest")]
         own: u128,
-        /// The same digest on a majority of the nodes.
+        /// The digest that a majority of the nodes has at `index`.
         #[serde(with = "crate::serialized::digest")]
         majority: u128,
     },

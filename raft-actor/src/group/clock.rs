@@ -7,19 +7,19 @@
 
 use std::time::Duration;
 
-/// Converts the time that has passed into ticks.
+/// Converts elapsed time into Raft ticks.
 #[derive(Debug)]
-pub(crate) struct Clock {
-    tick: Duration,
-    /// The maximum number of ticks per event. Any further ticks count as a pause, so that queued messages are handled
-    /// before an election timeout expires.
-    max_ticks: u32,
-    counted: Duration,
+pub(crate) struct TickClock {
+    tick_interval: Duration,
+    /// The maximum number of ticks that are passed to Raft for one event. Any further ticks count as a process pause,
+    /// so that queued messages are handled before an election timeout expires.
+    max_ticks_per_event: u32,
+    counted_until: Duration,
     /// When the protocol began to count ticks.
     began: Duration,
 }
 
-/// The ticks since the last event.
+/// The number of Raft ticks that have elapsed since the group handled its last event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ElapsedTicks {
     /// The ticks that advance the protocol's timers.
@@ -28,20 +28,25 @@ pub(crate) struct ElapsedTicks {
     pub(super) paused_ticks: u32,
 }
 
-impl Clock {
-    pub(crate) fn new(tick: Duration, max_ticks: u32, began: Duration, now: Duration) -> Self {
+impl TickClock {
+    pub(crate) fn new(
+        tick_interval: Duration,
+        max_ticks: u32,
+        began: Duration,
+        now: Duration,
+    ) -> Self {
         Self {
-            tick,
-            max_ticks,
-            counted: now,
+            tick_interval,
+            max_ticks_per_event: max_ticks,
+            counted_until: now,
             began,
         }
     }
 
     /// Starts counting ticks for the protocol. The time since the last tick is included, or leases would expire too
     /// late.
-    pub(crate) fn begin(&mut self) {
-        self.began = self.counted;
+    pub(crate) fn start(&mut self) {
+        self.began = self.counted_until;
     }
 
     pub(crate) fn began(&self) -> Duration {
@@ -50,11 +55,11 @@ impl Clock {
 
     /// Returns the ticks since the last call. Each tick is counted either as a normal tick or as a paused tick.
     pub(crate) fn elapsed_ticks(&mut self, now: Duration) -> ElapsedTicks {
-        let elapsed_ticks = now.saturating_sub(self.counted);
-        let all =
-            u32::try_from(elapsed_ticks.as_nanos() / self.tick.as_nanos()).unwrap_or(u32::MAX);
-        self.counted += self.tick * all;
-        let ticks = all.min(self.max_ticks);
+        let elapsed_ticks = now.saturating_sub(self.counted_until);
+        let all = u32::try_from(elapsed_ticks.as_nanos() / self.tick_interval.as_nanos())
+            .unwrap_or(u32::MAX);
+        self.counted_until += self.tick_interval * all;
+        let ticks = all.min(self.max_ticks_per_event);
         ElapsedTicks {
             ticks,
             paused_ticks: all - ticks,
@@ -69,7 +74,7 @@ mod tests {
     #[test]
     fn ticks_follow_the_clock_and_are_capped_after_a_pause() {
         let start = Duration::from_secs(1000);
-        let mut clock = Clock::new(Duration::from_millis(10), 10, start, start);
+        let mut clock = TickClock::new(Duration::from_millis(10), 10, start, start);
         let mut at = |ms| {
             let elapsed_ticks = clock.elapsed_ticks(start + Duration::from_millis(ms));
             (elapsed_ticks.ticks, elapsed_ticks.paused_ticks)

@@ -10,7 +10,7 @@ use crate::NodeFailure;
 use crate::group::ports::Ports;
 use crate::view::Link;
 use crate::view::Peer;
-use crate::view::departure::Departure;
+use crate::view::departure::PeerExitDetector;
 use crate::view::members::ConfigurationStatus;
 
 impl<P: Ports> Group<P> {
@@ -21,7 +21,7 @@ impl<P: Ports> Group<P> {
         }
         match event {
             PeerEvent::Connected { peer: id, hello } => {
-                self.disk_check.mark_verified_by(id);
+                self.disk_loss_check.mark_verified_by(id);
                 let Some(peer) = self.view.peers.get_mut(&id) else {
                     return;
                 };
@@ -29,8 +29,8 @@ impl<P: Ports> Group<P> {
                 peer.abilities = self.ports.abilities_of(id).unwrap_or_default();
                 peer.is_first_release = !peer.abilities.has(Abilities::VERSION_SWITCH);
                 (peer.refuses, peer.reports_removal) = (false, false);
-                peer.departure.on_connected();
-                self.report_to(id);
+                peer.exit_detector.on_connected();
+                self.send_report(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
                     forming.add_peer(id, hello.incarnation);
                     self.form_cluster();
@@ -43,12 +43,13 @@ impl<P: Ports> Group<P> {
             } => {
                 tracing::info!(%peer, "lost the connection to node {peer}: {reason}");
                 self.mark_disconnected(peer, reason.to_string());
-                self.router.connection_lost(peer, &self.view);
-                self.requests.connection_lost(peer, self.view.now.instant);
+                self.router.on_connection_lost(peer, &self.view);
+                self.leader_requests
+                    .on_connection_lost(peer, self.view.now.instant);
                 self.step(raft_core::Input::PeerUnreachable(peer));
-                self.update_departure(peer, |departure| departure.on_connection_lost(reset));
+                self.update_exit_evidence(peer, |departure| departure.on_connection_lost(reset));
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.end_if_disk_lost(peer, &refusal);
+                    self.fail_if_disk_lost_data(peer, &refusal);
                 }
             }
             PeerEvent::Unreachable {
@@ -56,34 +57,36 @@ impl<P: Ports> Group<P> {
                 refused,
                 reason,
             } => {
-                self.disk_check.stop_waiting_for(peer);
+                self.disk_loss_check.stop_waiting_for(peer);
                 self.mark_disconnected(peer, reason.to_string());
-                self.update_departure(peer, |departure| departure.on_dial_failed(refused));
+                self.update_exit_evidence(peer, |departure| departure.on_dial_failed(refused));
             }
             PeerEvent::Refused { peer, reason } => {
-                self.update_departure(peer, Departure::on_connected);
+                self.update_exit_evidence(peer, PeerExitDetector::on_connected);
                 self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
-                self.end_if_disk_lost(peer, &reason);
-                self.disk_check.stop_waiting_for(peer);
+                self.fail_if_disk_lost_data(peer, &reason);
+                self.disk_loss_check.stop_waiting_for(peer);
                 self.handle_refusal(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
-                // Answers that were sent on the peer's previous connection may have been lost.
+                // Resend the proposals that were forwarded to this peer, because answers on its previous connection may
+                // have been lost.
                 self.router.resend_forwarded(|to| to == peer);
-                self.add_if_provisional(peer);
-                // This node may be unable to connect to the peer, but must still understand the peer's reports.
+                self.add_provisional_peer(peer);
+                // Record the peer's abilities now: this node may be unable to connect to the peer, but must still
+                // decode the reports that the peer sends.
                 if let Some(known) = self.view.peers.get_mut(&peer) {
                     known.abilities = self.ports.abilities_of(peer).unwrap_or_default();
                 }
-                self.update_departure(peer, Departure::on_inbound_accepted);
+                self.update_exit_evidence(peer, PeerExitDetector::on_inbound_accepted);
             }
             PeerEvent::Closed { peer, reason } => {
-                self.update_departure(peer, Departure::on_inbound_closed);
+                self.update_exit_evidence(peer, PeerExitDetector::on_inbound_closed);
                 // The peer connected to this node and then refused it.
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.end_if_disk_lost(peer, &refusal);
+                    self.fail_if_disk_lost_data(peer, &refusal);
                 }
-                self.remove_if_provisional(peer);
+                self.remove_provisional_peer(peer);
             }
             PeerEvent::ListenerFailed { reason } => {
                 tracing::error!("the listener failed: {reason}");
@@ -93,14 +96,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Applies the connection event `happened` to the peer's [`Departure`]. If the peer's process has evidently ended,
-    /// the protocol does not need to wait for that peer.
-    fn update_departure(&mut self, id: NodeId, happened: impl FnOnce(&mut Departure)) {
+    /// Calls `happened` to record a connection event in the peer's [`PeerExitDetector`], the evidence that its process has
+    /// ended. If the evidence is sufficient, tells Raft not to wait for that peer.
+    fn update_exit_evidence(&mut self, id: NodeId, happened: impl FnOnce(&mut PeerExitDetector)) {
         let Some(peer) = self.view.peers.get_mut(&id) else {
             return;
         };
-        happened(&mut peer.departure);
-        if peer.departure.has_process_ended() && self.view.config.early_campaign {
+        happened(&mut peer.exit_detector);
+        if peer.exit_detector.has_process_ended() && self.view.config.early_campaign {
             tracing::debug!(peer = %id, "the process of node {id} has ended");
             self.step(raft_core::Input::PeerGone(id));
         }
@@ -146,7 +149,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         let majority = raft_core::quorum::majority(others + 1).min(others);
-        if self.depart_if_removed(&refusal) {
+        if self.stop_if_removed(&refusal) {
             return;
         }
         if is_permanent && !self.view.has_known_leader && refusing >= majority {
@@ -156,16 +159,17 @@ impl<P: Ports> Group<P> {
     }
 
     /// Starts to connect: to the configured nodes while the cluster forms, and then to the members.
-    pub(crate) fn begin_to_connect(&mut self) {
+    pub(crate) fn start_connecting(&mut self) {
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => {
-                for id in forming.waiting_for().collect::<Vec<_>>() {
+                for id in forming.missing_peers().collect::<Vec<_>>() {
                     self.connect_to(id, false);
                 }
             }
             _ => self.update_peers(),
         }
-        self.disk_check.begin(self.view.peers.keys().copied());
+        self.disk_loss_check
+            .add_pending_peers(self.view.peers.keys().copied());
     }
 
     /// The nodes to which this node should connect. `None` until Raft is running.
@@ -173,7 +177,7 @@ impl<P: Ports> Group<P> {
         let raft = self.view.raft()?;
         let mut all = raft.participants();
         if !raft.configuration().contains(self.view.id) {
-            all.extend(self.view.known_members.known.members());
+            all.extend(self.view.known_members.recorded.members());
         }
         all.remove(&self.view.id);
         Some(all)
@@ -189,10 +193,10 @@ impl<P: Ports> Group<P> {
             index,
             is_committed: index <= raft.commit(),
         };
-        let same = self.view.known_members.last_checked.replace(status) == Some(status);
-        let changed = std::mem::take(&mut self.view.known_members.changed) || !same;
-        // A former member receives entries until it has the entry that removes it. No event signals when that has
-        // happened.
+        let same = self.view.known_members.last_configuration.replace(status) == Some(status);
+        let changed = std::mem::take(&mut self.view.known_members.may_have_changed) || !same;
+        // A removed member stays connected until it has received the entry that removes it. No event signals that
+        // moment, so it is checked on every call.
         let members = || {
             self.view
                 .peers
@@ -212,7 +216,8 @@ impl<P: Ports> Group<P> {
         self.update_connections(&wanted);
     }
 
-    /// Connects to the `wanted` nodes, and disconnects from all others except provisional peers.
+    /// Connects to the `wanted` nodes, and disconnects from all others. Provisional peers (nodes that have connected
+    /// but are not in this node's log yet) stay connected.
     fn update_connections(&mut self, wanted: &BTreeSet<NodeId>) {
         let Some(raft) = self.view.raft() else {
             return;
@@ -221,7 +226,8 @@ impl<P: Ports> Group<P> {
         all.insert(self.view.id);
         let (mut known, highest) = self.view.known_members.known_members_of(raft, &all);
         for (id, known) in &mut known {
-            // The configuration no longer has the address of a former member.
+            // The membership no longer contains the address of a removed member, so take it from the existing
+            // connection.
             if known.address.is_empty()
                 && let Some(peer) = self.view.peers.get(id)
             {
@@ -246,7 +252,7 @@ impl<P: Ports> Group<P> {
                 None => self.connect_to(*id, false),
             }
         }
-        self.share_members();
+        self.send_peers_to_applier();
     }
 
     /// Starts to connect to a node.
@@ -263,14 +269,14 @@ impl<P: Ports> Group<P> {
             return;
         };
         self.ports.disconnect(id, &peer.link);
-        self.disk_check.stop_waiting_for(id);
+        self.disk_loss_check.stop_waiting_for(id);
         self.router.remove_peer(id);
-        self.router.connection_lost(id, &self.view);
+        self.router.on_connection_lost(id, &self.view);
         self.observer.metrics.forget_peer(id);
     }
 
     /// Tells the applier which nodes it can send answers to, and which are voters. Only the digests of voters count.
-    fn share_members(&mut self) {
+    fn send_peers_to_applier(&mut self) {
         let Some(members) = self.view.raft().map(Raft::configuration) else {
             return;
         };
@@ -278,26 +284,27 @@ impl<P: Ports> Group<P> {
         let links = self.view.peers.iter();
         let links = links.map(|(id, peer)| (*id, peer.link.clone())).collect();
         self.ports
-            .deliver(crate::delivery::ToDelivery::Peers { links, voters });
+            .deliver(crate::delivery::ToDelivery::PeersChanged { links, voters });
     }
 
-    /// Handles an incoming connection. If the connecting node is unknown, it is added as a provisional peer.
-    pub(crate) fn add_if_provisional(&mut self, id: NodeId) {
+    /// Handles an incoming connection. A node that is not yet known as a member is added as a provisional peer.
+    pub(crate) fn add_provisional_peer(&mut self, id: NodeId) {
         if self.view.peers.contains_key(&id) || self.view.raft().is_none() {
             return;
         }
-        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
+        if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             tracing::debug!(peer = %id, suppressed, "node {id} of this cluster is not in this node's log yet");
         }
         self.connect_to(id, true);
-        self.share_members();
+        self.send_peers_to_applier();
     }
 
-    /// Handles the end of an incoming connection. If the node was a provisional peer, it is removed.
-    pub(crate) fn remove_if_provisional(&mut self, id: NodeId) {
+    /// Handles the end of an incoming connection. The peer is removed if it is provisional, that is, not yet known as a
+    /// member.
+    pub(crate) fn remove_provisional_peer(&mut self, id: NodeId) {
         if self.view.peers.get(&id).is_some_and(|p| p.is_provisional) {
             self.disconnect_from(id);
-            self.share_members();
+            self.send_peers_to_applier();
         }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! The refused node ends at once, even if only one peer refuses it, because an acknowledgement is proof. Until then it
 //! has not voted or acknowledged anything, because it first lets all peers that it can reach check its disk
-//! ([`DiskCheck`]).
+//! ([`DiskLossCheck`]).
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -28,26 +28,26 @@ use crate::view::Lifecycle;
 /// Peers check the disk during the handshake. The node waits for them for at most the minimum election timeout, during
 /// which no election would begin anyway. So a slow or unreachable peer may notice a loss too late.
 #[derive(Debug)]
-pub(crate) struct DiskCheck {
+pub(crate) struct DiskLossCheck {
     pending_peers: BTreeSet<NodeId>,
-    until: Instant,
+    deadline: Instant,
     /// The peers that have checked this node's disk and found no loss. A peer checks each process of this node only
     /// once, so it cannot report a loss later.
     verified_by: BTreeSet<NodeId>,
 }
 
-impl DiskCheck {
+impl DiskLossCheck {
     /// Creates a check that waits for the peers for at most `timeout`, starting at `now`.
     pub(crate) fn new(timeout: Duration, now: Instant) -> Self {
         Self {
             pending_peers: BTreeSet::new(),
-            until: now + timeout,
+            deadline: now + timeout,
             verified_by: BTreeSet::new(),
         }
     }
 
-    /// Adds peers that must check the disk.
-    pub(crate) fn begin(&mut self, peers: impl Iterator<Item = NodeId>) {
+    /// Adds peers that must check whether this node's disk has lost acknowledged data.
+    pub(crate) fn add_pending_peers(&mut self, peers: impl Iterator<Item = NodeId>) {
         self.pending_peers.extend(peers);
     }
 
@@ -57,13 +57,13 @@ impl DiskCheck {
         self.stop_waiting_for(peer);
     }
 
-    /// Stops waiting for a peer that has found no loss or is unreachable.
+    /// Stops waiting for `peer` to check this node's disk, because the peer has found no data loss or is unreachable.
     pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
         self.pending_peers.remove(&peer);
     }
 
-    pub(crate) fn is_over(&mut self, now: Instant) -> bool {
-        if !self.pending_peers.is_empty() && now >= self.until {
+    pub(crate) fn is_finished(&mut self, now: Instant) -> bool {
+        if !self.pending_peers.is_empty() && now >= self.deadline {
             tracing::debug!(unasked = ?self.pending_peers, "taking part before all peers have answered");
             self.pending_peers.clear();
         }
@@ -72,21 +72,23 @@ impl DiskCheck {
 }
 
 impl<P: Ports> Group<P> {
-    /// Records what `frames` claim about their sender's disk. Returns whether the frames may be passed to the protocol.
-    pub(crate) fn accepts_messages(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
+    /// Records the term and index that `frames` imply are durable on their sender's disk. Returns whether the frames
+    /// may be passed to Raft.
+    pub(crate) fn admit_frames(&mut self, from: NodeId, starts: u64, frames: &[Frame]) -> bool {
         let claim = self
             .view
             .raft()
-            .and_then(|raft| greatest_claim(raft, from, frames));
-        let is_current = self.ports.witness(from, starts, claim);
+            .and_then(|raft| highest_durable_claim(raft, from, frames));
+        let is_current = self.ports.record_disk_claim(from, starts, claim);
         if !is_current {
             tracing::debug!(peer = %from, starts, "ignored messages of an earlier process of node {from}");
         }
-        is_current && self.disk_check.is_over(self.view.now.instant)
+        is_current && self.disk_loss_check.is_finished(self.view.now.instant)
     }
 
-    /// Records which of the peers' entries are committed. The peers must not lose those entries, even in a later term.
-    pub(crate) fn remember_committed(&self) {
+    /// Records the leader's commit index for the detection of disk loss. Peers must not lose committed entries that
+    /// they have acknowledged, even in a later term.
+    pub(crate) fn record_commit_index(&self) {
         if let Lifecycle::Running(raft) = &self.view.life
             && raft.role() == Role::Leader
         {
@@ -104,10 +106,10 @@ impl<P: Ports> Group<P> {
     }
 
     /// Stops this node if `peer` refuses it because this node's disk has lost acknowledged entries.
-    pub(crate) fn end_if_disk_lost(&mut self, peer: NodeId, refusal: &Refusal) {
+    pub(crate) fn fail_if_disk_lost_data(&mut self, peer: NodeId, refusal: &Refusal) {
         let disk = self.ports.local().disk_state();
-        // Any host that knows the cluster id can connect as a provisional peer, so a provisional peer's refusal must
-        // not stop this node.
+        // Only a member's refusal may stop this node, because any host that knows the cluster id can connect as a
+        // provisional peer (one that is not in this node's log).
         let is_member = self
             .view
             .peers
@@ -122,10 +124,12 @@ impl<P: Ports> Group<P> {
             && is_member
             && (*node, *found_term, *found) == (self.view.id, disk.term, disk.last)
         {
-            if self.disk_check.verified_by.contains(&peer) {
+            if self.disk_loss_check.verified_by.contains(&peer) {
                 // This peer has already checked the disk and found no loss. If its refusal counted now, one member
                 // could stop every other node at any time.
-                return self.refused.refusal(peer, refusal, self.view.now.instant);
+                return self
+                    .refusals
+                    .on_refusal(peer, refusal, self.view.now.instant);
             }
             let refusal = Box::new(refusal.clone());
             self.fail(NodeFailure::LostAcknowledged { peer, refusal });
@@ -133,10 +137,12 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// The greatest claim about the disk of `from` in `frames`. Every message that is sent only after a sync claims its
-/// term. An index counts only for the leader of this term, which can compare it with its own log. A message that the
-/// protocol would refuse claims nothing: recording a false claim would exclude its sender forever.
-fn greatest_claim(raft: &Raft, from: NodeId, frames: &[Frame]) -> Option<Claim> {
+/// Returns the highest term and index that `frames` imply are durable on the disk of `from`.
+///
+/// Every message that is sent only after a sync implies that its term is durable. An index counts only on the leader of
+/// that term, which can compare it with its own log. Invalid messages are ignored, because recording a false value
+/// would exclude their sender forever.
+fn highest_durable_claim(raft: &Raft, from: NodeId, frames: &[Frame]) -> Option<Claim> {
     let leads = raft.role() == Role::Leader;
     let claim = |frame: &Frame| {
         let Frame::Raft(message @ Message::Durable(_)) = frame else {

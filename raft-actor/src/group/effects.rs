@@ -4,7 +4,7 @@
 //! - [`Group::step`] is the only caller of [`Raft::step`].
 //! - Effects are carried out at once, so that entries are on their way to the followers before this node's own disk
 //!   writes them.
-//! - At the end of a turn the order is fixed: writes, committed entries, and then the commit index for idle followers.
+//! - After each event, the order is fixed: writes, committed entries, and then the commit index for idle followers.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ use raft_storage::ReadEntries;
 use crate::NodeFailure;
 use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task, ToDelivery, Wake};
+use crate::group::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::proposals::Proposed;
-use crate::serving::Report;
-use crate::upgrade::has_switch;
+use crate::serving::StatusReport;
+use crate::upgrade::has_version_switch;
 use crate::view::Lifecycle;
 use crate::view::Urgency;
 use crate::view::log_clock::LogTime;
@@ -55,23 +55,24 @@ impl<P: Ports> Group<P> {
                     self.snapshots
                         .track_write(&persist, self.backlog.applied_bytes());
                     self.update_view_for_write(&persist);
-                    self.turn.writes.push(persist);
+                    self.outbox.writes.push(persist);
                 }
-                // No caller waits for this message.
+                // A commit index notification can be delayed, because no caller waits for it.
                 Effect::Send {
                     to,
                     message: message @ OpenMessage::CommitAdvanced(_),
-                } => self.turn.held_back.push((to, message)),
+                } => self.outbox.delayed.push((to, message)),
                 Effect::Send { to, message } => {
                     match &message {
-                        OpenMessage::AppendEntries(append) => self.drop_covered_by(to, append),
-                        // A caller waits for this read, and may need the commit index that was held back.
-                        OpenMessage::ReadIndexResponse(_) => self.send_held_back(to),
+                        OpenMessage::AppendEntries(append) => self.drop_redundant(to, append),
+                        // A caller waits for this read and may need the latest commit index, so send any delayed commit
+                        // index notification first.
+                        OpenMessage::ReadIndexResponse(_) => self.send_delayed(to),
                         _ => {}
                     }
                     self.send(to, message.into());
                 }
-                Effect::Commit(commit) => self.committed(commit),
+                Effect::Commit(commit) => self.handle_commit(commit),
                 Effect::Read {
                     request,
                     from,
@@ -83,10 +84,14 @@ impl<P: Ports> Group<P> {
                         through,
                         bytes_max,
                     };
-                    self.ports.start(Task::Read(Some(request), read));
+                    self.ports.start(Task::ReadLog(Some(request), read));
                 }
                 Effect::Appended { first, term, count } if is_request => {
-                    proposed = Some(Proposed::Appended { first, term, count });
+                    proposed = Some(Proposed::Appended {
+                        first_index: first,
+                        term,
+                        entry_count: count,
+                    });
                 }
                 Effect::Rejected(rejection) if is_request => {
                     proposed = Some(Proposed::Rejected(rejection));
@@ -97,31 +102,34 @@ impl<P: Ports> Group<P> {
                     } else {
                         tracing::info!("the cluster is now: {configuration}");
                     }
-                    self.view.known_members.changed = true;
+                    self.view.known_members.may_have_changed = true;
                 }
                 Effect::SteppedDown(why) => self.log_step_down(why),
                 Effect::RoleChanged { role, term, leader } => {
                     elected = role == Role::Leader;
                     self.on_role_changed(role, term, leader);
                 }
-                // A step that ignores a message has no other effects.
+                // When Raft ignores a message, that step produces no other effects.
                 Effect::Ignored { from, reason } => {
                     accepted_from = None;
-                    self.refused.message(from, reason, self.view.now.instant);
+                    self.refusals
+                        .on_invalid(from, reason, self.view.now.instant);
                 }
                 Effect::Halt(violation) => self.fail(violation.into()),
                 Effect::Appended { .. } | Effect::Rejected(_) => {
                     self.fail(NodeFailure::NotAsked("the outcome of a request"));
                 }
-                Effect::ReadReady(ready) => self.read_ready(ready),
-                Effect::ReadFailed { reads, reason } => self.pending_reads.failed(reads, &reason),
+                Effect::ReadReady(ready) => self.on_read_ready(ready),
+                Effect::ReadFailed { reads, reason } => {
+                    self.pending_reads.on_failed(reads, &reason)
+                }
                 Effect::TransferEnded { to } => self.on_transfer_ended(to),
                 Effect::SendSnapshot { to, message } => self.send_snapshot(to, message),
-                Effect::Restore(meta) => self.turn.applies.push(Apply::Restore(meta)),
+                Effect::Restore(meta) => self.outbox.applies.push(Apply::Restore(meta)),
             }
         }
         if let Some(from) = accepted_from.filter(|from| self.view.peers.contains_key(from)) {
-            self.observer.metrics.message_accepted(from);
+            self.observer.metrics.count_accepted_message(from);
         }
         if elected {
             self.check_versions();
@@ -130,7 +138,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Handles a frame from a peer.
-    pub(crate) fn receive(&mut self, from: NodeId, frame: Frame) {
+    pub(crate) fn handle_frame(&mut self, from: NodeId, frame: Frame) {
         match frame {
             Frame::Raft(Message::Open(OpenMessage::PreVote(vote)))
                 if self.ignores_pre_vote(from, &vote) => {}
@@ -143,13 +151,13 @@ impl<P: Ports> Group<P> {
                 self.step(Input::Received(envelope));
             }
             Frame::Forward(proposals) => self.receive_forwarded(from, proposals),
-            Frame::Answers(answers) => self.router.answered(from, answers, &self.view),
+            Frame::Answers(answers) => self.router.on_leader_answers(from, answers, &self.view),
             Frame::Digest {
                 index,
                 digest,
                 announced,
             } => self.forward_digest(from, index, digest, announced),
-            Frame::Manage { request, data } => match Report::decode(&data) {
+            Frame::Manage { request, data } => match StatusReport::decode(&data) {
                 Some(report) => self.handle_report(from, report),
                 None => self.handle_request_frame(from, request, &data),
             },
@@ -163,7 +171,7 @@ impl<P: Ports> Group<P> {
     fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
         if (!announced || self.view.leader() == Some(from))
             && let Some(peer) = self.view.peers.get(&from)
-            && let Ok(permit) = Arc::clone(&peer.digests).try_acquire_owned()
+            && let Ok(permit) = Arc::clone(&peer.digest_permits).try_acquire_owned()
         {
             self.ports.deliver(ToDelivery::Digest(PeerDigest {
                 from,
@@ -175,26 +183,27 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Drops a held-back commit index message if `append` carries the same commit index or a higher one.
-    fn drop_covered_by(&mut self, peer: NodeId, append: &AppendEntries) {
-        self.turn.held_back.retain(|(to, message)| {
+    /// Drops the delayed commit index notification for `peer` if `append` carries the same commit index or a higher
+    /// one.
+    fn drop_redundant(&mut self, peer: NodeId, append: &AppendEntries) {
+        self.outbox.delayed.retain(|(to, message)| {
             let covered = matches!(message, OpenMessage::CommitAdvanced(notice)
                 if (notice.term, notice.commit) <= (append.term, append.commit));
             *to != peer || !covered
         });
     }
 
-    /// Sends the messages for this peer that were held back.
-    fn send_held_back(&mut self, peer: NodeId) {
-        let left = self.turn.held_back.extract_if(.., |(to, _)| *to == peer);
+    /// Sends the commit index notifications for `peer` that were delayed.
+    fn send_delayed(&mut self, peer: NodeId) {
+        let left = self.outbox.delayed.extract_if(.., |(to, _)| *to == peer);
         for (to, message) in left.collect::<Vec<_>>() {
             self.send(to, message.into());
         }
     }
 
-    /// Whether this node leads and is not about to leave.
-    pub(crate) fn stays_leader(&self) -> bool {
-        self.view.leads() && !self.leaving.is_requested()
+    /// Whether this node is the leader and has not been asked to leave the cluster.
+    pub(crate) fn will_remain_leader(&self) -> bool {
+        self.view.leads() && !self.leave_state.is_requested()
     }
 
     /// Sends a Raft message. The message may be lost, which Raft tolerates.
@@ -202,20 +211,20 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get(&to).filter(|peer| peer.connected) else {
             return;
         };
-        if peer.is_first_release && has_switch(&message) {
+        if peer.is_first_release && has_version_switch(&message) {
             return self.disconnect_old_peer(to);
         }
-        // Replicating entries to a follower takes more work than writing them locally, so the first entries of a turn
-        // are sent immediately. Later entries in the same turn are batched.
+        // Replicating entries to a follower takes more work than writing them locally, so the first entries that an
+        // event produces are sent immediately. Later entries from the same event are batched.
         let is_first = matches!(message, Message::Open(OpenMessage::AppendEntries(_)))
-            && !self.turn.sent_entries_to.contains(&to);
+            && !self.outbox.sent_entries_to.contains(&to);
         let urgency = if is_first {
-            self.turn.sent_entries_to.push(to);
-            Urgency::Now
+            self.outbox.sent_entries_to.push(to);
+            Urgency::Immediate
         } else {
-            Urgency::Gathered
+            Urgency::Batched
         };
-        // The connection counts dropped frames itself.
+        // A send error is ignored here, because the connection itself counts the frames that it drops.
         let _ = self.ports.send(&peer.link, Frame::Raft(message), urgency);
     }
 
@@ -224,16 +233,18 @@ impl<P: Ports> Group<P> {
         self.view.leads() && self.backlog.is_full(self.ports.applied().index)
     }
 
-    /// The log time for new entries.
+    /// Returns the log time (the cluster's replicated clock) in milliseconds, which is the timestamp for new entries.
     pub(crate) fn log_time_ms(&mut self) -> u64 {
         let (clock, now) = (&mut self.view.log_clock, self.view.now.instant);
-        // The last entries that an older release wrote can have a lower log time than the entries before them.
-        let (term, ms) = (clock.read(now).term, self.ports.applied().time_ms);
-        clock.correct(LogTime { term, ms }, false, now);
+        // Advance the clock to the applied log time, because the last entries that an older release wrote can have
+        // lower timestamps than the entries before them.
+        let (term, ms) = (clock.read(now).term, self.ports.applied().log_time_ms);
+        clock.adjust(LogTime { term, ms }, false, now);
         clock.read(now).ms
     }
 
-    /// Updates what the view knows about the log.
+    /// Updates the group's shared state for a log write: records a truncation, and adjusts the log clock to the
+    /// timestamps of the new entries.
     fn update_view_for_write(&mut self, write: &Persist) {
         let view = &mut self.view;
         let replaced = write.snapshot.as_ref().filter(|new| new.replaces_log);
@@ -241,16 +252,17 @@ impl<P: Ports> Group<P> {
         if let Some(first) = write.truncate_from.or(replaced) {
             view.serving.on_truncated(first);
         }
-        // The entries may be old, so they set a follower's log clock back only if the leader sends no reports.
-        if let Some(time) = view.log_clock.written(write)
+        // The timestamps of the entries may be old, so they can move a follower's log clock backwards only if the
+        // leader does not report its log time directly.
+        if let Some(time) = view.log_clock.track_write(write)
             && let Some(leader) = view.leader().and_then(|id| view.peers.get(&id))
         {
             let exact = !leader.reports();
-            view.log_clock.correct(time, exact, view.now.instant);
+            view.log_clock.adjust(time, exact, view.now.instant);
         }
     }
 
-    fn committed(&mut self, mut commit: Commit) {
+    fn handle_commit(&mut self, mut commit: Commit) {
         if self.view.cluster.is_none() {
             match commit.entries.first() {
                 Some(entry) if entry.id.index == LogIndex(1) => {
@@ -260,7 +272,7 @@ impl<P: Ports> Group<P> {
             }
         }
         self.backlog.add(&mut commit);
-        self.turn.commit(commit);
+        self.outbox.add_commit(commit);
     }
 
     /// Logs why this node is no longer the leader. An election or a removal is normal; other reasons need an operator's
@@ -277,7 +289,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn on_role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>) {
-        // The span of this turn still has the old term and role.
+        // Replace the tracing span first, because the current one still has the old term and role.
         self.renew_span(term, role);
         self.span().in_scope(|| match leader {
             Some(leader) if leader == self.view.id => tracing::info!("this node leads"),
@@ -285,17 +297,18 @@ impl<P: Ports> Group<P> {
             None => tracing::info!("no leader is known"),
         });
         self.view.has_known_leader |= leader.is_some();
-        let leads = leader == Some(self.view.id);
+        let is_leader = leader == Some(self.view.id);
         let now = self.view.now.instant;
-        self.view.leads_since = leads.then_some(now);
+        self.view.leader_since = is_leader.then_some(now);
         let clock = &mut self.view.log_clock;
-        clock.leader_changed(leader.is_some(), leads.then_some(term), now);
+        clock.on_leader_changed(leader.is_some(), is_leader.then_some(term), now);
         if matches!(self.view.life, Lifecycle::Running(_)) {
-            self.ports.deliver(ToDelivery::LeadershipChanged { leads });
+            self.ports
+                .deliver(ToDelivery::LeadershipChanged { is_leader });
         }
-        self.router.leader_changed(leader);
+        self.router.on_leader_changed(leader);
         if leader.is_some() {
-            self.ports.wake(Wake::Proposals);
+            self.ports.wake(WakeReason::Proposals);
         }
     }
 }

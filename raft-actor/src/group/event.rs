@@ -1,4 +1,4 @@
-//! Everything that can happen to a [`Group`](crate::group::Group).
+//! The events that a [`Group`](crate::group::Group) handles.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use raft_net::{
 use raft_storage::{SnapshotInfo, StorageError};
 
 use crate::delivery::FromDelivery;
-use crate::group::ports::AfterRecord;
+use crate::group::ports::AfterMetadataWrite;
 use crate::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
 use crate::membership::leaving::LeaveResult;
 use crate::membership::requests::{Op, Requester};
@@ -23,10 +23,10 @@ use crate::{Invite, Leave, MembershipError, NodeFailure, ProposeError, SessionId
 pub(crate) enum Event {
     /// The node has started. This is always the first event.
     Started,
-    /// Sent about every [`TICK`](crate::config::TICK).
+    /// A periodic timer event, sent about once per [`TICK`](crate::config::TICK).
     Tick,
 
-    // From the network.
+    // The following events come from the network.
     /// Frames have arrived from a peer.
     FramesReceived(Inbound),
     /// A connection to a peer was established, refused or lost.
@@ -40,13 +40,13 @@ pub(crate) enum Event {
     /// A node that may not be a peer has sent a request, for example to join the cluster.
     InquiryReceived(Inquiry),
 
-    // From the disk.
+    // The following events come from the disk.
     /// A write has become durable, or has failed.
     WriteCompleted,
-    /// The result of [`Task::Read`](crate::group::ports::Task::Read).
+    /// The result of [`Task::ReadLog`](crate::group::ports::Task::ReadLog).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
     /// The result of writing the cluster id or the members to disk, and what to do next.
-    MetadataWritten(AfterRecord, Result<(), StorageError>),
+    MetadataWritten(AfterMetadataWrite, Result<(), StorageError>),
     /// The result of writing a snapshot of this node's state to a file.
     SnapshotWritten {
         meta: SnapshotMeta,
@@ -54,13 +54,13 @@ pub(crate) enum Event {
         took: Duration,
     },
 
-    // From the thread that applies commands.
+    // The following events come from the thread that applies commands.
     /// The applier has sent proposals, reads or a snapshot to the group.
     FromApplier(FromDelivery),
     /// The result of opening the node's own session, which is used for proposals that have no session.
     OwnSessionOpened(Result<SessionId, ProposeError>),
 
-    // From the application.
+    // The following events come from the application.
     /// New proposals are waiting in the proposal queue.
     ProposalsQueued,
     /// The timer that holds back proposals to form a larger batch has expired.
@@ -82,12 +82,12 @@ pub(crate) enum Event {
     /// The application is waiting for this node to stop. The reply says whether the node failed.
     WaitForEnd(Reply<Result<(), NodeFailure>>),
 
-    // The results of other tasks.
+    // The following events carry the results of other background tasks.
     /// The result of checking whether a joining node can be reached at its address.
     ReachabilityChecked {
         request: JoinRequest,
         certificate: Option<PeerCertificate>,
-        found: Reachability,
+        reachability: Reachability,
     },
     /// The ids and addresses of the cluster's nodes, as reported by one of them.
     NodesFound(Vec<(u64, String)>),
@@ -99,8 +99,8 @@ pub(crate) enum Event {
     },
     /// The listener has reported how many connections and frames it has refused.
     ListenerStats(ListenerStats),
-    /// Another part of the node has failed, so the whole node must stop.
-    PartFailed(NodeFailure),
-    /// All parts of the node have stopped.
-    PartsClosed(Result<(), NodeFailure>),
+    /// Another component of the node has failed, so the whole node must stop.
+    ComponentFailed(NodeFailure),
+    /// All components of the node have stopped.
+    ComponentsClosed(Result<(), NodeFailure>),
 }

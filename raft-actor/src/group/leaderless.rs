@@ -12,7 +12,7 @@ use raft_core::quorum::majority;
 
 use crate::view::{GroupView, Lifecycle, Link, Peer};
 
-/// A missing leader is logged after this time. Elections usually take less.
+/// How long a node must be without a leader before it logs that fact. Elections usually take less time.
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(5);
 /// The interval between log lines while the leader is still missing.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ pub struct MissingLeader {
 pub struct MissingVoter {
     /// The id of the voter.
     pub id: NodeId,
-    /// The address that was tried last.
+    /// The address at which this node last tried to reach the voter.
     pub address: String,
     /// How long the voter has been missing. The time before the start of this node does not count.
     pub lasted: Duration,
@@ -95,7 +95,8 @@ impl fmt::Display for MissingLeader {
             write!(f, "{comma} node {id} at {address} for {seconds} s ({why})")?;
         }
         if !self.refused_by.is_empty() {
-            // Running the recovery command on this node would make it the leader of a second cluster.
+            // The other nodes refuse this node, so running the recovery command here would make it the leader of a
+            // second cluster.
             let ids: Vec<_> = self.refused_by.iter().map(NodeId::to_string).collect();
             write!(
                 f,
@@ -119,16 +120,16 @@ impl fmt::Display for MissingLeader {
 
 /// Measures how long a node has had no leader, and no connection to other voters.
 #[derive(Debug, Default)]
-pub(crate) struct Watchdog {
+pub(crate) struct LeaderlessMonitor {
     /// When the current period without a leader began. `None` if the node has a leader.
     leaderless_since: Option<Instant>,
-    /// When the missing leader is logged next.
-    next_log: Option<Instant>,
+    /// When to write the next log line about the missing leader.
+    next_log_at: Option<Instant>,
     /// The missing voters, and when each of them was first missing.
-    missing: BTreeMap<NodeId, Instant>,
+    missing_voters: BTreeMap<NodeId, Instant>,
 }
 
-impl Watchdog {
+impl LeaderlessMonitor {
     /// Returns why there is no leader, or `None` if there is one. Logs the reason if the leader stays missing. `folder`
     /// is this node's data folder, if it has one.
     pub(crate) fn check<L: Link>(
@@ -154,9 +155,9 @@ impl Watchdog {
             *id != view.id && !peer.is_some_and(answers)
         };
         let missing: BTreeSet<_> = voters.iter().copied().filter(is_missing).collect();
-        self.set_missing(&missing, now);
+        self.set_missing_voters(&missing, now);
         if raft.leader().is_some() || voters.is_empty() {
-            (self.leaderless_since, self.next_log) = (None, None);
+            (self.leaderless_since, self.next_log_at) = (None, None);
             return None;
         }
         let since = *self.leaderless_since.get_or_insert(now);
@@ -168,7 +169,7 @@ impl Watchdog {
         let refused_by: Vec<_> = missing.iter().copied().filter(refuses).collect();
         let may_recover = is_quorum_lost && refused_by.is_empty();
         let folder = folder.filter(|_| may_recover);
-        let missing = self.missing.iter();
+        let missing = self.missing_voters.iter();
         let missing = missing.map(|(id, since)| MissingVoter {
             id: *id,
             address: peer_addresses(*id).into_iter().next().unwrap_or_default(),
@@ -186,25 +187,25 @@ impl Watchdog {
             recover: folder.map(|folder| recovery_command(folder, &left)),
             refused_by,
         };
-        if self.is_due(since, now) {
+        if self.should_log(since, now) {
             tracing::warn!("{explained}");
         }
         Some(explained)
     }
 
     /// Records which voters are missing now.
-    fn set_missing(&mut self, missing: &BTreeSet<NodeId>, now: Instant) {
-        self.missing.retain(|id, _| missing.contains(id));
+    fn set_missing_voters(&mut self, missing: &BTreeSet<NodeId>, now: Instant) {
+        self.missing_voters.retain(|id, _| missing.contains(id));
         for id in missing {
-            self.missing.entry(*id).or_insert(now);
+            self.missing_voters.entry(*id).or_insert(now);
         }
     }
 
     /// Whether it is time to log the missing leader. `since` is when the leader went missing.
-    fn is_due(&mut self, since: Instant, now: Instant) -> bool {
-        let is_due = now >= self.next_log.unwrap_or(since + FIRST_LOG_DELAY);
+    fn should_log(&mut self, since: Instant, now: Instant) -> bool {
+        let is_due = now >= self.next_log_at.unwrap_or(since + FIRST_LOG_DELAY);
         if is_due {
-            self.next_log = Some(now + LOG_INTERVAL);
+            self.next_log_at = Some(now + LOG_INTERVAL);
         }
         is_due
     }
@@ -220,7 +221,7 @@ fn is_quorum_lost(configuration: &Configuration, missing: &BTreeSet<NodeId>) -> 
     })
 }
 
-/// The shell command that lets the nodes in `left` continue without the others.
+/// Returns the shell command that lets the remaining nodes, listed in `left`, continue without the missing ones.
 fn recovery_command(folder: &Path, left: &[NodeId]) -> String {
     let folder = folder.display().to_string();
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "/._-+:@%".contains(char);
@@ -238,12 +239,12 @@ mod tests {
 
     use super::*;
 
-    fn set(ids: &[u64]) -> BTreeSet<NodeId> {
+    fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
     }
 
     #[test]
-    fn a_quorum_is_lost_with_half_of_the_voters() {
+    fn a_quorum_is_lost_when_half_of_the_voters_are_missing() {
         for (voters, missing, lost) in [
             (1, &[1][..], true),
             (2, &[2], true),
@@ -254,7 +255,7 @@ mod tests {
         ] {
             let configuration = Configuration::of((1..=voters).map(NodeId));
             assert_eq!(
-                is_quorum_lost(&configuration, &set(missing)),
+                is_quorum_lost(&configuration, &node_set(missing)),
                 lost,
                 "{voters} {missing:?}"
             );
@@ -262,8 +263,8 @@ mod tests {
         // In a joint configuration, each half needs its own majority.
         let steps = [2, 3].map(|id| MemberChange::AddVoter(NodeId(id))).to_vec();
         let joint = apply(&Configuration::of([NodeId(1)]), &Change::Auto(steps)).unwrap();
-        assert!(!is_quorum_lost(&joint, &set(&[3])));
-        assert!(is_quorum_lost(&joint, &set(&[1])));
+        assert!(!is_quorum_lost(&joint, &node_set(&[3])));
+        assert!(is_quorum_lost(&joint, &node_set(&[1])));
     }
 
     #[test]
@@ -317,16 +318,16 @@ mod tests {
 
     #[test]
     fn a_missing_leader_is_logged_after_a_while_and_then_each_minute() {
-        let (mut watchdog, begin) = (Watchdog::default(), Instant::now());
+        let (mut watchdog, begin) = (LeaderlessMonitor::default(), Instant::now());
         let due = [0, 4, 5, 6, 64, 65].map(|seconds| {
             let now = begin + Duration::from_secs(seconds);
-            watchdog.is_due(begin, now)
+            watchdog.should_log(begin, now)
         });
         assert_eq!(due, [false, false, true, false, false, true]);
-        watchdog.set_missing(&set(&[2, 3]), begin);
+        watchdog.set_missing_voters(&node_set(&[2, 3]), begin);
         let later = begin + FIRST_LOG_DELAY;
-        watchdog.set_missing(&set(&[2, 4]), later);
-        let missing: Vec<_> = watchdog.missing.into_iter().collect();
+        watchdog.set_missing_voters(&node_set(&[2, 4]), later);
+        let missing: Vec<_> = watchdog.missing_voters.into_iter().collect();
         assert_eq!(missing, [(NodeId(2), begin), (NodeId(4), later)]);
     }
 }

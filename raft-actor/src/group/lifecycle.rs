@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_core::Input;
 
 use crate::group::ports::{Ports, Task};
-use crate::group::{Ending as NodeEnding, Group};
+use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
 use crate::view::Lifecycle;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
@@ -20,66 +20,70 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The callers that are waiting for the node to stop.
 #[derive(Default)]
-pub(crate) struct EndCallers {
-    pub(super) node: Vec<Reply<NodeEnding>>,
-    /// The callers that also wait until all parts of the node have stopped.
-    pub(super) parts: Vec<Reply<NodeEnding>>,
+pub(crate) struct StopWaiters {
+    pub(super) waiting_for_node: Vec<Reply<NodeEnding>>,
+    /// The callers that wait until all components of the node have stopped as well.
+    pub(super) components: Vec<Reply<NodeEnding>>,
 }
 
 fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {
     for caller in callers.drain(..) {
-        caller.give(result.clone());
+        caller.send(result.clone());
     }
 }
 
 impl<P: Ports> Group<P> {
-    /// Ends the node if one of its parts has stopped by itself, for example because of a panic.
-    pub(crate) fn check_parts(&mut self) {
-        self.drain();
+    /// Fails the node if one of its components has stopped unexpectedly, for example because of a panic.
+    pub(crate) fn check_components(&mut self) {
+        self.advance_shutdown();
         if let Lifecycle::Failed {
-            since,
+            failed_at,
             is_reported: false,
             ..
         } = self.view.life
-            && self.view.now.instant >= since + STORE_CLOSE_TIMEOUT
+            && self.view.now.instant >= failed_at + STORE_CLOSE_TIMEOUT
         {
             self.report_failure();
         }
         if !self.view.life.has_ended()
-            && let Some(part) = self.ports.stopped_part()
+            && let Some(part) = self.ports.stopped_component()
         {
             self.fail(NodeFailure::PartStopped(part));
         }
     }
 
-    /// Continues a shutdown: first, earlier proposals have time to be committed, and then the leadership is
-    /// transferred.
-    fn drain(&mut self) {
+    /// Advances a shutdown that is in progress: first waits for earlier proposals to be committed, and then transfers
+    /// the leadership.
+    fn advance_shutdown(&mut self) {
         let Lifecycle::Draining {
-            until, hands_over, ..
+            deadline,
+            in_transfer,
+            ..
         } = &self.view.life
         else {
             return;
         };
-        let (late, hands_over) = (self.view.now.instant >= *until, *hands_over);
-        if hands_over {
-            if late || self.has_transferred() {
-                self.close();
+        let (late, in_transfer) = (self.view.now.instant >= *deadline, *in_transfer);
+        if in_transfer {
+            if late || self.has_transferred_leadership() {
+                self.close_node();
             }
         } else if late || self.queue.waiting_count() == 0 {
-            if !self.transfer_before_end() {
-                return self.close();
+            if !self.transfer_before_shutdown() {
+                return self.close_node();
             }
             if let Lifecycle::Draining {
-                until, hands_over, ..
+                deadline,
+                in_transfer,
+                ..
             } = &mut self.view.life
             {
-                (*until, *hands_over) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
+                (*deadline, *in_transfer) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
             }
         }
     }
 
-    /// Fails the node: answers all callers and stops all parts. The actor keeps running, so that it can report the
+    /// Fails the node: answers all callers and stops all components. The actor keeps running, so that it can report the
     /// reason.
     pub(crate) fn fail(&mut self, why: NodeFailure) {
         if self.view.life.has_ended() {
@@ -89,17 +93,17 @@ impl<P: Ports> Group<P> {
         self.queue.fail(why.clone());
         self.view.life = Lifecycle::Failed {
             why: why.clone(),
-            since: self.view.now.instant,
+            failed_at: self.view.now.instant,
             is_closed: false,
             is_reported: false,
         };
-        self.end_proposals(&ProposeError::Failed(why.clone()));
-        self.pending_reads.end(&ReadError::Failed(why.clone()));
-        self.end_requests(&MembershipError::Failed(why.clone()));
-        self.leaving
+        self.fail_pending_proposals(&ProposeError::Failed(why.clone()));
+        self.pending_reads.fail_all(&ReadError::Failed(why.clone()));
+        self.fail_all_requests(&MembershipError::Failed(why.clone()));
+        self.leave_state
             .answer_callers(&Err(MembershipError::Failed(why)));
-        self.close_parts();
-        self.observe();
+        self.close_components();
+        self.publish_status();
     }
 
     /// Reports the failure to the callers that are waiting for the node to stop. Later callers are answered
@@ -110,18 +114,18 @@ impl<P: Ports> Group<P> {
         } = &mut self.view.life
         {
             *is_reported = true;
-            answer_all(&mut self.end_callers.node, &Err(why.clone()));
+            answer_all(&mut self.stop_waiters.waiting_for_node, &Err(why.clone()));
         }
     }
 
     /// Begins a shutdown. Proposals and reads that arrived before it are sent first.
-    pub(crate) fn shut_down(&mut self) {
-        self.flush_everything();
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.flush_all_proposals();
         self.router.stop_waiting_for_ids();
-        self.flush_everything();
+        self.flush_all_proposals();
         self.confirm_reads();
-        self.queue.shut();
-        self.leaving
+        self.queue.close();
+        self.leave_state
             .answer_callers(&Err(MembershipError::NodeEnded));
         let now = self.view.now.instant;
         if let Lifecycle::Failed {
@@ -130,12 +134,12 @@ impl<P: Ports> Group<P> {
             ..
         } = &self.view.life
         {
-            answer_all(&mut self.end_callers.parts, &Err(why.clone()));
+            answer_all(&mut self.stop_waiters.components, &Err(why.clone()));
         }
-        let draining = |raft, until| Lifecycle::Draining {
+        let draining = |raft, deadline| Lifecycle::Draining {
             raft,
-            until,
-            hands_over: false,
+            deadline,
+            in_transfer: false,
         };
         self.view.life = match std::mem::replace(&mut self.view.life, Lifecycle::Closing) {
             Lifecycle::Running(raft) => draining(Some(raft), now + DRAIN_TIMEOUT),
@@ -143,69 +147,69 @@ impl<P: Ports> Group<P> {
             other => other,
         };
         self.router.refuse_waiting(now);
-        self.check_parts();
+        self.check_components();
     }
 
-    pub(crate) fn close(&mut self) {
+    pub(crate) fn close_node(&mut self) {
         tracing::info!("shutting down");
         self.view.life = Lifecycle::Closing;
-        self.end_proposals(&ProposeError::ShuttingDown);
-        self.pending_reads.end(&ReadError::NodeEnded);
-        self.end_requests(&MembershipError::NodeEnded);
-        self.close_parts();
+        self.fail_pending_proposals(&ProposeError::ShuttingDown);
+        self.pending_reads.fail_all(&ReadError::NodeEnded);
+        self.fail_all_requests(&MembershipError::NodeEnded);
+        self.close_components();
     }
 
-    /// Called when all parts have stopped, so the address and the data folder are free.
-    pub(crate) fn on_parts_closed(&mut self, result: NodeEnding) {
+    /// Finishes stopping the node once all its components have stopped and its address and data folder are free.
+    pub(crate) fn on_components_closed(&mut self, result: NodeEnding) {
         if let Err(error) = &result {
             tracing::error!("could not close the node cleanly: {error}");
         }
         if let Lifecycle::Failed { why, is_closed, .. } = &mut self.view.life {
             *is_closed = true;
-            answer_all(&mut self.end_callers.parts, &Err(why.clone()));
+            answer_all(&mut self.stop_waiters.components, &Err(why.clone()));
             return self.report_failure();
         }
-        self.leaving
+        self.leave_state
             .answer_callers(&result.clone().map_err(MembershipError::Failed));
-        answer_all(&mut self.end_callers.node, &result);
-        answer_all(&mut self.end_callers.parts, &result);
-        self.ports.start(Task::Stop);
+        answer_all(&mut self.stop_waiters.waiting_for_node, &result);
+        answer_all(&mut self.stop_waiters.components, &result);
+        self.ports.start(Task::StopActor);
     }
 
-    fn end_proposals(&mut self, error: &ProposeError) {
+    fn fail_pending_proposals(&mut self, error: &ProposeError) {
         let now = self.view.now.instant;
-        for proposal in self.queue.take() {
+        for proposal in self.queue.take_all() {
             proposal.answer(Err(error.clone()), now);
         }
-        self.router.end(error, now);
+        self.router.fail_all(error, now);
     }
 
-    /// Stops all parts of the node.
-    fn close_parts(&mut self) {
-        self.turn.clear();
-        self.snapshots.end();
-        self.changes.end();
+    /// Stops all components of the node.
+    fn close_components(&mut self) {
+        self.outbox.clear();
+        self.snapshots.on_shutdown();
+        self.changes.discard_all();
         for peer in self.view.peers.values_mut() {
             peer.connected = false;
         }
-        self.ports.start(Task::Close);
+        self.ports.start(Task::CloseComponents);
     }
 
     /// Begins a leadership transfer before the node stops. Returns `false` if this node is not the leader, or if no
     /// other node can take over.
-    fn transfer_before_end(&mut self) -> bool {
-        let Some(raft) = self.view.leading() else {
+    fn transfer_before_shutdown(&mut self) -> bool {
+        let Some(raft) = self.view.as_leader() else {
             return false;
         };
         // If no voter is healthy, the protocol chooses the successor. That is still faster than an election after the
         // shutdown.
-        let to = self.view.successor(raft, |_| true);
+        let to = self.view.best_successor(raft, |_| true);
         self.view.peers.values().any(|peer| peer.connected)
             && self.step(Input::TransferLeadership { to }).is_none()
     }
 
-    /// Whether another node leads now.
-    fn has_transferred(&self) -> bool {
+    /// Whether another node has become the leader.
+    fn has_transferred_leadership(&self) -> bool {
         self.view.raft().is_none() || self.view.leader().is_some_and(|id| id != self.view.id)
     }
 }

@@ -41,63 +41,63 @@ use raft_storage::StorageError;
 use crate::NodeFailure;
 use crate::delivery::FromDelivery;
 use crate::delivery::lag::Backlog;
-use crate::group::clock::Clock;
-use crate::group::disk_loss::DiskCheck;
+use crate::group::clock::TickClock;
+use crate::group::disk_loss::DiskLossCheck;
 use crate::group::event::Event;
-use crate::group::lifecycle::EndCallers;
-use crate::group::observer::Observer;
+use crate::group::lifecycle::StopWaiters;
+use crate::group::observer::StatusPublisher;
 use crate::group::ports::Ports;
 use crate::group::refused::RefusalTracker;
-use crate::group::turn::Turn;
+use crate::group::turn::PendingOutput;
 use crate::membership::changes::Changes;
 use crate::membership::joining::{Admissions, Invitations, MemberSearch};
-use crate::membership::leaving::Leaving;
-use crate::membership::requests::Requests;
+use crate::membership::leaving::LeaveState;
+use crate::membership::requests::PendingRequests;
 use crate::proposals::queue::ProposalQueue;
 use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
-use crate::serving::handover::Handover;
+use crate::serving::handover::HandoverState;
 use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::IncomingSnapshots;
-use crate::upgrade::Upgrade;
+use crate::upgrade::UpgradeState;
 use crate::view::{GroupView, Lifecycle};
 
 /// One member of a Raft group. See the [module documentation](self).
 pub(crate) struct Group<P: Ports> {
     pub(crate) ports: P,
-    /// The state that all parts can read.
+    /// The group's state that all of its feature modules can read.
     pub(crate) view: GroupView<P::Link>,
-    /// The writes and messages that are collected until the end of the current turn.
-    pub(crate) turn: Turn,
-    pub(crate) clock: Clock,
+    /// The writes and messages that are collected while an event is handled, and sent afterwards.
+    pub(crate) outbox: PendingOutput,
+    pub(crate) clock: TickClock,
 
-    // Proposals and reads.
+    // The following fields track proposals and reads.
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) router: ProposalRouter,
     pub(crate) backlog: Backlog,
     pub(crate) pending_reads: PendingReads,
 
-    // The members of the cluster.
-    pub(crate) requests: Requests,
+    // The following fields manage the membership of the cluster.
+    pub(crate) leader_requests: PendingRequests,
     pub(crate) changes: Changes,
-    pub(crate) leaving: Leaving,
+    pub(crate) leave_state: LeaveState,
     pub(crate) admissions: Admissions,
     pub(crate) invitations: Invitations,
     pub(crate) search: MemberSearch,
 
     pub(crate) snapshots: SnapshotSchedule,
-    /// Shared with the threads that receive snapshots.
+    /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
-    pub(crate) upgrade: Upgrade,
-    pub(crate) handover: Handover,
-    pub(crate) disk_check: DiskCheck,
-    pub(crate) observer: Observer,
-    pub(crate) refused: RefusalTracker,
-    pub(crate) end_callers: EndCallers,
+    pub(crate) version_upgrade: UpgradeState,
+    pub(crate) leader_handover: HandoverState,
+    pub(crate) disk_loss_check: DiskLossCheck,
+    pub(crate) observer: StatusPublisher,
+    pub(crate) refusals: RefusalTracker,
+    pub(crate) stop_waiters: StopWaiters,
 }
 
 /// The result with which a node has stopped.
-pub(crate) type Ending = Result<(), NodeFailure>;
+pub(crate) type StopResult = Result<(), NodeFailure>;
 
 impl<P: Ports> Group<P> {
     fn dispatch(&mut self, event: Event) {
@@ -111,7 +111,7 @@ impl<P: Ports> Group<P> {
                 self.disconnect_old_peers();
             }
             Event::SnapshotArrived(arrived, reply) => {
-                reply.give(self.on_snapshot_arrived(arrived));
+                reply.send(self.on_snapshot_arrived(arrived));
             }
             Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),
             Event::SnapshotNotSent(to) => {
@@ -119,7 +119,7 @@ impl<P: Ports> Group<P> {
                 self.step(Input::SnapshotSent { to, arrived });
             }
             Event::InquiryReceived(inquiry) => self.handle_inquiry(inquiry),
-            // `handle` has already processed the result of the write.
+            // Nothing is left to do, because `Group::handle` processes completed writes before it dispatches any event.
             Event::WriteCompleted => {}
             Event::EntriesRead(_, Err(StorageError::Closed)) => {} // The node ends.
             Event::EntriesRead(Some(request), result) => {
@@ -138,67 +138,67 @@ impl<P: Ports> Group<P> {
             Event::OwnSessionOpened(opened) => {
                 let now = self.view.now.instant;
                 if self.router.on_own_session_opened(opened, now) {
-                    self.flush();
+                    self.flush_proposals();
                 }
             }
             Event::ProposalsQueued => {
-                self.queue.notification_received();
-                self.flush();
+                self.queue.on_notification_received();
+                self.flush_proposals();
             }
             Event::BatchTimerExpired => {
                 self.router.is_hold_timer_set = false;
-                self.flush();
+                self.flush_proposals();
             }
             Event::ReadsQueued => self.confirm_reads(),
-            Event::AllowUpgrade => self.upgrade.allow(),
+            Event::AllowUpgrade => self.version_upgrade.allow_upgrade(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
             Event::LeaderRequest(op, timeout, requester) => self.ask_leader(op, timeout, requester),
             Event::Invite(invite, answer) => self.invite(invite, answer),
             Event::Leave(message, answer) => self.leave(&message, answer),
             Event::Shutdown(answer) => {
-                self.end_callers.parts.push(answer);
-                self.shut_down();
+                self.stop_waiters.components.push(answer);
+                self.begin_shutdown();
             }
             Event::WaitForEnd(answer) => match &self.view.life {
                 Lifecycle::Failed {
                     why,
                     is_reported: true,
                     ..
-                } => answer.give(Err(why.clone())),
-                _ => self.end_callers.node.push(answer),
+                } => answer.send(Err(why.clone())),
+                _ => self.stop_waiters.waiting_for_node.push(answer),
             },
             Event::ReachabilityChecked {
                 request,
                 certificate,
-                found,
-            } => self.admit_if_reached(request, certificate, found),
+                reachability,
+            } => self.admit_if_reached(request, certificate, reachability),
             Event::NodesFound(nodes) => self.on_nodes_found(nodes),
             Event::InvitationAnswered {
                 address,
                 answer,
                 invitation,
             } => self.invitations.on_answer(address, answer, invitation),
-            Event::ListenerStats(stats) => self.refused.listener(&stats),
-            Event::PartFailed(failure) => self.fail(failure),
-            Event::PartsClosed(result) => self.on_parts_closed(result),
+            Event::ListenerStats(stats) => self.refusals.update_listener_counters(&stats),
+            Event::ComponentFailed(failure) => self.fail(failure),
+            Event::ComponentsClosed(result) => self.on_components_closed(result),
         }
     }
 
     fn handle_start(&mut self) {
-        self.begin_to_connect();
+        self.start_connecting();
         self.form_cluster();
         self.campaign_if_only_voter();
     }
 
     fn tick(&mut self) {
-        self.check_serving();
-        self.check_parts();
+        self.report_and_check_leader();
+        self.check_components();
         self.expire_proposals();
-        self.check_reads();
+        self.expire_and_retry_reads();
         self.take_due_snapshot();
-        self.check_members();
+        self.maintain_members();
         self.check_versions();
-        self.invitations.check(&self.view);
+        self.invitations.answer_finished(&self.view);
     }
 
     fn handle_frames(&mut self, inbound: Inbound) {
@@ -210,15 +210,16 @@ impl<P: Ports> Group<P> {
         if !self.view.peers.contains_key(&from) {
             return; // The peer was removed.
         }
-        let accepts = self.accepts_messages(from, starts, &frames);
+        let accepts = self.admit_frames(from, starts, &frames);
         for frame in frames {
-            // Only Raft messages depend on the state of the sender's disk.
+            // The disk loss check applies only to Raft messages, because other frames do not depend on the sender's
+            // disk.
             if accepts || !matches!(frame, Frame::Raft(_)) {
-                self.receive(from, frame);
+                self.handle_frame(from, frame);
             }
         }
         if self.router.has_work() {
-            self.flush();
+            self.flush_proposals();
         }
     }
 
@@ -226,12 +227,12 @@ impl<P: Ports> Group<P> {
         match message {
             FromDelivery::Returned(proposals) => {
                 self.router.handle_returned(proposals, &self.view);
-                self.flush();
+                self.flush_proposals();
             }
             FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
-            FromDelivery::NotCaptured => self.snapshots.on_capture_unsupported(),
+            FromDelivery::CaptureUnsupported => self.snapshots.on_capture_unsupported(),
             FromDelivery::Cluster(cluster) => self.check_snapshot_cluster(cluster),
-            FromDelivery::Reads(jobs) => self.reconfirm_reads(jobs),
+            FromDelivery::StaleReads(jobs) => self.reconfirm_reads(jobs),
         }
     }
 }

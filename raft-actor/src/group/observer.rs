@@ -1,6 +1,6 @@
 //! What a node publishes about itself: its status, its [`NodeView`], its tracing span and its metrics.
 //!
-//! Invariant: a turn that does not change the [`NodeView`] costs only a comparison of a few numbers. The view and the
+//! Invariant: an event that does not change the [`NodeView`] costs only a comparison of a few numbers. The view and the
 //! span are created again only when these numbers differ, and gauges are updated ten times a second.
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tracing::Span;
 
 use crate::group::Group;
-use crate::group::leaderless::{MissingLeader, Watchdog};
+use crate::group::leaderless::{LeaderlessMonitor, MissingLeader};
 use crate::group::ports::{Ports, Task};
 use crate::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
@@ -23,15 +23,16 @@ use crate::{Health, NodeFailure, NodeStatus, NodeView, Phase};
 
 /// How often gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A warning is logged when a write is still pending after this many samples (one second). Samples are counted instead
-/// of time, so that a pause of the process causes no warning.
+/// A warning is logged when a disk write is still pending after this many metric samples (one second). Samples are
+/// counted instead of time, so that a pause of the process causes no warning.
 const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
 pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
-    /// If the node cannot serve, the number of committed entries that it has not applied.
-    lagging: Cell<Option<u64>>,
+    /// The number of committed entries that are not applied yet, if the node is not ready to serve requests. Otherwise
+    /// `None`.
+    apply_lag_entries: Cell<Option<u64>>,
     missing_leader: RefCell<Option<MissingLeader>>,
 }
 
@@ -39,7 +40,7 @@ impl PublishedState {
     pub(crate) fn new() -> Rc<Self> {
         Rc::new(Self {
             view: watch::Sender::new(NodeView::not_started()),
-            lagging: Cell::new(None),
+            apply_lag_entries: Cell::new(None),
             missing_leader: RefCell::new(None),
         })
     }
@@ -49,7 +50,7 @@ impl PublishedState {
     }
 
     pub(crate) fn health(&self) -> Health {
-        Health::of(&self.view.borrow(), self.lagging.get())
+        Health::from_view(&self.view.borrow(), self.apply_lag_entries.get())
     }
 
     /// Returns why there is no leader, or `None` if there is one.
@@ -74,71 +75,71 @@ impl PublishedState {
     }
 }
 
-/// If none of these values has changed, the [`NodeView`] has not changed either.
+/// A cheap summary of the node's state. If none of its values has changed, the [`NodeView`] has not changed either.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct ViewKey {
+struct ViewFingerprint {
     phase: std::mem::Discriminant<Lifecycle>,
     role: Role,
     term: Term,
     leader: Option<NodeId>,
-    configuration: LogIndex,
+    configuration_index: LogIndex,
     cluster: Option<ClusterId>,
     is_leaving: bool,
     /// The number of events that may have changed the connections.
-    events: u64,
+    connection_event_count: u64,
 }
 
 /// Updates [`PublishedState`], the tracing span and the metrics of a node.
-pub(crate) struct Observer {
+pub(crate) struct StatusPublisher {
     shared: Rc<PublishedState>,
-    view_key: Option<ViewKey>,
-    events: u64,
+    view_fingerprint: Option<ViewFingerprint>,
+    connection_event_count: u64,
     last_leader: Option<NodeId>,
     span: Span,
     pub(crate) metrics: NodeMetrics,
-    next_sample: Duration,
+    next_sample_at: Duration,
     tolerance_monitor: ToleranceMonitor,
     /// The last write of each batch that is not durable yet, and when the batch was passed to the storage.
     pending_writes: VecDeque<(WriteId, Instant)>,
-    /// The oldest pending write, and for how many samples it has been pending.
+    /// The oldest pending disk write, and the number of metric samples during which it has been pending.
     oldest_write: (WriteId, u32),
-    pub(crate) watchdog: Watchdog,
+    pub(crate) leaderless_monitor: LeaderlessMonitor,
 }
 
-impl Observer {
+impl StatusPublisher {
     pub(crate) fn new(id: NodeId, metrics: &Registry, shared: Rc<PublishedState>) -> Self {
         Self {
             shared,
-            view_key: None,
-            events: 0,
+            view_fingerprint: None,
+            connection_event_count: 0,
             last_leader: None,
             span: tracing::error_span!(parent: None, "node", id = %id),
             metrics: NodeMetrics::new(metrics),
-            next_sample: Duration::ZERO,
+            next_sample_at: Duration::ZERO,
             tolerance_monitor: ToleranceMonitor::default(),
             pending_writes: VecDeque::new(),
             oldest_write: Default::default(),
-            watchdog: Watchdog::default(),
+            leaderless_monitor: LeaderlessMonitor::default(),
         }
     }
 
     /// Marks the [`NodeView`] as outdated, because the connections may have changed.
     pub(crate) fn invalidate_view(&mut self) {
-        self.events += 1;
+        self.connection_event_count += 1;
     }
 
     pub(crate) fn snapshot(&self, event: SnapshotEvent) {
-        self.metrics.snapshot_event(event);
+        self.metrics.count_snapshot_event(event);
     }
 
     /// Counts a snapshot that this node has taken, and records how long writing it took.
     pub(crate) fn on_snapshot_taken(&self, took: Duration) {
-        self.metrics.snapshot_event(SnapshotEvent::Taken);
+        self.metrics.count_snapshot_event(SnapshotEvent::Taken);
         self.metrics.node.snapshot_duration.record(took);
     }
 
     /// Starts timing writes that are about to be passed to the storage, and counts their bytes.
-    pub(crate) fn writing(&mut self, persists: &[Persist], now: Instant) {
+    pub(crate) fn on_writes_started(&mut self, persists: &[Persist], now: Instant) {
         let Some(last) = persists.last() else { return };
         self.pending_writes.push_back((last.write, now));
         let entries = persists.iter().flat_map(|persist| persist.append.iter());
@@ -166,7 +167,7 @@ impl Observer {
     }
 
     /// Records the latency of the writes up to `through`, which became durable at `since`.
-    pub(crate) fn written(&mut self, through: WriteId, since: Instant) {
+    pub(crate) fn on_writes_durable(&mut self, through: WriteId, since: Instant) {
         let done = self
             .pending_writes
             .partition_point(|(write, _)| *write <= through);
@@ -201,56 +202,57 @@ impl<P: Ports> Group<P> {
         );
     }
 
-    /// Publishes the changes since the last call. It runs at the end of every turn, and so at least once per tick.
-    pub(super) fn observe(&mut self) {
-        let now = self.view.now.boot;
+    /// Publishes the changes to the node's status and metrics since the last call. It runs after every event, and so at
+    /// least once per tick.
+    pub(super) fn publish_status(&mut self) {
+        let now = self.view.now.since_boot;
         self.view.serving.progress = self.ports.applied();
         let (view, raft) = (&self.view, self.view.raft());
-        let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_by(view.id));
-        self.observer.shared.lagging.set(lagging);
-        let view_key = ViewKey {
+        let lagging = (!view.can_serve(view.id)).then(|| view.unapplied_count(view.id));
+        self.observer.shared.apply_lag_entries.set(lagging);
+        let view_key = ViewFingerprint {
             phase: std::mem::discriminant(&self.view.life),
             role: raft.map_or(Role::Follower, Raft::role),
             term: raft.map(Raft::term).unwrap_or_default(),
             leader: raft.and_then(Raft::leader),
-            configuration: raft.map(Raft::configuration_index).unwrap_or_default(),
+            configuration_index: raft.map(Raft::configuration_index).unwrap_or_default(),
             cluster: self.view.cluster,
-            is_leaving: self.leaving.is_requested(),
-            events: self.observer.events,
+            is_leaving: self.leave_state.is_requested(),
+            connection_event_count: self.observer.connection_event_count,
         };
-        if self.observer.view_key != Some(view_key) {
-            self.observer.view_key = Some(view_key);
-            self.observer.shared.publish(self.view());
+        if self.observer.view_fingerprint != Some(view_key) {
+            self.observer.view_fingerprint = Some(view_key);
+            self.observer.shared.publish(self.node_view());
             self.renew_span(view_key.term, view_key.role);
             if view_key.leader.is_some() && view_key.leader != self.observer.last_leader {
                 self.observer.last_leader = view_key.leader;
                 self.observer.metrics.node.leader_changes.increment(1);
             }
         }
-        if now >= self.observer.next_sample {
-            self.observer.next_sample = now + SAMPLE_INTERVAL;
-            self.sample();
-            // The listener's statistics are requested only once per sample.
+        if now >= self.observer.next_sample_at {
+            self.observer.next_sample_at = now + SAMPLE_INTERVAL;
+            self.sample_metrics();
+            // The listener's statistics are requested only when the metrics are sampled, not after every event.
             self.ports.start(Task::GetListenerStats);
         }
     }
 
-    fn sample(&mut self) {
+    fn sample_metrics(&mut self) {
         let now = self.view.now.instant;
         self.observer.warn_about_slow_write(now);
-        let folder = self.admissions.folder.as_deref();
+        let folder = self.admissions.data_folder.as_deref();
         let peer_addresses = |id| {
             self.view
                 .peer_addresses(id, self.ports.local().addresses(id))
         };
         let missing = self
             .observer
-            .watchdog
+            .leaderless_monitor
             .check(&self.view, folder, peer_addresses);
         *self.observer.shared.missing_leader.borrow_mut() = missing;
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
-        let tolerance = leading.and_then(|status| self.view.tolerance_of(status));
+        let tolerance = leading.and_then(|status| self.view.failure_tolerance_from(status));
         let peers = self.view.peers.iter().map(|(id, peer)| {
             let lag = leading.and_then(|status| {
                 let follower = status.peers.iter().find(|follower| follower.id == *id)?;
@@ -262,17 +264,17 @@ impl<P: Ports> Group<P> {
         let peers: Vec<_> = peers.collect();
         let (applied, waiting) = (self.ports.applied().index.0, self.queue.waiting_count());
         let metrics = &mut self.observer.metrics;
-        metrics.sample(status.as_ref(), applied, waiting);
+        metrics.update(status.as_ref(), applied, waiting);
         metrics
             .node
             .unapplied_bytes
-            .set(self.backlog.bytes() as f64);
-        metrics.sample_tls(self.ports.local().tls_stats());
+            .set(self.backlog.unapplied_bytes() as f64);
+        metrics.update_tls_metrics(self.ports.local().tls_stats());
         if let Some(status) = &status {
-            metrics.sample_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
+            metrics.update_membership(&status.configuration, leading.is_some(), tolerance.as_ref());
         }
         for (id, stats, lag, healthy) in peers {
-            metrics.peer(id).sample(&stats, lag, healthy);
+            metrics.peer_metrics(id).update(&stats, lag, healthy);
         }
         match self
             .observer
@@ -291,7 +293,7 @@ impl<P: Ports> Group<P> {
                 "only this node's disk is guaranteed to contain all acknowledged data: let two more nodes join. They become \
                  voters when both have caught up"
             ),
-            Some(ToleranceNotice::Copies(voters)) => {
+            Some(ToleranceNotice::MultipleCopies(voters)) => {
                 tracing::info!(
                     voters,
                     "acknowledged data is now on the disks of a majority of the {voters} voters"
@@ -305,18 +307,18 @@ impl<P: Ports> Group<P> {
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => Phase::Forming {
                 waiting_for: forming
-                    .waiting_for()
+                    .missing_peers()
                     .map(|id| (id, self.view.disconnect_reason_of(id)))
                     .collect(),
             },
-            Lifecycle::Running(_) if self.leaving.is_requested() => Phase::Leaving,
+            Lifecycle::Running(_) if self.leave_state.is_requested() => Phase::Leaving,
             Lifecycle::Running(_) => Phase::Running,
             Lifecycle::Draining { .. } | Lifecycle::Closing => Phase::ShuttingDown,
             Lifecycle::Failed { why, .. } => Phase::Failed(why.clone()),
         }
     }
 
-    fn view(&self) -> NodeView {
+    fn node_view(&self) -> NodeView {
         let raft = self.view.raft();
         let connected = self.view.peers.iter().filter(|(_, peer)| peer.connected);
         NodeView {
@@ -334,7 +336,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn status(&self) -> NodeStatus {
         let core = self.view.raft().map(Raft::status);
         let members = self.view.member_statuses(core.as_ref());
-        let view = self.view();
+        let view = self.node_view();
         let applied = self.ports.applied().index;
         let index = |field: fn(&Status) -> LogIndex| core.as_ref().map_or(LogIndex::ZERO, field);
         let commit = index(|core| core.commit);
@@ -355,7 +357,7 @@ impl<P: Ports> Group<P> {
             snapshot: index(|core| core.snapshot.index),
             configuration: view.configuration,
             members,
-            tolerance: self.view.tolerance(),
+            tolerance: self.view.failure_tolerance(),
             proposals_waiting: self.queue.waiting_count(),
         }
     }

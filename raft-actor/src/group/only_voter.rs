@@ -18,9 +18,9 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::view::Lifecycle;
 
-/// How long a node listens for connections before it creates a cluster. The members of an existing cluster dial it at
-/// least once a second, and the rest is a margin for busy machines.
-pub(crate) const LISTEN_DURATION: Duration = Duration::from_millis(1500);
+/// How long a node waits for incoming connections before it creates a new cluster. The members of an existing cluster
+/// try to connect at least once a second; the remaining time is a margin for busy machines.
+pub(crate) const CLUSTER_DETECTION_WAIT: Duration = Duration::from_millis(1500);
 
 impl<P: Ports> Group<P> {
     /// Starts an election immediately if this node is the only voter of a new cluster.
@@ -36,8 +36,8 @@ impl<P: Ports> Group<P> {
     /// Fails this node if `event` proves that its data folder is an old copy. Returns `true` in that case.
     pub(crate) fn fail_if_old_copy(&mut self, event: &PeerEvent) -> bool {
         let id = match event {
-            // `Closed` also counts: the peer completed the handshake, so it is a member, even if the connection was
-            // then refused.
+            // A `Closed` event also proves that the peer is a member: the peer completed the handshake, even if the
+            // connection was then refused.
             PeerEvent::Accepted { peer, .. } | PeerEvent::Closed { peer, .. } => *peer,
             _ => return false,
         };

@@ -22,7 +22,7 @@ use crate::ledger::ApplyProgress;
 use crate::membership::joining::{Invitation, JoinRequest};
 use crate::proposals::OwnSessionReply;
 use crate::snapshots::file::CapturedState;
-use crate::view::{Link, NotSent, Urgency};
+use crate::view::{Link, SendFailure, Urgency};
 
 /// The interface between a group and the outside world. See the [module documentation](self).
 pub(crate) trait Ports: Sized + 'static {
@@ -34,28 +34,28 @@ pub(crate) trait Ports: Sized + 'static {
     /// Closes the connection to a peer permanently.
     fn disconnect(&mut self, peer: NodeId, link: &Self::Link);
     /// Puts a frame into the queue of a connection.
-    fn send(&mut self, to: &Self::Link, frame: Frame, urgency: Urgency) -> Result<(), NotSent>;
+    fn send(&mut self, to: &Self::Link, frame: Frame, urgency: Urgency) -> Result<(), SendFailure>;
 
-    /// The state against which handshakes are validated.
+    /// Returns this node's identity and membership, against which handshakes are validated.
     fn local(&self) -> &LocalNode;
-    /// What a peer supports, according to its last handshake.
+    /// Returns the features, limits and versions that `peer` announced in its last handshake.
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.local().abilities_of(peer)
     }
-    /// Records what a message claims about a peer's disk. `starts` is the peer's start count, which identifies the
-    /// process that sent the message. Returns `false` if the message must be ignored, because a newer process of that
-    /// peer has connected since.
-    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
+    /// Records `claim`, the term and index that a message implies are durable on the peer's disk. `starts` is the
+    /// peer's start count, which identifies the process that sent the message. Returns `false` if the message must be
+    /// ignored, because a newer process of that peer has connected since.
+    fn record_disk_claim(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
         self.local().witness(peer, starts, claim)
     }
 
     /// Queues writes for the disk.
     fn write(&mut self, writes: Vec<Persist>);
-    /// The results of writes since the last call.
-    fn written(&mut self) -> Written;
+    /// Returns the results of the disk writes that have finished since the last call.
+    fn take_written(&mut self) -> WriteResults;
     /// Sets whether the next completed write triggers an event. If not, the group sees the result when it handles its
     /// next event.
-    fn await_write(&mut self, awaited: bool);
+    fn set_write_wakeup(&mut self, awaited: bool);
 
     /// Sends a message to the thread that applies commands.
     fn deliver(&mut self, message: ToDelivery<Self::Link>);
@@ -63,29 +63,29 @@ pub(crate) trait Ports: Sized + 'static {
     fn applied(&self) -> ApplyProgress;
 
     /// Requests an event that is handled after the current one. The new event can overtake others if many are queued.
-    fn wake(&mut self, wake: Wake);
+    fn wake(&mut self, wake: WakeReason);
     /// Schedules [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after `time`, replacing
     /// any earlier timer. `None` only cancels the earlier timer.
     fn set_batch_timer(&mut self, time: Option<Duration>);
-    /// Starts a task outside the group.
+    /// Starts a background task, such as a disk read, outside the group.
     fn start(&mut self, task: Task);
     /// Returns the function that receives the id of a session which the node opens for itself.
     fn own_session_reply(&mut self) -> OwnSessionReply;
-    /// Returns the name of a part of the node that has stopped unexpectedly, if any.
-    fn stopped_part(&self) -> Option<&'static str>;
+    /// Returns the name of a component of the node that has stopped unexpectedly, if any.
+    fn stopped_component(&self) -> Option<&'static str>;
 }
 
-/// The results of writes.
+/// The results of finished disk writes: the batches that became durable, and any error.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
+pub(crate) struct WriteResults {
     /// For each synced batch, its last write and the time at which it became durable.
     pub(crate) durable: Vec<(WriteId, Instant)>,
-    pub(crate) failed: Option<StorageError>,
+    pub(crate) error: Option<StorageError>,
 }
 
-/// An event that a group can request.
+/// An event that a group can schedule for itself, to be handled after the current event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wake {
+pub(crate) enum WakeReason {
     /// Requests [`Event::ProposalsQueued`](crate::group::event::Event::ProposalsQueued).
     Proposals,
     /// Requests [`Event::ReadsQueued`](crate::group::event::Event::ReadsQueued).
@@ -94,13 +94,13 @@ pub(crate) enum Wake {
 
 /// Slow work that runs outside the group.
 pub(crate) enum Task {
-    /// Reads log entries for a request of the protocol. Without a request id, reads the first entry, which contains the
-    /// cluster id.
-    Read(Option<RequestId>, ReadEntries),
+    /// Reads the log entries that Raft has requested. If there is no request id, reads the first entry, which contains
+    /// the cluster id.
+    ReadLog(Option<RequestId>, ReadEntries),
     /// Writes the cluster id or the members to disk.
     Record {
-        record: MetadataUpdate,
-        then: AfterRecord,
+        update: MetadataUpdate,
+        then: AfterMetadataWrite,
     },
     /// Writes a snapshot to a file.
     WriteSnapshot {
@@ -116,33 +116,33 @@ pub(crate) enum Task {
     /// Removes the file of a snapshot.
     RemoveSnapshot(LogId),
     /// Checks whether a node that wants to join can be reached at its address.
-    Reach {
+    CheckReachability {
         request: JoinRequest,
         certificate: Option<PeerCertificate>,
-        has_switched: bool,
+        has_switched_versions: bool,
     },
     /// Asks the node at this address for the addresses of the cluster's nodes.
     FindNodes { address: String, cluster: ClusterId },
-    /// Asks the node at this address to join.
+    /// Invites the node at `address` to join the cluster.
     Invite {
         address: String,
-        question: bytes::Bytes,
+        encoded_request: bytes::Bytes,
         invitation: Invitation,
     },
     /// Asks the listener how many connections and frames it has refused.
     GetListenerStats,
-    /// Ends all parts of the node.
-    Close,
+    /// Stops all components of the node.
+    CloseComponents,
     /// Stops the node's own actor.
-    Stop,
+    StopActor,
 }
 
 /// What the node does once a [`Task::Record`] is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AfterRecord {
-    /// The node begins to take part in its new cluster.
-    TakePart,
+pub(crate) enum AfterMetadataWrite {
+    /// The node starts Raft in its newly formed cluster.
+    StartRaft,
     /// The node stops, because it is no longer a member.
-    Depart,
-    Nothing,
+    StopAsRemoved,
+    DoNothing,
 }

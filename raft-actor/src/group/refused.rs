@@ -13,11 +13,12 @@ use raft_net::{DecodeError, ListenerStats, LogRateLimiter, Refusal, WhyNotTaken}
 
 use crate::metrics::{Counter, Registry};
 
-/// Counts and logs refusals. See the [module documentation](self).
+/// Counts and logs the messages, connections and snapshots that this node has refused. See the [module
+/// documentation](self).
 pub(crate) struct RefusalTracker {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
-    limiter: LogRateLimiter,
+    log_limiter: LogRateLimiter,
 }
 
 impl RefusalTracker {
@@ -25,7 +26,7 @@ impl RefusalTracker {
         let mut refused = Self {
             metrics: metrics.clone(),
             counters: BTreeMap::new(),
-            limiter: LogRateLimiter::default(),
+            log_limiter: LogRateLimiter::default(),
         };
         for reason in InvalidMessage::ALL {
             refused.counter("message", reason.name());
@@ -38,13 +39,14 @@ impl RefusalTracker {
             refused.counter("frame", name);
         }
         refused.counter("connection", "broken");
-        // This is the only refusal that can contradict a peer's earlier answer.
+        // `lost_acknowledged` is the only refusal that can contradict a peer's earlier handshake, so no other refusal
+        // needs a counter.
         refused.counter("refusal", "lost_acknowledged");
         refused
     }
 
     /// Counts and logs a message that the protocol has refused.
-    pub(crate) fn message(&mut self, from: NodeId, reason: InvalidMessage, now: Instant) {
+    pub(crate) fn on_invalid(&mut self, from: NodeId, reason: InvalidMessage, now: Instant) {
         self.counter("message", reason.name()).increment(1);
         let Some(suppressed) = self.allow_log_line(now) else {
             return;
@@ -56,8 +58,9 @@ impl RefusalTracker {
         }
     }
 
-    /// Counts and logs a refusal from a peer that contradicts that peer's earlier answer.
-    pub(crate) fn refusal(&mut self, from: NodeId, refusal: &Refusal, now: Instant) {
+    /// Counts and logs a peer's refusal of this node that is ignored because it contradicts the peer's earlier
+    /// handshake.
+    pub(crate) fn on_refusal(&mut self, from: NodeId, refusal: &Refusal, now: Instant) {
         self.counter("refusal", Refusal::name_of(refusal.number()))
             .increment(1);
         if let Some(suppressed) = self.allow_log_line(now) {
@@ -66,18 +69,18 @@ impl RefusalTracker {
     }
 
     /// Updates the counters of the listener's refusals. The listener logs its refusals itself.
-    pub(crate) fn listener(&mut self, stats: &ListenerStats) {
+    pub(crate) fn update_listener_counters(&mut self, stats: &ListenerStats) {
         for (number, times) in &stats.refused {
             self.counter("connection", Refusal::name_of(*number))
-                .absolute(*times);
+                .raise_to(*times);
         }
-        self.counter("connection", "broken").absolute(stats.broken);
+        self.counter("connection", "broken").raise_to(stats.broken);
         for (name, times) in &stats.malformed {
-            self.counter("frame", name).absolute(*times);
+            self.counter("frame", name).raise_to(*times);
         }
         for (number, times) in &stats.snapshots.not_taken {
             self.counter("snapshot", WhyNotTaken::name_of(*number))
-                .absolute(*times);
+                .raise_to(*times);
         }
     }
 
@@ -87,9 +90,10 @@ impl RefusalTracker {
         self.counters.entry((what, reason)).or_insert_with(new)
     }
 
-    /// Returns `None` if no line may be written now, and otherwise how many were suppressed since the last one.
+    /// Applies the rate limit for log lines. Returns `None` if no line may be logged now, and otherwise the number of
+    /// lines that were suppressed since the last one.
     pub(crate) fn allow_log_line(&mut self, now: Instant) -> Option<u64> {
-        self.limiter.allow(now)
+        self.log_limiter.allow(now)
     }
 }
 
@@ -100,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_invalid_messages_writes_ten_lines() {
+    fn a_flood_of_invalid_messages_logs_only_ten_lines() {
         let mut refused = RefusalTracker::new(&Registry::new(NodeId(1)));
         let now = Instant::now();
         let lines = (0..10_000).filter(|_| refused.allow_log_line(now).is_some());

@@ -11,69 +11,70 @@ use raft_net::{Abilities, DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
-use crate::delivery::lag::{Backlog, Lag};
+use crate::delivery::lag::{Backlog, BacklogCounters};
 use crate::delivery::{RecoverError, Replica};
-use crate::formation::Forming;
+use crate::formation::FormationState;
 use crate::formation::create_protocol;
-use crate::group::clock::Clock;
-use crate::group::disk_loss::DiskCheck;
-use crate::group::lifecycle::EndCallers;
-use crate::group::observer::{Observer, PublishedState};
+use crate::group::clock::TickClock;
+use crate::group::disk_loss::DiskLossCheck;
+use crate::group::lifecycle::StopWaiters;
+use crate::group::observer::{PublishedState, StatusPublisher};
 use crate::group::ports::Ports;
 use crate::group::refused::RefusalTracker;
-use crate::group::{Group, Turn};
+use crate::group::{Group, PendingOutput};
 use crate::machine::Machine;
 use crate::membership::changes::Changes;
 use crate::membership::joining::{Admissions, Invitations, MemberSearch};
-use crate::membership::leaving::Leaving;
-use crate::membership::requests::Requests;
+use crate::membership::leaving::LeaveState;
+use crate::membership::requests::PendingRequests;
 use crate::metrics::Registry;
 use crate::proposals::queue::ProposalQueue;
 use crate::proposals::router::ProposalRouter;
 use crate::reads::PendingReads;
 use crate::serving::Serving;
-use crate::serving::handover::Handover;
+use crate::serving::handover::HandoverState;
 use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::IncomingSnapshots;
 use crate::snapshots::retention::Retention;
-use crate::upgrade::Upgrade;
+use crate::upgrade::UpgradeState;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
 use crate::view::{GroupView, Lifecycle, Link, Now};
 use crate::{Config, NodeFailure, StartError};
 
 /// A group that has been recovered from disk but is not running yet. `L` is the type of a connection to a peer.
-pub(crate) struct GroupStart<L> {
+pub(crate) struct RecoveredGroup<L> {
     pub(crate) view: GroupView<L>,
     /// The term and the last entry that the disk contained.
     disk_state: DiskState,
-    /// The index of the first entry in the log. `snapshot` identifies the last entry that the snapshot covers.
-    pub(crate) first: LogIndex,
-    pub(crate) snapshot: LogId,
-    /// The last entry of the log.
-    pub(crate) last: LogIndex,
+    /// The index of the first entry in the log. `snapshot_last` identifies the last entry that the snapshot covers.
+    pub(crate) first_index: LogIndex,
+    pub(crate) snapshot_last: LogId,
+    /// The index of the last entry in the log.
+    pub(crate) last_index: LogIndex,
     has_machine: bool,
 }
 
-/// What a group shares with the other parts of its node.
+/// The state that a group shares with the other components of its node.
 pub(crate) struct GroupHandles {
     pub(crate) queue: Rc<ProposalQueue>,
     pub(crate) metrics: Registry,
-    pub(crate) published: Rc<PublishedState>,
-    pub(crate) lag: Arc<Lag>,
+    pub(crate) published_state: Rc<PublishedState>,
+    pub(crate) backlog_counters: Arc<BacklogCounters>,
     /// Receives snapshots from the leader.
-    pub(crate) incoming: Arc<IncomingSnapshots>,
+    pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
 }
 
-/// The group, the replica of the state, the log, and the positions of the subscribers with a cursor.
-pub(crate) type Recovery<L> = (
-    GroupStart<L>,
+/// Everything that is recovered from disk at startup: the group, the replicated state, the log store, and the saved
+/// positions of named subscribers.
+pub(crate) type RecoveredNode<L> = (
+    RecoveredGroup<L>,
     Replica,
     Box<dyn LogStore>,
     BTreeMap<String, LogIndex>,
 );
 
-impl<L: Link> GroupStart<L> {
+impl<L: Link> RecoveredGroup<L> {
     /// Recovers the replica and the protocol from the disk. `addresses` are the configured peers. `cluster` is a random
     /// id, which the cluster gets if it is new and this node becomes its first leader.
     ///
@@ -86,9 +87,9 @@ impl<L: Link> GroupStart<L> {
         opened: OpenedStore,
         cluster: ClusterId,
         now: Now,
-    ) -> Result<Recovery<L>, StartError> {
+    ) -> Result<RecoveredNode<L>, StartError> {
         let id = opened.identity.node.unwrap_or_default();
-        let mut core_config = config.core(id, []);
+        let mut core_config = config.to_core_config(id, []);
         if machine.is_none() {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
         }
@@ -104,9 +105,9 @@ impl<L: Link> GroupStart<L> {
             .recover(store.snapshots().as_ref(), snapshot)
             .map_err(|error| match error {
                 RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
-                RecoverError::Snapshot { last, why } => StartError::Restore { last, why },
+                RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
             })?;
-        let applied = replica.applied();
+        let applied = replica.last_applied();
         if term_at(&recovered, applied.index) != Some(applied.term) {
             let last = recovered.last;
             return Err(StartError::OwnDisk(format!(
@@ -114,7 +115,7 @@ impl<L: Link> GroupStart<L> {
             )));
         }
         recovered.applied = applied.index;
-        replica.log_begins_at(recovered.log_start.index.next());
+        replica.set_log_start(recovered.log_start.index.next());
         // Each process uses a different seed for election timeouts, so that nodes do not repeatedly campaign at the
         // same time.
         core_config.seed = (identity.incarnation.0 as u64) ^ identity.starts.rotate_left(32);
@@ -123,14 +124,14 @@ impl<L: Link> GroupStart<L> {
             term: recovered.hard_state.term,
             last: recovered.last,
         };
-        let (first, last) = (recovered.log_start.index.next(), recovered.last.index);
+        let (first_index, last) = (recovered.log_start.index.next(), recovered.last.index);
         let progress = replica.progress();
         let log_clock = LogClock::recover(store.reader().as_ref(), &progress, last)
             .map_err(NodeFailure::from)?;
         let life = match &identity.known {
             None => {
                 let listed = addresses.keys().copied().collect();
-                let forming = Forming::new(id, identity.incarnation, listed);
+                let forming = FormationState::new(id, identity.incarnation, listed);
                 Lifecycle::Forming {
                     forming,
                     recovered,
@@ -139,7 +140,7 @@ impl<L: Link> GroupStart<L> {
             }
             Some(known) => {
                 let raft = create_protocol(&mut core_config, known, recovered, cluster)?;
-                check_peers(&raft, known, &addresses)?;
+                check_configured_peers(&raft, known, &addresses)?;
                 Lifecycle::Running(Box::new(raft))
             }
         };
@@ -149,17 +150,17 @@ impl<L: Link> GroupStart<L> {
             now,
             id,
             incarnation: identity.incarnation,
-            cluster: identity.cluster.or(replica.cluster),
-            own_address: config.own_address().or(recorded).unwrap_or_default(),
+            cluster: identity.cluster.or(replica.snapshot_cluster_id),
+            own_address: config.advertised_address().or(recorded).unwrap_or_default(),
             core_config,
             life,
             peers: BTreeMap::new(),
             known_members: KnownMembers {
-                known,
-                listed: addresses,
+                recorded: known,
+                configured_addresses: addresses,
                 ..KnownMembers::default()
             },
-            leads_since: None,
+            leader_since: None,
             log_clock,
             serving: Serving::new(progress, last),
             has_known_leader: false,
@@ -169,17 +170,17 @@ impl<L: Link> GroupStart<L> {
         let start = Self {
             view,
             disk_state,
-            first,
-            snapshot: snapshot.unwrap_or(LogId::ZERO),
-            last,
+            first_index,
+            snapshot_last: snapshot.unwrap_or(LogId::ZERO),
+            last_index: last,
             has_machine: replica.has_machine(),
         };
         Ok((start, replica, store, cursors))
     }
 
-    /// Creates the handles that the group shares with other parts. At most `max_unapplied_bytes` of committed entries
-    /// wait in memory.
-    pub(crate) fn handles(
+    /// Creates the handles that the group shares with the node's other components. At most `max_unapplied_bytes` of
+    /// committed entries wait in memory.
+    pub(crate) fn create_handles(
         &self,
         store: &dyn LogStore,
         max_unapplied_bytes: usize,
@@ -189,9 +190,9 @@ impl<L: Link> GroupStart<L> {
         GroupHandles {
             queue: Rc::new(ProposalQueue::new(&self.view.config, &metrics, now)),
             metrics,
-            published: PublishedState::new(),
-            lag: Arc::new(Lag::new(max_unapplied_bytes)),
-            incoming: Arc::new(IncomingSnapshots {
+            published_state: PublishedState::new(),
+            backlog_counters: Arc::new(BacklogCounters::new(max_unapplied_bytes)),
+            incoming_snapshots: Arc::new(IncomingSnapshots {
                 snapshots: store.snapshots(),
                 has_machine: self.has_machine,
                 filter: Arc::default(),
@@ -204,7 +205,7 @@ impl<L: Link> GroupStart<L> {
         let mut abilities = Abilities::default();
         abilities.max_command_bytes = self.view.config.max_command_bytes as u64;
         let supported = self.view.serving.progress.supported;
-        supported.announce_in(&mut abilities);
+        supported.add_to_abilities(&mut abilities);
         abilities
     }
 
@@ -215,7 +216,7 @@ impl<L: Link> GroupStart<L> {
         found: &BTreeMap<NodeId, String>,
     ) -> LocalNode {
         let view = &self.view;
-        let mut members = view.known_members.first();
+        let mut members = view.known_members.initial_members();
         if let Some(own) = members.get_mut(&view.id) {
             own.incarnation = Some(view.incarnation);
         }
@@ -231,7 +232,7 @@ impl<L: Link> GroupStart<L> {
         if let Some(tls) = tls {
             local = local.with_tls(tls);
         }
-        for (id, address) in found.iter().chain(&view.known_members.listed) {
+        for (id, address) in found.iter().chain(&view.known_members.configured_addresses) {
             local.list(*id, address);
         }
         local.advertise(&view.own_address);
@@ -240,16 +241,17 @@ impl<L: Link> GroupStart<L> {
     }
 
     /// Creates the group. Its first event must be [`Started`](crate::group::event::Event::Started).
-    pub(crate) fn group<P: Ports<Link = L>>(
+    pub(crate) fn into_group<P: Ports<Link = L>>(
         self,
         ports: P,
         shared: &GroupHandles,
         now: Now,
     ) -> Group<P> {
         let mut view = self.view;
-        let recovered_at = std::mem::replace(&mut view.now, now).boot;
+        let recovered_at = std::mem::replace(&mut view.now, now).since_boot;
         let config = &view.config;
-        // With leases, a tick must not count time from before a message that the protocol has already received.
+        // With lease reads, each event advances Raft by at most one tick, because a tick must not count time that
+        // passed before a message that Raft has already received.
         let max_ticks = match view.core_config.lease_drift_ticks {
             Some(_) => 1,
             None => view.core_config.heartbeat_ticks,
@@ -258,31 +260,35 @@ impl<L: Link> GroupStart<L> {
         let (starts, uses_tls) = (view.core_config.start, ports.local().tls_stats().is_some());
         Group {
             ports,
-            clock: Clock::new(TICK, max_ticks, recovered_at, now.boot),
+            clock: TickClock::new(TICK, max_ticks, recovered_at, now.since_boot),
             router: ProposalRouter::new(config, starts),
             queue: Rc::clone(&shared.queue),
-            backlog: Backlog::new(Arc::clone(&shared.lag)),
+            backlog: Backlog::new(Arc::clone(&shared.backlog_counters)),
             admissions: Admissions::new(config, uses_tls, now.instant),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(
                 &config.snapshots,
                 retention.map(Retention::new),
-                self.snapshot.index,
+                self.snapshot_last.index,
             ),
             pending_reads: PendingReads::default(),
-            requests: Requests::new(starts),
+            leader_requests: PendingRequests::new(starts),
             changes: Changes::default(),
-            leaving: Leaving::default(),
-            upgrade: Upgrade::new(config),
-            handover: Handover::new(now.instant),
-            disk_check: DiskCheck::new(config.election_timeout_min, now.instant),
-            turn: Turn::default(),
-            observer: Observer::new(view.id, &shared.metrics, Rc::clone(&shared.published)),
-            incoming_snapshots: Arc::clone(&shared.incoming),
-            refused: RefusalTracker::new(&shared.metrics),
+            leave_state: LeaveState::default(),
+            version_upgrade: UpgradeState::new(config),
+            leader_handover: HandoverState::new(now.instant),
+            disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),
+            outbox: PendingOutput::default(),
+            observer: StatusPublisher::new(
+                view.id,
+                &shared.metrics,
+                Rc::clone(&shared.published_state),
+            ),
+            incoming_snapshots: Arc::clone(&shared.incoming_snapshots),
+            refusals: RefusalTracker::new(&shared.metrics),
             view,
-            end_callers: EndCallers::default(),
+            stop_waiters: StopWaiters::default(),
         }
     }
 }
@@ -298,7 +304,7 @@ fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
 
 /// Fails if the configured peers differ from the members of a cluster that still has its first members. After a change
 /// of the members, the configured peers only provide addresses, and a peer that is not a member is logged.
-fn check_peers(
+fn check_configured_peers(
     raft: &Raft,
     known: &Configuration,
     addresses: &BTreeMap<NodeId, String>,

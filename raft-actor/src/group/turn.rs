@@ -7,32 +7,33 @@ use crate::config::TICK;
 use crate::delivery::Apply;
 use crate::group::clock::ElapsedTicks;
 use crate::group::event::Event;
-use crate::group::ports::{Ports, ToDelivery, Written};
+use crate::group::ports::{Ports, ToDelivery, WriteResults};
 use crate::snapshots::file::SnapshotFilter;
 use crate::view::Now;
 
-/// The writes and messages that are collected during a turn and sent when it ends.
+/// The writes and messages that are collected while one event is handled, and sent afterwards.
 #[derive(Default)]
-pub(crate) struct Turn {
-    /// The peers to which this turn has sent entries.
+pub(crate) struct PendingOutput {
+    /// The peers to which entries were sent while the current event was handled.
     pub(super) sent_entries_to: Vec<NodeId>,
     pub(crate) writes: Vec<Persist>,
     pub(crate) applies: Vec<Apply>,
-    /// Messages that are held back until the end of the turn, or until the next entries if more are expected soon.
-    pub(crate) held_back: Vec<(NodeId, OpenMessage)>,
+    /// Commit index notifications that are delayed until the current event has been handled, or until the next entries
+    /// are sent if more are expected soon.
+    pub(crate) delayed: Vec<(NodeId, OpenMessage)>,
     /// The last durable write. It is cleared once the snapshots recorded by the durable writes have been handled.
-    written_through: Option<WriteId>,
+    last_durable_write: Option<WriteId>,
 }
 
-impl Turn {
+impl PendingOutput {
     /// Discards the pending work for the disk and the applier.
     pub(crate) fn clear(&mut self) {
         self.writes.clear();
         self.applies.clear();
     }
 
-    /// Adds committed entries.
-    pub(crate) fn commit(&mut self, commit: Commit) {
+    /// Queues committed entries to be sent to the applier.
+    pub(crate) fn add_commit(&mut self, commit: Commit) {
         match self.applies.last_mut() {
             Some(Apply::Commits(commits)) => commits.push(commit),
             _ => self.applies.push(Apply::Commits(vec![commit])),
@@ -45,20 +46,22 @@ impl<P: Ports> Group<P> {
     /// a read.
     pub(crate) fn handle(&mut self, now: Now, event: Event) {
         let _span = self.span().entered();
-        self.skip_pause(now);
+        self.exclude_pause_from_log_time(now);
         self.view.now = now;
-        // This must happen before anything that could advance the commit index.
+        // Acknowledgements from peers that have lost data must be discarded before anything can advance the commit
+        // index.
         self.discard_lost_acknowledgements();
-        self.handle_writes();
+        self.handle_write_results();
         self.dispatch(event);
-        self.end_turn();
+        self.finish_event();
     }
 
-    /// Excludes a long pause of this process from the log time. A sole voter stays the leader even while it is paused.
-    fn skip_pause(&mut self, now: Now) {
+    /// Excludes a long pause of this process from the log time (the cluster's replicated clock). A sole voter does not
+    /// skip the pause, because it stays the leader while it is paused.
+    fn exclude_pause_from_log_time(&mut self, now: Now) {
         let view = &mut self.view;
-        // A low-priority follower's log clock keeps running for up to this long, and must not get ahead of the leader's
-        // clock.
+        // A low-priority follower's log clock keeps running for up to two election timeouts, and must not get ahead of
+        // the leader's clock.
         let election = 2 * TICK * view.core_config.election_timeout_ticks_max;
         let replaced_at = view.now.instant + election;
         if now.instant > replaced_at && !view.raft().is_some_and(Raft::is_only_voter) {
@@ -66,14 +69,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Ends a turn: passes the elapsed ticks to the protocol, and sends the writes and messages collected during the
-    /// turn.
-    fn end_turn(&mut self) {
-        self.turn.sent_entries_to.clear();
+    /// Finishes handling an event: passes the elapsed ticks to Raft, and sends the writes and messages that were
+    /// collected for the event.
+    fn finish_event(&mut self) {
+        self.outbox.sent_entries_to.clear();
         let ElapsedTicks {
             ticks,
             paused_ticks,
-        } = self.clock.elapsed_ticks(self.view.now.boot);
+        } = self.clock.elapsed_ticks(self.view.now.since_boot);
         if paused_ticks > 0 {
             let ticks = u64::from(paused_ticks);
             self.step(Input::Paused { ticks });
@@ -83,31 +86,33 @@ impl<P: Ports> Group<P> {
         }
         self.continue_membership();
         self.update_peers();
-        self.remember_committed();
+        self.record_commit_index();
         self.publish_snapshot_filter();
         if self.view.life.has_ended() {
-            self.turn.clear();
+            self.outbox.clear();
         }
-        if !self.turn.writes.is_empty() {
+        if !self.outbox.writes.is_empty() {
             self.observer
-                .writing(&self.turn.writes, self.view.now.instant);
-            self.ports.write(std::mem::take(&mut self.turn.writes));
+                .on_writes_started(&self.outbox.writes, self.view.now.instant);
+            self.ports.write(std::mem::take(&mut self.outbox.writes));
         }
-        self.admissions.report_steps(&self.view);
+        self.admissions.report_join_steps(&self.view);
         self.update_pacer();
-        for apply in std::mem::take(&mut self.turn.applies) {
+        for apply in std::mem::take(&mut self.outbox.applies) {
             self.ports.deliver(ToDelivery::Apply(apply));
         }
-        // Idle followers receive the commit index last, because no caller waits for it. If entries are expected soon,
-        // they carry it instead.
-        if !self.router.rhythm.expects_more(self.view.now.instant) || !self.stays_leader() {
-            for (to, message) in std::mem::take(&mut self.turn.held_back) {
+        // Commit index notifications are sent last, because no caller waits for them. If more entries are expected
+        // soon, those entries carry the commit index instead.
+        if !self.router.pacer.expects_next_batch(self.view.now.instant)
+            || !self.will_remain_leader()
+        {
+            for (to, message) in std::mem::take(&mut self.outbox.delayed) {
                 self.send(to, message.into());
             }
         }
-        self.await_writes();
+        self.finish_write_handling();
         self.queue.set_lagging(self.is_lagging());
-        self.observe();
+        self.publish_status();
     }
 
     /// Updates the [`SnapshotFilter`] for the threads that receive snapshots. If those threads have refused a snapshot
@@ -120,12 +125,12 @@ impl<P: Ports> Group<P> {
         let filter = SnapshotFilter {
             term: raft.term(),
             leader: raft.leader(),
-            commit: raft.commit(),
+            commit_index: raft.commit(),
             cluster: self.view.cluster,
-            refused: None,
+            refused_snapshot: None,
         };
-        let before = std::mem::replace(&mut *self.incoming_snapshots.filter(), filter);
-        if let Some((leader, last)) = before.refused
+        let before = std::mem::replace(&mut *self.incoming_snapshots.lock_filter(), filter);
+        if let Some((leader, last)) = before.refused_snapshot
             && raft.contradicts_committed(last)
         {
             let (term, index) = (raft.term(), last.index);
@@ -139,30 +144,34 @@ impl<P: Ports> Group<P> {
     }
 
     /// Processes the results of earlier writes.
-    fn handle_writes(&mut self) {
-        let Written { durable, failed } = self.ports.written();
+    fn handle_write_results(&mut self) {
+        let WriteResults {
+            durable,
+            error: failed,
+        } = self.ports.take_written();
         for (through, at) in &durable {
-            self.observer.written(*through, *at);
+            self.observer.on_writes_durable(*through, *at);
         }
         if let Some((through, _)) = durable.last() {
             let through = *through;
             self.step(Input::Persisted { through });
-            self.turn.written_through = Some(through);
+            self.outbox.last_durable_write = Some(through);
         }
         if let Some(error) = failed {
             self.fail(error.into());
         }
     }
 
-    /// Handles the snapshots that durable writes have recorded, and requests an event for the next write if the node
-    /// needs its result at once. Called after the writes of this turn were handed over.
-    fn await_writes(&mut self) {
-        // This comes after the commits and snapshots of this turn, because a snapshot replaces everything before it.
-        if let Some(through) = self.turn.written_through.take() {
+    /// Handles the snapshots that durable writes have recorded, and requests an event for the next completed write if
+    /// the node needs its result at once. It is called after the current event's writes were passed to the storage.
+    fn finish_write_handling(&mut self) {
+        // Recorded snapshots are handled only after the current event's commits and snapshots were sent to the applier,
+        // because a snapshot replaces everything before it.
+        if let Some(through) = self.outbox.last_durable_write.take() {
             self.on_snapshots_recorded(through);
         }
         let awaited =
-            self.snapshots.awaits_write() || self.view.raft().is_some_and(Raft::awaits_disk);
-        self.ports.await_write(awaited);
+            self.snapshots.has_pending_write() || self.view.raft().is_some_and(Raft::awaits_disk);
+        self.ports.set_write_wakeup(awaited);
     }
 }

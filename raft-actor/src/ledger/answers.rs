@@ -15,7 +15,7 @@ use raft_core::LogIndex;
 pub(crate) type MachineResponse = Result<Bytes, Arc<str>>;
 
 /// Returns the bytes of a response, or the error text if the command was refused.
-pub(super) fn bytes(answer: &MachineResponse) -> &[u8] {
+pub(super) fn response_bytes(answer: &MachineResponse) -> &[u8] {
     match answer {
         Ok(response) => response,
         Err(refusal) => refusal.as_bytes(),
@@ -23,32 +23,32 @@ pub(super) fn bytes(answer: &MachineResponse) -> &[u8] {
 }
 
 /// Whether a response is empty. An empty response does not need to be stored.
-pub(super) fn is_empty(answer: &MachineResponse) -> bool {
+pub(super) fn is_empty_response(answer: &MachineResponse) -> bool {
     answer.as_ref().is_ok_and(Bytes::is_empty)
 }
 
 /// The memory limit for all stored responses, including their overhead.
-pub(crate) const MAX_ANSWER_BYTES: usize = 64 << 20;
+pub(crate) const MAX_STORED_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The memory overhead of one stored response, in bytes: its slot in the B-tree, whose nodes can be half empty, and the
 /// header of its allocation.
-pub(crate) const ANSWER_OVERHEAD_BYTES: usize = 112;
+pub(crate) const RESPONSE_OVERHEAD_BYTES: usize = 112;
 
 /// A stored response. Its bytes are shared when the ledger is cloned for a snapshot.
 type StoredResponse = Result<Arc<[u8]>, Arc<str>>;
 
-fn len(kept: &StoredResponse) -> usize {
+fn response_len(kept: &StoredResponse) -> usize {
     kept.as_ref()
         .map_or_else(|refusal| refusal.len(), |response| response.len())
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct Responses {
     by_index: BTreeMap<LogIndex, StoredResponse>,
-    bytes: usize,
+    memory_bytes: usize,
 }
 
-impl Answers {
+impl Responses {
     pub(super) fn get(&self, index: LogIndex) -> Option<MachineResponse> {
         let kept = self.by_index.get(&index)?;
         Some(kept.clone().map(Bytes::from_owner))
@@ -57,16 +57,16 @@ impl Answers {
     /// Stores the response to the entry at `index`, and evicts the oldest responses if there is no room. A response
     /// that is larger than the whole limit is not stored, and evicts nothing.
     pub(super) fn insert(&mut self, index: LogIndex, answer: &MachineResponse) {
-        let cost = cost(answer);
-        if cost > MAX_ANSWER_BYTES {
+        let cost = memory_cost_bytes(answer);
+        if cost > MAX_STORED_RESPONSE_BYTES {
             return;
         }
-        while self.bytes + cost > MAX_ANSWER_BYTES
+        while self.memory_bytes + cost > MAX_STORED_RESPONSE_BYTES
             && let Some((_, dropped)) = self.by_index.pop_first()
         {
-            self.bytes -= len(&dropped) + ANSWER_OVERHEAD_BYTES;
+            self.memory_bytes -= response_len(&dropped) + RESPONSE_OVERHEAD_BYTES;
         }
-        self.bytes += cost;
+        self.memory_bytes += cost;
         let own = match answer {
             Ok(response) => Ok(Arc::from(&response[..])),
             Err(refusal) => Err(Arc::clone(refusal)),
@@ -75,19 +75,19 @@ impl Answers {
     }
 
     /// Drops a response that no client will ask for.
-    pub(super) fn release(&mut self, index: LogIndex) {
+    pub(super) fn remove(&mut self, index: LogIndex) {
         if let Some(released) = self.by_index.remove(&index) {
-            self.bytes -= len(&released) + ANSWER_OVERHEAD_BYTES;
+            self.memory_bytes -= response_len(&released) + RESPONSE_OVERHEAD_BYTES;
         }
     }
 
     /// The memory used by all stored responses, in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 }
 
 /// The memory needed to store a response, in bytes, including the overhead.
-pub(super) fn cost(answer: &MachineResponse) -> usize {
-    bytes(answer).len() + ANSWER_OVERHEAD_BYTES
+pub(super) fn memory_cost_bytes(answer: &MachineResponse) -> usize {
+    response_bytes(answer).len() + RESPONSE_OVERHEAD_BYTES
 }

@@ -1,7 +1,7 @@
 //! The digest: a hash chain over everything that was applied. It reveals a replica that differs from the others.
 //!
 //! `digest' = (digest + H(data) + index·A + term·B + (256·kind + outcome)·C + H(answer)·D)·E` modulo 2^128. `H` is the
-//! 128-bit XXH3, the hash of an empty response counts as 0, and `A` to `E` are [odd](FACTORS).
+//! 128-bit XXH3, the hash of an empty response counts as 0, and `A` to `E` are [odd](DIGEST_FACTORS).
 //!
 //! - Multiplication by an odd factor is reversible. So a single difference always changes the digest, unless `H`
 //!   collides, and two different digests stay different as long as the following entries are the same.
@@ -18,23 +18,23 @@ use twox_hash::XxHash3_128;
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(super) enum OutcomeTag {
-    /// A no-op, the formation of the cluster, or a configuration.
-    Nothing = 0,
+    /// The entry has no command: it is a no-op, the cluster's first entry, or a membership change.
+    NoCommand = 0,
     /// The command was applied.
-    Answered = 1,
+    Applied = 1,
     /// The state machine refused the command.
     Refused = 2,
-    /// The command had been applied before.
-    Repeated = 3,
-    Opened = 4,
-    Closed = 5,
+    /// The command is a duplicate of one that was applied before.
+    Duplicate = 3,
+    SessionOpened = 4,
+    SessionClosed = 5,
     Cancelled = 6,
     SessionExpired = 7,
-    BeyondWindow = 8,
-    Acknowledged = 9,
+    SequenceTooHigh = 8,
+    AlreadyAcknowledged = 9,
     TooManySessions = 10,
     Malformed = 11,
-    Switched = 12,
+    VersionSwitched = 12,
 }
 
 pub(super) fn hash(bytes: &[u8]) -> u128 {
@@ -43,7 +43,7 @@ pub(super) fn hash(bytes: &[u8]) -> u128 {
 
 /// The factors `A` to `E` of the digest formula: the first 128 fractional bits of the square roots of 2, 3, 5, 7 and
 /// 11, with the lowest bit set.
-const FACTORS: [u128; 5] = [
+const DIGEST_FACTORS: [u128; 5] = [
     0x6a09_e667_f3bc_c908_b2fb_1366_ea95_7d3f,
     0xbb67_ae85_84ca_a73b_2574_2d70_78b8_3b89,
     0x3c6e_f372_fe94_f82b_e739_80c0_b9db_9069,
@@ -52,17 +52,17 @@ const FACTORS: [u128; 5] = [
 ];
 
 /// Computes the digest after `entry` from the previous digest, the entry's outcome and the response `answer`.
-pub(super) fn chain(
+pub(super) fn next_digest(
     before: u128,
     entry: &HashedEntry,
     outcome_tag: OutcomeTag,
     answer: &[u8],
 ) -> u128 {
-    let [a, b, c, d, e] = FACTORS;
+    let [a, b, c, d, e] = DIGEST_FACTORS;
     let times = |number: u64, factor: u128| u128::from(number).wrapping_mul(factor);
     let outcome = u64::from(entry.kind as u8) << 8 | u64::from(outcome_tag as u8);
     let mut sum = before
-        .wrapping_add(entry.data)
+        .wrapping_add(entry.data_hash)
         .wrapping_add(times(entry.id.index.0, a))
         .wrapping_add(times(entry.id.term.0, b))
         .wrapping_add(times(outcome, c));
@@ -78,15 +78,15 @@ pub(super) struct HashedEntry {
     pub(super) id: raft_core::LogId,
     kind: raft_core::EntryKind,
     /// The hash of the entry's data.
-    data: u128,
+    data_hash: u128,
 }
 
 impl HashedEntry {
-    pub(super) fn of(entry: &Entry) -> Self {
+    pub(super) fn from_entry(entry: &Entry) -> Self {
         Self {
             id: entry.id,
             kind: entry.kind,
-            data: hash(&entry.data),
+            data_hash: hash(&entry.data),
         }
     }
 }
@@ -97,9 +97,9 @@ mod tests {
     use raft_core::{EntryKind, LogId, LogIndex, Term};
 
     #[test]
-    fn the_factors_are_the_documented_roots() {
+    fn the_digest_factors_are_the_documented_square_roots() {
         // This check has only the precision of an `f64`. The next test checks all bits.
-        for (root, factor) in [2_u8, 3, 5, 7, 11].into_iter().zip(FACTORS) {
+        for (root, factor) in [2_u8, 3, 5, 7, 11].into_iter().zip(DIGEST_FACTORS) {
             let whole = f64::from(root).sqrt();
             let fraction = factor as f64 / 2_f64.powi(128);
             assert!((whole.fract() - fraction).abs() < 1e-15, "{root}");
@@ -109,15 +109,15 @@ mod tests {
 
     /// The expected values were computed independently, from the formula and another implementation of XXH3.
     #[test]
-    fn the_chain_follows_the_formula() {
+    fn the_digest_matches_the_documented_formula() {
         let head = |term, index, data| HashedEntry {
             id: LogId::new(Term(term), LogIndex(index)),
             kind: EntryKind::Command,
-            data: hash(data),
+            data_hash: hash(data),
         };
-        let first = chain(0, &head(3, 7, b"abc"), OutcomeTag::Answered, b"yes");
+        let first = next_digest(0, &head(3, 7, b"abc"), OutcomeTag::Applied, b"yes");
         assert_eq!(first, 0xcd61_2f04_4354_3deb_eda9_4047_d580_e708);
-        let second = chain(first, &head(4, 8, b""), OutcomeTag::Refused, b"");
+        let second = next_digest(first, &head(4, 8, b""), OutcomeTag::Refused, b"");
         assert_eq!(second, 0x97ff_2b7c_904b_ab02_d623_9321_0ca2_b777);
     }
 
@@ -130,15 +130,19 @@ mod tests {
             for term in [1, 2, 1 << 40] {
                 for kind in [EntryKind::Command, EntryKind::Noop] {
                     for outcome_tag in [
-                        OutcomeTag::Answered,
+                        OutcomeTag::Applied,
                         OutcomeTag::Refused,
-                        OutcomeTag::Repeated,
+                        OutcomeTag::Duplicate,
                     ] {
-                        for data in [0, 1, 1 << 64, 1 << 127] {
+                        for data_hash in [0, 1, 1 << 64, 1 << 127] {
                             for answer in ["", "a", "b"] {
                                 let id = LogId::new(Term(term), LogIndex(index));
-                                let head = HashedEntry { id, kind, data };
-                                digests.push(chain(7, &head, outcome_tag, answer.as_bytes()));
+                                let head = HashedEntry {
+                                    id,
+                                    kind,
+                                    data_hash,
+                                };
+                                digests.push(next_digest(7, &head, outcome_tag, answer.as_bytes()));
                             }
                         }
                     }
@@ -148,10 +152,14 @@ mod tests {
         let count = digests.len();
         for index in 0..100 {
             let id = LogId::new(Term(3), LogIndex(index));
-            let (kind, data) = (EntryKind::Command, u128::from(index) << 77);
-            let head = HashedEntry { id, kind, data };
+            let (kind, data_hash) = (EntryKind::Command, u128::from(index) << 77);
+            let head = HashedEntry {
+                id,
+                kind,
+                data_hash,
+            };
             for digest in &mut digests {
-                *digest = chain(*digest, &head, OutcomeTag::Answered, b"yes");
+                *digest = next_digest(*digest, &head, OutcomeTag::Applied, b"yes");
             }
             let different: std::collections::BTreeSet<_> = digests.iter().collect();
             assert_eq!(different.len(), count, "behind entry {index}");
@@ -160,14 +168,18 @@ mod tests {
 
     #[test]
     fn the_order_of_entries_changes_the_digest() {
-        let head = |index, data| {
+        let head = |index, data_hash| {
             let id = LogId::new(Term(1), LogIndex(index));
             let kind = EntryKind::Command;
-            HashedEntry { id, kind, data }
+            HashedEntry {
+                id,
+                kind,
+                data_hash,
+            }
         };
         let both = |first, second| {
-            let digest = chain(0, &head(1, first), OutcomeTag::Answered, &[]);
-            chain(digest, &head(2, second), OutcomeTag::Answered, &[])
+            let digest = next_digest(0, &head(1, first), OutcomeTag::Applied, &[]);
+            next_digest(digest, &head(2, second), OutcomeTag::Applied, &[])
         };
         assert_ne!(both(hash(b"a"), hash(b"b")), both(hash(b"b"), hash(b"a")));
     }

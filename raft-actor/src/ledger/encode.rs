@@ -1,4 +1,4 @@
-//! The binary encoding of the ledger, which is stored at the beginning of every snapshot.
+//! The binary encoding of the ledger of applied proposals, which is stored at the beginning of every snapshot.
 //!
 //! All numbers are big-endian:
 //!
@@ -24,34 +24,34 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use raft_core::{LogId, LogIndex, Term};
 
-use super::answers::{self, MAX_ANSWER_BYTES};
+use super::answers::{self, MAX_STORED_RESPONSE_BYTES};
 use super::envelope::MAX_TIME_MS;
 use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
 use super::suppressed::Suppressed;
 use super::versions::Versions;
-use super::window::{RecordedOutcome, WINDOW, Window};
+use super::window::{OutcomeWindow, RecordedOutcome, WINDOW};
 use super::{Ledger, MachineResponse, SessionId};
 
-/// The format number until the first version switch.
+/// The format byte of an encoded ledger before the cluster has switched to a newer version for the first time.
 const FORMAT_INITIAL: u8 = 1;
-/// The format number after the first version switch.
+/// The format byte of an encoded ledger after the cluster has switched to a newer version at least once.
 const FORMAT_VERSIONED: u8 = 2;
 
-const UNKNOWN: u8 = 0;
-const EMPTY: u8 = 1;
-const RESPONSE: u8 = 2;
-const REFUSAL: u8 = 3;
-const DROPPED: u8 = 4;
-const CANCELLED: u8 = 5;
+const OUTCOME_UNKNOWN: u8 = 0;
+const OUTCOME_EMPTY_RESPONSE: u8 = 1;
+const OUTCOME_RESPONSE: u8 = 2;
+const OUTCOME_REFUSAL: u8 = 3;
+const OUTCOME_RESPONSE_DROPPED: u8 = 4;
+const OUTCOME_CANCELLED: u8 = 5;
 
 /// Why bytes could not be decoded as a ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LedgerDamaged {
+pub(crate) enum CorruptLedger {
     /// A newer release wrote the ledger, in the given format.
     #[error(
         "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_VERSIONED}"
     )]
-    Version(u8),
+    UnsupportedFormat(u8),
     /// The input ends in the middle of the named field.
     #[error("the bookkeeping of the snapshot ends in the middle of {0}")]
     Truncated(&'static str),
@@ -69,10 +69,10 @@ impl Ledger {
         debug_assert!(self.running.is_none(), "encoded while a command runs");
         let sessions = &self.sessions;
         let mut to = Vec::with_capacity(
-            81 + 16 * self.suppressed.ranges.len()
+            81 + 16 * self.suppressed_indexes.ranges.len()
                 + 40 * sessions.iter().len()
-                + 17 * sessions.outcomes
-                + sessions.answers.bytes(),
+                + 17 * sessions.outcome_count
+                + sessions.responses.memory_bytes(),
         );
         if self.versions == Versions::default() {
             to.push(FORMAT_INITIAL);
@@ -81,46 +81,46 @@ impl Ledger {
             to.put_u32(self.versions.library);
             to.put_u32(self.versions.machine);
         }
-        put_id(&mut to, self.applied);
-        to.put_u64(self.time_ms);
+        encode_log_id(&mut to, self.last_applied);
+        to.put_u64(self.log_time_ms);
         to.put_u128(self.digest);
-        to.put_u64(self.suppressed.from.0);
-        to.put_u64(self.suppressed.ranges.len() as u64);
-        for (first, last) in &self.suppressed.ranges {
+        to.put_u64(self.suppressed_indexes.first_tracked.0);
+        to.put_u64(self.suppressed_indexes.ranges.len() as u64);
+        for (first, last) in &self.suppressed_indexes.ranges {
             to.put_u64(first.0);
             to.put_u64(last.0);
         }
         to.put_u64(sessions.iter().len() as u64);
         for (id, session) in sessions.iter() {
             to.put_u64(id.0);
-            self.put_session(&mut to, session);
+            self.encode_session(&mut to, session);
         }
         to
     }
 
-    fn put_session(&self, to: &mut Vec<u8>, session: &Session) {
+    fn encode_session(&self, to: &mut Vec<u8>, session: &Session) {
         to.put_u64(session.timeout_ms);
-        to.put_u64(session.active_ms);
-        to.put_u64(session.window.lowest_pending);
-        to.put_u64(session.window.outcomes.len() as u64);
-        for outcome in &session.window.outcomes {
+        to.put_u64(session.last_used_ms);
+        to.put_u64(session.outcome_window.lowest_pending);
+        to.put_u64(session.outcome_window.outcomes.len() as u64);
+        for outcome in &session.outcome_window.outcomes {
             match *outcome {
-                None => to.push(UNKNOWN),
-                Some(RecordedOutcome::Cancelled { at }) => {
-                    to.push(CANCELLED);
-                    put_id(to, at);
+                None => to.push(OUTCOME_UNKNOWN),
+                Some(RecordedOutcome::Cancelled { log_id }) => {
+                    to.push(OUTCOME_CANCELLED);
+                    encode_log_id(to, log_id);
                 }
-                Some(RecordedOutcome::Applied { at, answered }) => {
-                    let kept = self.sessions.answers.get(at.index);
+                Some(RecordedOutcome::Applied { log_id, has_reply }) => {
+                    let kept = self.sessions.responses.get(log_id.index);
                     to.push(match kept {
-                        _ if !answered => EMPTY,
-                        Some(Ok(_)) => RESPONSE,
-                        Some(Err(_)) => REFUSAL,
-                        None => DROPPED,
+                        _ if !has_reply => OUTCOME_EMPTY_RESPONSE,
+                        Some(Ok(_)) => OUTCOME_RESPONSE,
+                        Some(Err(_)) => OUTCOME_REFUSAL,
+                        None => OUTCOME_RESPONSE_DROPPED,
                     });
-                    put_id(to, at);
-                    if let (true, Some(answer)) = (answered, kept) {
-                        let bytes = answers::bytes(&answer);
+                    encode_log_id(to, log_id);
+                    if let (true, Some(answer)) = (has_reply, kept) {
+                        let bytes = answers::response_bytes(&answer);
                         to.put_u64(bytes.len() as u64);
                         to.extend(bytes);
                     }
@@ -134,55 +134,55 @@ impl Ledger {
     /// # Errors
     ///
     /// The bytes are not an encoded ledger, or were written by a newer release.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LedgerDamaged> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CorruptLedger> {
         let mut from = Reader(bytes);
-        let versions = match from.byte("the format")? {
+        let versions = match from.read_u8("the format")? {
             FORMAT_INITIAL => Versions::default(),
-            FORMAT_VERSIONED => from.versions()?,
-            newer => return Err(LedgerDamaged::Version(newer)),
+            FORMAT_VERSIONED => from.read_versions()?,
+            newer => return Err(CorruptLedger::UnsupportedFormat(newer)),
         };
-        let applied = from.id("the applied entry")?;
-        let time_ms = from.number("the log time")?;
-        if time_ms > MAX_TIME_MS {
-            return Err(LedgerDamaged::Impossible("an impossible log time"));
+        let last_applied = from.read_log_id("the applied entry")?;
+        let log_time_ms = from.read_u64("the log time")?;
+        if log_time_ms > MAX_TIME_MS {
+            return Err(CorruptLedger::Impossible("an impossible log time"));
         }
         let digest = u128::from_be_bytes(from.array("the digest")?);
-        let suppressed = from.suppressed(applied.index)?;
+        let suppressed_indexes = from.suppressed(last_applied.index)?;
         let mut sessions = Sessions::default();
         let mut answers = Vec::new();
         let mut before = 0;
-        for read in 0..from.number("the number of sessions")? {
+        for read in 0..from.read_u64("the number of sessions")? {
             if read >= MAX_SESSIONS as u64 {
-                return Err(LedgerDamaged::Impossible("too many sessions"));
+                return Err(CorruptLedger::Impossible("too many sessions"));
             }
-            let id = from.number("a session's id")?;
-            if id <= before || id > applied.index.0 {
-                return Err(LedgerDamaged::Impossible("a session out of order"));
+            let id = from.read_u64("a session's id")?;
+            if id <= before || id > last_applied.index.0 {
+                return Err(CorruptLedger::Impossible("a session out of order"));
             }
             before = id;
-            let timeout_ms = from.number("a session's timeout")?;
-            let active_ms = from.number("a session's time")?;
-            if active_ms > time_ms || active_ms.saturating_add(timeout_ms) <= time_ms {
-                return Err(LedgerDamaged::Impossible("a session that has expired"));
+            let timeout_ms = from.read_u64("a session's timeout")?;
+            let active_ms = from.read_u64("a session's time")?;
+            if active_ms > log_time_ms || active_ms.saturating_add(timeout_ms) <= log_time_ms {
+                return Err(CorruptLedger::Impossible("a session that has expired"));
             }
-            let window = from.window(applied.index, &mut answers)?;
+            let window = from.read_outcome_window(last_applied.index, &mut answers)?;
             sessions.insert(SessionId(id), timeout_ms, active_ms, window);
-            if sessions.outcomes > MAX_OUTCOMES + MAX_SESSIONS * GUARANTEED_OUTCOMES {
-                return Err(LedgerDamaged::Impossible("too many outcomes"));
+            if sessions.outcome_count > MAX_OUTCOMES + MAX_SESSIONS * GUARANTEED_OUTCOMES {
+                return Err(CorruptLedger::Impossible("too many outcomes"));
             }
         }
-        store_answers(&mut sessions, &answers)?;
+        store_responses(&mut sessions, &answers)?;
         match from.0.len() {
             0 => Ok(Self {
-                applied,
-                time_ms,
+                last_applied,
+                log_time_ms,
                 digest,
                 versions,
-                suppressed,
+                suppressed_indexes,
                 sessions,
                 running: None,
             }),
-            more => Err(LedgerDamaged::TrailingBytes(more)),
+            more => Err(CorruptLedger::TrailingBytes(more)),
         }
     }
 }
@@ -196,21 +196,21 @@ impl PartialEq for Ledger {
     }
 }
 
-/// Stores the decoded responses. They must all fit in the memory limit, and none may belong to an outcome that is
-/// marked as having lost its response.
-fn store_answers(
+/// Stores the decoded responses in `sessions`. Fails if they exceed the memory limit, or if a response belongs to an
+/// outcome whose response is marked as dropped.
+fn store_responses(
     sessions: &mut Sessions,
     answers: &[(LogIndex, Option<MachineResponse>)],
-) -> Result<(), LedgerDamaged> {
-    let twice = LedgerDamaged::Impossible("two answers of one entry");
-    let kept = &mut sessions.answers;
+) -> Result<(), CorruptLedger> {
+    let twice = CorruptLedger::Impossible("two answers of one entry");
+    let kept = &mut sessions.responses;
     for (index, answer) in answers {
         let Some(answer) = answer else { continue };
         if kept.get(*index).is_some() {
             return Err(twice);
         }
-        if kept.bytes() + answers::cost(answer) > MAX_ANSWER_BYTES {
-            return Err(LedgerDamaged::Impossible("too many answers"));
+        if kept.memory_bytes() + answers::memory_cost_bytes(answer) > MAX_STORED_RESPONSE_BYTES {
+            return Err(CorruptLedger::Impossible("too many answers"));
         }
         kept.insert(*index, answer);
     }
@@ -223,7 +223,7 @@ fn store_answers(
     Ok(())
 }
 
-fn put_id(to: &mut Vec<u8>, id: LogId) {
+fn encode_log_id(to: &mut Vec<u8>, id: LogId) {
     to.put_u64(id.index.0);
     to.put_u64(id.term.0);
 }
@@ -232,63 +232,63 @@ fn put_id(to: &mut Vec<u8>, id: LogId) {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], LedgerDamaged> {
+    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], CorruptLedger> {
         let (array, behind) = self
             .0
             .split_first_chunk()
-            .ok_or(LedgerDamaged::Truncated(what))?;
+            .ok_or(CorruptLedger::Truncated(what))?;
         self.0 = behind;
         Ok(*array)
     }
 
-    fn byte(&mut self, what: &'static str) -> Result<u8, LedgerDamaged> {
+    fn read_u8(&mut self, what: &'static str) -> Result<u8, CorruptLedger> {
         self.array(what).map(|[byte]| byte)
     }
 
-    fn number(&mut self, what: &'static str) -> Result<u64, LedgerDamaged> {
+    fn read_u64(&mut self, what: &'static str) -> Result<u64, CorruptLedger> {
         self.array(what).map(u64::from_be_bytes)
     }
 
-    fn versions(&mut self) -> Result<Versions, LedgerDamaged> {
+    fn read_versions(&mut self) -> Result<Versions, CorruptLedger> {
         let versions = Versions {
             library: u32::from_be_bytes(self.array("the library's version")?),
             machine: u32::from_be_bytes(self.array("the state machine's version")?),
         };
         if versions == Versions::default() {
-            return Err(LedgerDamaged::Impossible("a switch to the first versions"));
+            return Err(CorruptLedger::Impossible("a switch to the first versions"));
         }
         Ok(versions)
     }
 
-    fn id(&mut self, what: &'static str) -> Result<LogId, LedgerDamaged> {
-        let index = LogIndex(self.number(what)?);
-        let term = Term(self.number(what)?);
+    fn read_log_id(&mut self, what: &'static str) -> Result<LogId, CorruptLedger> {
+        let index = LogIndex(self.read_u64(what)?);
+        let term = Term(self.read_u64(what)?);
         if index > LogIndex::LIMIT || term > Term::MAX {
-            return Err(LedgerDamaged::Impossible("an impossible log position"));
+            return Err(CorruptLedger::Impossible("an impossible log position"));
         }
         Ok(LogId::new(term, index))
     }
 
-    fn bytes(&mut self, what: &'static str) -> Result<&'a [u8], LedgerDamaged> {
-        let len = usize::try_from(self.number(what)?).unwrap_or(usize::MAX);
+    fn read_bytes(&mut self, what: &'static str) -> Result<&'a [u8], CorruptLedger> {
+        let len = usize::try_from(self.read_u64(what)?).unwrap_or(usize::MAX);
         let (bytes, behind) = self
             .0
             .split_at_checked(len)
-            .ok_or(LedgerDamaged::Truncated(what))?;
+            .ok_or(CorruptLedger::Truncated(what))?;
         self.0 = behind;
         Ok(bytes)
     }
 
-    fn suppressed(&mut self, applied: LogIndex) -> Result<Suppressed, LedgerDamaged> {
+    fn suppressed(&mut self, applied: LogIndex) -> Result<Suppressed, CorruptLedger> {
         let mut suppressed = Suppressed::new();
-        suppressed.from = LogIndex(self.number("the suppressed indexes")?);
+        suppressed.first_tracked = LogIndex(self.read_u64("the suppressed indexes")?);
         // The lowest index at which the next range may begin. Adjacent ranges would have been merged into one.
-        let mut min_start = suppressed.from.max(LogIndex(1));
-        for _ in 0..self.number("the suppressed indexes")? {
-            let first = LogIndex(self.number("a suppressed index")?);
-            let last = LogIndex(self.number("a suppressed index")?);
+        let mut min_start = suppressed.first_tracked.max(LogIndex(1));
+        for _ in 0..self.read_u64("the suppressed indexes")? {
+            let first = LogIndex(self.read_u64("a suppressed index")?);
+            let last = LogIndex(self.read_u64("a suppressed index")?);
             if first < min_start || last < first || last > applied {
-                return Err(LedgerDamaged::Impossible("a suppressed index out of order"));
+                return Err(CorruptLedger::Impossible("a suppressed index out of order"));
             }
             min_start = last.next().next();
             suppressed.ranges.push_back((first, last));
@@ -296,65 +296,66 @@ impl<'a> Reader<'a> {
         Ok(suppressed)
     }
 
-    fn window(
+    fn read_outcome_window(
         &mut self,
         applied: LogIndex,
         answers: &mut Vec<(LogIndex, Option<MachineResponse>)>,
-    ) -> Result<Window, LedgerDamaged> {
-        let mut window = Window::new();
-        window.lowest_pending = self.number("a session's low")?;
-        let len = self.number("a session's outcomes")?;
+    ) -> Result<OutcomeWindow, CorruptLedger> {
+        let mut window = OutcomeWindow::new();
+        window.lowest_pending = self.read_u64("a session's low")?;
+        let len = self.read_u64("a session's outcomes")?;
         if window.lowest_pending == 0 || len > WINDOW {
-            return Err(LedgerDamaged::Impossible("a session's window"));
+            return Err(CorruptLedger::Impossible("a session's window"));
         }
         for _ in 0..len {
-            let outcome = self.outcome(answers)?;
-            if let Some(RecordedOutcome::Applied { at, .. } | RecordedOutcome::Cancelled { at }) =
-                outcome
-                && at.index > applied
+            let outcome = self.read_outcome(answers)?;
+            if let Some(
+                RecordedOutcome::Applied { log_id, .. } | RecordedOutcome::Cancelled { log_id },
+            ) = outcome
+                && log_id.index > applied
             {
-                return Err(LedgerDamaged::Impossible("an outcome of a later entry"));
+                return Err(CorruptLedger::Impossible("an outcome of a later entry"));
             }
             window.outcomes.push_back(outcome);
         }
         if window.outcomes.back().is_some_and(Option::is_none) {
-            return Err(LedgerDamaged::Impossible("a session's window"));
+            return Err(CorruptLedger::Impossible("a session's window"));
         }
         Ok(window)
     }
 
-    fn outcome(
+    fn read_outcome(
         &mut self,
         answers: &mut Vec<(LogIndex, Option<MachineResponse>)>,
-    ) -> Result<Option<RecordedOutcome>, LedgerDamaged> {
-        let tag = self.byte("an outcome")?;
-        if tag == UNKNOWN {
+    ) -> Result<Option<RecordedOutcome>, CorruptLedger> {
+        let tag = self.read_u8("an outcome")?;
+        if tag == OUTCOME_UNKNOWN {
             return Ok(None);
         }
-        let at = self.id("an outcome")?;
-        let answered = tag != EMPTY;
+        let log_id = self.read_log_id("an outcome")?;
+        let has_reply = tag != OUTCOME_EMPTY_RESPONSE;
         let outcome = match tag {
-            EMPTY => RecordedOutcome::Applied { at, answered },
-            DROPPED => {
-                answers.push((at.index, None));
-                RecordedOutcome::Applied { at, answered }
+            OUTCOME_EMPTY_RESPONSE => RecordedOutcome::Applied { log_id, has_reply },
+            OUTCOME_RESPONSE_DROPPED => {
+                answers.push((log_id.index, None));
+                RecordedOutcome::Applied { log_id, has_reply }
             }
-            RESPONSE => {
-                let response = Bytes::copy_from_slice(self.bytes("a response")?);
+            OUTCOME_RESPONSE => {
+                let response = Bytes::copy_from_slice(self.read_bytes("a response")?);
                 if response.is_empty() {
-                    return Err(LedgerDamaged::Impossible("an empty stored response"));
+                    return Err(CorruptLedger::Impossible("an empty stored response"));
                 }
-                answers.push((at.index, Some(Ok(response))));
-                RecordedOutcome::Applied { at, answered }
+                answers.push((log_id.index, Some(Ok(response))));
+                RecordedOutcome::Applied { log_id, has_reply }
             }
-            REFUSAL => {
-                let refusal = std::str::from_utf8(self.bytes("a refusal")?)
-                    .map_err(|_| LedgerDamaged::Impossible("a refusal that is not text"))?;
-                answers.push((at.index, Some(Err(Arc::from(refusal)))));
-                RecordedOutcome::Applied { at, answered }
+            OUTCOME_REFUSAL => {
+                let refusal = std::str::from_utf8(self.read_bytes("a refusal")?)
+                    .map_err(|_| CorruptLedger::Impossible("a refusal that is not text"))?;
+                answers.push((log_id.index, Some(Err(Arc::from(refusal)))));
+                RecordedOutcome::Applied { log_id, has_reply }
             }
-            CANCELLED => RecordedOutcome::Cancelled { at },
-            _ => return Err(LedgerDamaged::Impossible("an unknown outcome")),
+            OUTCOME_CANCELLED => RecordedOutcome::Cancelled { log_id },
+            _ => return Err(CorruptLedger::Impossible("an unknown outcome")),
         };
         Ok(Some(outcome))
     }

@@ -22,24 +22,26 @@ use bytes::Bytes;
 
 use super::{ProposalId, SessionId};
 
-const PLAIN: u8 = 1;
-const IN_SESSION: u8 = 2;
-const OPEN: u8 = 3;
-const CLOSE: u8 = 4;
-const CANCEL: u8 = 5;
+const TAG_PLAIN: u8 = 1;
+const TAG_IN_SESSION: u8 = 2;
+const TAG_OPEN_SESSION: u8 = 3;
+const TAG_CLOSE_SESSION: u8 = 4;
+const TAG_CANCEL: u8 = 5;
 
-/// The highest allowed log time, in ms. No real clock reaches it, and deadlines can still be computed from it.
+/// The highest allowed timestamp of a log entry, in ms. No real clock reaches it, and deadlines can still be computed
+/// from it without overflow.
 pub(crate) const MAX_TIME_MS: u64 = u64::MAX / 2;
 
 /// The combined length of the tag and the log time, in bytes.
 const HEADER_LEN: usize = 1 + 8;
 /// The combined length of the fields `session`, `sequence` and `lowest_pending`, in bytes.
-const PROPOSAL_LEN: usize = 3 * 8;
+const PROPOSAL_FIELDS_LEN: usize = 3 * 8;
 
-/// The request in an envelope. `C` is the type of the command's bytes, which are either shared or borrowed.
+/// The request that a log entry's data encodes. `C` is the type of the command's bytes, which are either shared or
+/// borrowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request<C = Bytes> {
-    /// Apply the command each time that it is in the log.
+    /// A command without a session. It is applied every time that it appears in the log.
     Plain { command: C },
     /// Apply the command unless it was applied or cancelled before.
     InSession {
@@ -50,18 +52,18 @@ pub(crate) enum Request<C = Bytes> {
         command: C,
     },
     /// Open a session. It expires `timeout_ms` of log time after its last proposal. `timeout_ms` is at least 1.
-    Open { timeout_ms: u64 },
+    OpenSession { timeout_ms: u64 },
     /// Close the session now.
     Close { session: SessionId },
     /// Ensure that the proposal is never applied, unless it has been applied already.
     Cancel { id: ProposalId, lowest_pending: u64 },
 }
 
-/// The bytes are not an envelope. Nodes of this version never write them, so they come from a newer version, or were
-/// damaged before they were written to the log. Every node sees the same bytes.
+/// The error for entry data that is not a valid encoded request. Nodes of this version never write such data, so it
+/// comes from a newer version, or was damaged before it was written to the log. Every node sees the same bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the envelope of a command")]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedEnvelope;
 
 impl<C: AsRef<[u8]>> Request<C> {
     /// The number of bytes that [`encode_into`](Self::encode_into) appends.
@@ -69,41 +71,41 @@ impl<C: AsRef<[u8]>> Request<C> {
         HEADER_LEN
             + match self {
                 Self::Plain { command } => command.as_ref().len(),
-                Self::InSession { command, .. } => PROPOSAL_LEN + command.as_ref().len(),
-                Self::Open { .. } | Self::Close { .. } => 8,
-                Self::Cancel { .. } => PROPOSAL_LEN,
+                Self::InSession { command, .. } => PROPOSAL_FIELDS_LEN + command.as_ref().len(),
+                Self::OpenSession { .. } | Self::Close { .. } => 8,
+                Self::Cancel { .. } => PROPOSAL_FIELDS_LEN,
             }
     }
 
-    /// Appends the encoded envelope to `to`.
+    /// Appends the encoded request, with the timestamp `time_ms`, to `to`.
     pub(crate) fn encode_into(&self, time_ms: u64, to: &mut Vec<u8>) {
         // The fixed fields are appended in one piece, because each append has a noticeable cost.
-        let mut fields = [0; HEADER_LEN + PROPOSAL_LEN];
+        let mut fields = [0; HEADER_LEN + PROPOSAL_FIELDS_LEN];
         let mut put = |at: usize, number: u64| {
             fields[at..at + 8].copy_from_slice(&number.to_be_bytes());
         };
         put(1, time_ms);
         let (tag, command) = match self {
-            Self::Plain { command } => (PLAIN, command.as_ref()),
+            Self::Plain { command } => (TAG_PLAIN, command.as_ref()),
             Self::InSession {
                 id,
                 lowest_pending,
                 command,
             } => {
-                put_proposal(*id, *lowest_pending, put);
-                (IN_SESSION, command.as_ref())
+                encode_proposal_fields(*id, *lowest_pending, put);
+                (TAG_IN_SESSION, command.as_ref())
             }
-            Self::Open { timeout_ms } => {
+            Self::OpenSession { timeout_ms } => {
                 put(HEADER_LEN, *timeout_ms);
-                (OPEN, &[][..])
+                (TAG_OPEN_SESSION, &[][..])
             }
             Self::Close { session } => {
                 put(HEADER_LEN, session.0);
-                (CLOSE, &[][..])
+                (TAG_CLOSE_SESSION, &[][..])
             }
             Self::Cancel { id, lowest_pending } => {
-                put_proposal(*id, *lowest_pending, put);
-                (CANCEL, &[][..])
+                encode_proposal_fields(*id, *lowest_pending, put);
+                (TAG_CANCEL, &[][..])
             }
         };
         fields[0] = tag;
@@ -115,8 +117,8 @@ impl<C: AsRef<[u8]>> Request<C> {
 
 impl Request {
     /// Returns the log time and the request in `data`. The command shares the memory of `data`.
-    pub(crate) fn decode(data: &Bytes) -> Result<(u64, Self), Malformed> {
-        let (time_ms, request) = Request::parse(data)?;
+    pub(crate) fn decode(data: &Bytes) -> Result<(u64, Self), MalformedEnvelope> {
+        let (time_ms, request) = Request::decode_borrowed(data)?;
         let request = match request {
             Request::Plain { command } => Self::Plain {
                 command: data.slice_ref(command),
@@ -130,7 +132,7 @@ impl Request {
                 lowest_pending,
                 command: data.slice_ref(command),
             },
-            Request::Open { timeout_ms } => Self::Open { timeout_ms },
+            Request::OpenSession { timeout_ms } => Self::OpenSession { timeout_ms },
             Request::Close { session } => Self::Close { session },
             Request::Cancel { id, lowest_pending } => Self::Cancel { id, lowest_pending },
         };
@@ -138,7 +140,7 @@ impl Request {
     }
 }
 
-fn put_proposal(id: ProposalId, lowest_pending: u64, mut put: impl FnMut(usize, u64)) {
+fn encode_proposal_fields(id: ProposalId, lowest_pending: u64, mut put: impl FnMut(usize, u64)) {
     put(HEADER_LEN, id.session.0);
     put(HEADER_LEN + 8, id.sequence);
     put(HEADER_LEN + 16, lowest_pending);
@@ -146,18 +148,18 @@ fn put_proposal(id: ProposalId, lowest_pending: u64, mut put: impl FnMut(usize, 
 
 impl<'d> Request<&'d [u8]> {
     /// Returns the log time and the request in `data`. The command is borrowed.
-    pub(crate) fn parse(data: &'d [u8]) -> Result<(u64, Self), Malformed> {
-        let (&tag, mut rest) = data.split_first().ok_or(Malformed)?;
-        let time_ms = number(&mut rest)?;
+    pub(crate) fn decode_borrowed(data: &'d [u8]) -> Result<(u64, Self), MalformedEnvelope> {
+        let (&tag, mut rest) = data.split_first().ok_or(MalformedEnvelope)?;
+        let time_ms = read_u64(&mut rest)?;
         if time_ms > MAX_TIME_MS {
-            return Err(Malformed);
+            return Err(MalformedEnvelope);
         }
         let request = match tag {
-            PLAIN => Request::Plain {
+            TAG_PLAIN => Request::Plain {
                 command: std::mem::take(&mut rest),
             },
-            IN_SESSION => {
-                let (id, lowest_pending) = proposal(&mut rest)?;
+            TAG_IN_SESSION => {
+                let (id, lowest_pending) = read_proposal_fields(&mut rest)?;
                 let command = std::mem::take(&mut rest);
                 Request::InSession {
                     id,
@@ -165,38 +167,38 @@ impl<'d> Request<&'d [u8]> {
                     command,
                 }
             }
-            OPEN => match number(&mut rest)? {
-                0 => return Err(Malformed),
-                timeout_ms => Request::Open { timeout_ms },
+            TAG_OPEN_SESSION => match read_u64(&mut rest)? {
+                0 => return Err(MalformedEnvelope),
+                timeout_ms => Request::OpenSession { timeout_ms },
             },
-            CLOSE => {
-                let session = SessionId(number(&mut rest)?);
+            TAG_CLOSE_SESSION => {
+                let session = SessionId(read_u64(&mut rest)?);
                 Request::Close { session }
             }
-            CANCEL => {
-                let (id, lowest_pending) = proposal(&mut rest)?;
+            TAG_CANCEL => {
+                let (id, lowest_pending) = read_proposal_fields(&mut rest)?;
                 Request::Cancel { id, lowest_pending }
             }
-            _ => return Err(Malformed),
+            _ => return Err(MalformedEnvelope),
         };
         rest.is_empty()
             .then_some((time_ms, request))
-            .ok_or(Malformed)
+            .ok_or(MalformedEnvelope)
     }
 }
 
-fn number(rest: &mut &[u8]) -> Result<u64, Malformed> {
-    let (number, behind) = rest.split_first_chunk().ok_or(Malformed)?;
+fn read_u64(rest: &mut &[u8]) -> Result<u64, MalformedEnvelope> {
+    let (number, behind) = rest.split_first_chunk().ok_or(MalformedEnvelope)?;
     *rest = behind;
     Ok(u64::from_be_bytes(*number))
 }
 
-fn proposal(rest: &mut &[u8]) -> Result<(ProposalId, u64), Malformed> {
-    let session = SessionId(number(rest)?);
-    let sequence = number(rest)?;
-    let lowest_pending = number(rest)?;
+fn read_proposal_fields(rest: &mut &[u8]) -> Result<(ProposalId, u64), MalformedEnvelope> {
+    let session = SessionId(read_u64(rest)?);
+    let sequence = read_u64(rest)?;
+    let lowest_pending = read_u64(rest)?;
     if sequence == 0 {
-        return Err(Malformed);
+        return Err(MalformedEnvelope);
     }
     Ok((ProposalId { session, sequence }, lowest_pending))
 }

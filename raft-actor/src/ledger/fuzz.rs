@@ -4,7 +4,7 @@
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
-use super::{ApplyStep, Ledger, MachineResponse, ProposalId, Request, SessionId, Settlement};
+use super::{ApplyStep, EntryOutcome, Ledger, MachineResponse, ProposalId, Request, SessionId};
 
 /// Decodes a ledger and the envelopes of the entries that follow it. Anything that decodes must encode back to the same
 /// bytes, and the decoded ledger must behave like the original.
@@ -13,11 +13,11 @@ use super::{ApplyStep, Ledger, MachineResponse, ProposalId, Request, SessionId, 
 /// input describes the entries.
 pub fn ledger(data: &[u8]) {
     let mut choices = FuzzInput(data);
-    let mut ledger = match choices.byte() {
+    let mut ledger = match choices.read_byte() {
         None => return,
         Some(0) => Ledger::new(),
         Some(_) => {
-            let bytes = choices.bytes().unwrap_or_default();
+            let bytes = choices.read_bytes().unwrap_or_default();
             let Ok(ledger) = Ledger::decode(bytes) else {
                 return;
             };
@@ -25,17 +25,17 @@ pub fn ledger(data: &[u8]) {
             ledger
         }
     };
-    while let Some(what) = choices.byte() {
-        let Some(data) = envelope(what, &mut choices) else {
+    while let Some(what) = choices.read_byte() {
+        let Some(data) = generate_envelope(what, &mut choices) else {
             return;
         };
         check_round_trip(&data);
-        let (term, index) = (ledger.applied().term, ledger.applied().index);
+        let (term, index) = (ledger.last_applied().term, ledger.last_applied().index);
         if index >= LogIndex::LIMIT {
             return;
         }
         let entry = Entry::new(term.max(Term(1)), index.next(), EntryKind::Command, data);
-        apply(&mut ledger, &entry, answer(what));
+        apply_and_compare(&mut ledger, &entry, generate_response(what));
     }
 }
 
@@ -43,13 +43,13 @@ pub fn ledger(data: &[u8]) {
 struct FuzzInput<'a>(&'a [u8]);
 
 impl<'a> FuzzInput<'a> {
-    fn byte(&mut self) -> Option<u8> {
+    fn read_byte(&mut self) -> Option<u8> {
         self.0.try_get_u8().ok()
     }
 
     /// Reads a number: small in most cases, and sometimes a boundary value.
-    fn number(&mut self) -> Option<u64> {
-        Some(match self.byte()? {
+    fn read_number(&mut self) -> Option<u64> {
+        Some(match self.read_byte()? {
             255 => u64::MAX,
             254 => 1 << 40,
             253 => super::WINDOW / 64,
@@ -59,7 +59,7 @@ impl<'a> FuzzInput<'a> {
     }
 
     /// Reads a two-byte length, and returns that many bytes, or the rest of the input if that is shorter.
-    fn bytes(&mut self) -> Option<&'a [u8]> {
+    fn read_bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::from(self.0.try_get_u16().ok()?);
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
@@ -67,15 +67,15 @@ impl<'a> FuzzInput<'a> {
     }
 }
 
-fn envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
+fn generate_envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
     if what % 8 == 7 {
-        return choices.bytes().map(Bytes::copy_from_slice);
+        return choices.read_bytes().map(Bytes::copy_from_slice);
     }
-    let time_ms = choices.number()?;
-    let session = SessionId(choices.number()?);
+    let time_ms = choices.read_number()?;
+    let session = SessionId(choices.read_number()?);
     let mut id = || {
-        let sequence = choices.number()?.max(1);
-        Some((ProposalId { session, sequence }, choices.number()?))
+        let sequence = choices.read_number()?.max(1);
+        Some((ProposalId { session, sequence }, choices.read_number()?))
     };
     let request = match what % 8 {
         0 => Request::Plain {
@@ -90,7 +90,7 @@ fn envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
                 command,
             }
         }
-        4 => Request::Open {
+        4 => Request::OpenSession {
             timeout_ms: session.0.max(1),
         },
         5 => Request::Close { session },
@@ -105,7 +105,7 @@ fn envelope(what: u8, choices: &mut FuzzInput<'_>) -> Option<Bytes> {
     Some(Bytes::from(data))
 }
 
-fn answer(what: u8) -> MachineResponse {
+fn generate_response(what: u8) -> MachineResponse {
     match what >> 5 {
         0 => Ok(Bytes::new()),
         1 => Err("no".into()),
@@ -121,32 +121,36 @@ fn check_round_trip(data: &Bytes) {
     }
 }
 
-/// Applies an entry to the ledger, and to a copy that was encoded and decoded.
-fn apply(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) {
+/// Applies an entry both to the ledger and to a copy that was encoded and decoded, and checks that the results are
+/// equal.
+fn apply_and_compare(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) {
     let bytes = ledger.encode();
     let mut decoded = Ledger::decode(&bytes).expect("a ledger can be read");
-    let settled = settle(ledger, entry, answer.clone());
-    assert_eq!(settle(&mut decoded, entry, answer), settled);
+    let settled = apply_entry(ledger, entry, answer.clone());
+    assert_eq!(apply_entry(&mut decoded, entry, answer), settled);
     assert_eq!(decoded.encode(), ledger.encode());
-    assert_eq!(ledger.applied(), entry.id);
-    // A settled proposal stays settled as long as the session exists and the client has not confirmed the outcome.
+    assert_eq!(ledger.last_applied(), entry.id);
+    // Check that a second copy of the proposal is not applied. Its outcome is final as long as the session exists and
+    // the client has not confirmed the outcome.
     let Ok((_, Request::InSession { id, .. })) = Request::decode(&entry.data) else {
         return;
     };
     let index = entry.id.index.next();
     let copy = Entry::new(entry.id.term, index, EntryKind::Command, entry.data.clone());
     let (at, mut after) = (LogId::new(entry.id.term, index), ledger.clone());
-    let again = settle(&mut after, &copy, Ok(Bytes::from_static(b"twice")));
-    let ran_twice =
-        matches!(again, Settlement::Applied { at: applied_indexes, .. } if applied_indexes == at);
+    let again = apply_entry(&mut after, &copy, Ok(Bytes::from_static(b"twice")));
+    let ran_twice = matches!(again, EntryOutcome::Applied { applied_at: applied_indexes, .. } if applied_indexes == at);
     assert!(!ran_twice, "{id} ran twice: {settled:?}, then {again:?}");
 }
 
-fn settle(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) -> Settlement {
-    match ledger.begin(entry).expect("the entry is the next one") {
+fn apply_entry(ledger: &mut Ledger, entry: &Entry, answer: MachineResponse) -> EntryOutcome {
+    match ledger
+        .begin_entry(entry)
+        .expect("the entry is the next one")
+    {
         ApplyStep::Run { .. } => ledger.record_response(answer).expect("it runs"),
-        ApplyStep::Settled(settlement) => settlement,
-        ApplyStep::Switched { .. } => Settlement::Malformed,
-        ApplyStep::Nothing => panic!("a command is not nothing"),
+        ApplyStep::ReportOutcome(settlement) => settlement,
+        ApplyStep::VersionSwitched { .. } => EntryOutcome::Malformed,
+        ApplyStep::InternalEntry => panic!("a command is not nothing"),
     }
 }

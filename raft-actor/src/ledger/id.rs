@@ -25,7 +25,7 @@ impl From<u64> for SessionId {
 impl FromStr for SessionId {
     type Err = ParseIntError;
 
-    /// Parses a decimal number.
+    /// Parses a session id from a decimal number.
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         text.parse().map(Self)
     }
@@ -42,7 +42,7 @@ pub struct ProposalId {
 }
 
 impl fmt::Display for ProposalId {
-    /// Writes the two numbers with a dot between them, as in `17.3`.
+    /// Writes the session id and the sequence number with a dot between them, as in `17.3`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.session, self.sequence)
     }
@@ -51,7 +51,7 @@ impl fmt::Display for ProposalId {
 impl FromStr for ProposalId {
     type Err = ParseIntError;
 
-    /// Parses two numbers with a dot between them, as in `17.3`.
+    /// Parses a session id and a sequence number with a dot between them, as in `17.3`.
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
         // Without a dot, the sequence is the empty string, so parsing fails.
         let (session, sequence) = text.split_once('.').unwrap_or((text, ""));

@@ -12,8 +12,8 @@
 //!   confirms it or the session ends.
 //! - The log time never decreases.
 //! - All parts are bounded: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
-//!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_ANSWER_BYTES`](answers::MAX_ANSWER_BYTES). The suppressed
-//!   indexes are limited by the length of the log.
+//!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_STORED_RESPONSE_BYTES`](answers::MAX_STORED_RESPONSE_BYTES). The
+//!   suppressed indexes are limited by the length of the log.
 
 mod answers;
 mod digest;
@@ -31,7 +31,7 @@ mod window;
 mod tests;
 
 pub(crate) use answers::MachineResponse;
-pub(crate) use envelope::{MAX_TIME_MS, Malformed, Request};
+pub(crate) use envelope::{MAX_TIME_MS, MalformedEnvelope, Request};
 pub use id::{ProposalId, SessionId};
 pub(crate) use versions::{LIBRARY_VERSION, Versions};
 pub(crate) use window::WINDOW;
@@ -46,15 +46,15 @@ use window::RecordedOutcome;
 /// How far a node has applied the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ApplyProgress {
-    /// The index of the last applied entry. `term`, `time_ms` and `versions` are as of that entry.
+    /// The index of the last applied entry. `term`, `log_time_ms` and `versions` are as of that entry.
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
-    pub(crate) time_ms: u64,
+    pub(crate) log_time_ms: u64,
     pub(crate) versions: Versions,
     /// The highest versions that the application supports.
     pub(crate) supported: Versions,
     /// Whether applying has stopped because the application is too old for the state or for the next entry.
-    pub(crate) waits_for_program: bool,
+    pub(crate) is_waiting_for_upgrade: bool,
 }
 
 /// What to do with a committed entry.
@@ -63,59 +63,61 @@ pub(crate) enum ApplyStep<'e> {
     /// Apply this command, and pass its response to [`Ledger::record_response`] before the next entry.
     Run { command: &'e [u8] },
     /// The entry has no command to apply or deliver. The proposer receives this outcome.
-    Settled(Settlement),
+    ReportOutcome(EntryOutcome),
     /// The entry is not a command, but one of Raft's internal entries.
-    Nothing,
-    /// The entry has switched the [versions](Ledger::versions). `from` holds the previous versions.
-    Switched { from: Versions },
+    InternalEntry,
+    /// The entry has switched the cluster to other [versions](Ledger::versions). `previous` holds the versions before
+    /// the switch.
+    VersionSwitched { previous: Versions },
 }
 
 /// The outcome of an entry, as reported to the proposer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Settlement {
-    /// The command was applied at `at`, in this entry or in an earlier copy, and returned `answer`.
+pub(crate) enum EntryOutcome {
+    /// The command was applied in the entry `applied_at`, which is this entry or an earlier copy, and returned
+    /// `response`.
     Applied {
-        at: LogId,
-        answer: MachineResponse,
+        applied_at: LogId,
+        response: MachineResponse,
     },
-    /// The command was applied at `at`, but its response is no longer stored.
-    AnswerForgotten {
-        at: LogId,
+    /// The command was applied in the entry `applied_at`, but its response is no longer stored.
+    ResponseForgotten {
+        applied_at: LogId,
     },
-    Opened {
+    SessionOpened {
         session: SessionId,
     },
-    Closed,
-    /// The command was cancelled by the entry `at`. The command was not applied, and never will be.
+    SessionClosed,
+    /// The command was cancelled by the entry `cancelled_at`. The command was not applied, and never will be.
     Cancelled {
-        at: LogId,
+        cancelled_at: LogId,
     },
     /// The session has expired or was closed, so the outcome is not known any more.
     SessionExpired,
     /// This copy of the proposal had no effect, because its sequence number is too far above `lowest_pending`, the
     /// lowest number that the client has not confirmed. The maximum distance is 65,536, or only 128 while all sessions
     /// together hold 2,097,152 outcomes.
-    BeyondWindow {
+    SequenceTooHigh {
         lowest_pending: u64,
     },
     /// The client has already confirmed that it knows the outcome, so the outcome is no longer stored.
-    Acknowledged,
+    AlreadyAcknowledged,
     /// No session was opened, because the limit of 10,000 sessions is reached.
     TooManySessions,
     /// The entry's data cannot be decoded as a [`Request`].
     Malformed,
 }
 
-impl Settlement {
+impl EntryOutcome {
     fn outcome_tag(&self) -> OutcomeTag {
         match self {
-            Self::Applied { .. } | Self::AnswerForgotten { .. } => OutcomeTag::Repeated,
-            Self::Opened { .. } => OutcomeTag::Opened,
-            Self::Closed => OutcomeTag::Closed,
+            Self::Applied { .. } | Self::ResponseForgotten { .. } => OutcomeTag::Duplicate,
+            Self::SessionOpened { .. } => OutcomeTag::SessionOpened,
+            Self::SessionClosed => OutcomeTag::SessionClosed,
             Self::Cancelled { .. } => OutcomeTag::Cancelled,
             Self::SessionExpired => OutcomeTag::SessionExpired,
-            Self::BeyondWindow { .. } => OutcomeTag::BeyondWindow,
-            Self::Acknowledged => OutcomeTag::Acknowledged,
+            Self::SequenceTooHigh { .. } => OutcomeTag::SequenceTooHigh,
+            Self::AlreadyAcknowledged => OutcomeTag::AlreadyAcknowledged,
             Self::TooManySessions => OutcomeTag::TooManySessions,
             Self::Malformed => OutcomeTag::Malformed,
         }
@@ -125,43 +127,45 @@ impl Settlement {
 /// What the ledger has recorded about a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// The proposal has an outcome: `Applied`, `AnswerForgotten`, `Cancelled` or `Acknowledged`.
-    Settled(Settlement),
-    /// This node has applied no outcome so far. The proposal, or its session, may still appear in a later entry.
-    NotYet,
+    /// The proposal has an outcome: `Applied`, `ResponseForgotten`, `Cancelled` or `AlreadyAcknowledged`.
+    Found(EntryOutcome),
+    /// The entries that this node has applied contain no outcome for the proposal. The proposal, or its session, may
+    /// still appear in a later entry.
+    NoOutcomeYet,
     /// The session no longer exists, so the outcome is no longer stored.
     Expired,
 }
 
-/// The ledger was called in the wrong order. This is a bug in the caller, and the node must end.
+/// The ledger's methods were called in the wrong order. This is a bug in the caller, and the node must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OutOfOrder {
     /// An entry was skipped or passed twice.
-    #[error("entry {entry} cannot be applied after entry {applied}")]
-    Gap { applied: LogId, entry: LogId },
+    #[error("entry {entry} cannot be applied after entry {last_applied}")]
+    NonConsecutiveEntry { last_applied: LogId, entry: LogId },
     /// The response to the previous entry has not been recorded yet.
-    #[error("entry {entry} cannot be applied while entry {running} is still being applied")]
-    StillApplying { running: LogId, entry: LogId },
+    #[error("entry {entry} cannot be applied while entry {in_progress} is still being applied")]
+    StillApplying { in_progress: LogId, entry: LogId },
     /// No command is being applied.
-    #[error("received a response, although no entry after entry {applied} is being applied")]
-    NotApplying { applied: LogId },
+    #[error("received a response, although no entry after entry {last_applied} is being applied")]
+    NotApplying { last_applied: LogId },
 }
 
-/// The command that is being applied, between [`Ledger::begin`] and [`Ledger::record_response`].
+/// The command that is being applied, between [`Ledger::begin_entry`] and [`Ledger::record_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RunningCommand {
     head: HashedEntry,
     id: Option<ProposalId>,
 }
 
-/// The replicated records, as of the last applied entry. A clone shares the bytes of the responses.
+/// The replicated record of sessions and proposal outcomes, as of the last applied entry. A clone shares the bytes of
+/// the responses.
 #[derive(Clone, Debug)]
 pub(crate) struct Ledger {
-    applied: LogId,
-    time_ms: u64,
+    last_applied: LogId,
+    log_time_ms: u64,
     digest: u128,
     versions: Versions,
-    suppressed: Suppressed,
+    suppressed_indexes: Suppressed,
     sessions: Sessions,
     running: Option<RunningCommand>,
 }
@@ -170,37 +174,37 @@ impl Ledger {
     /// Creates the ledger for an empty log.
     pub(crate) fn new() -> Self {
         Self {
-            applied: LogId::ZERO,
-            time_ms: 0,
+            last_applied: LogId::ZERO,
+            log_time_ms: 0,
             digest: 0,
             versions: Versions::default(),
-            suppressed: Suppressed::new(),
+            suppressed_indexes: Suppressed::new(),
             sessions: Sessions::default(),
             running: None,
         }
     }
 
     /// The last applied entry.
-    pub(crate) fn applied(&self) -> LogId {
-        self.applied
+    pub(crate) fn last_applied(&self) -> LogId {
+        self.last_applied
     }
 
     /// The number of open sessions.
-    pub(crate) fn sessions(&self) -> usize {
-        self.sessions.count()
+    pub(crate) fn session_count(&self) -> usize {
+        self.sessions.session_count()
     }
 
     /// The log time in ms: the highest timestamp of any applied entry.
-    pub(crate) fn time_ms(&self) -> u64 {
-        self.time_ms
+    pub(crate) fn log_time_ms(&self) -> u64 {
+        self.log_time_ms
     }
 
-    /// The digest as of the last applied entry.
+    /// Returns the digest: a hash of all entries up to the last applied one, and of their outcomes.
     pub(crate) fn digest(&self) -> u128 {
         self.digest
     }
 
-    /// The versions that apply to the next entry.
+    /// Returns the library and state machine versions under which the next entry is applied.
     pub(crate) fn versions(&self) -> Versions {
         self.versions
     }
@@ -212,36 +216,39 @@ impl Ledger {
     ///
     /// The entry does not directly follow the last applied entry, or the previous entry is still being applied. In
     /// both cases, the ledger is unchanged.
-    pub(crate) fn begin<'e>(&mut self, entry: &'e Entry) -> Result<ApplyStep<'e>, OutOfOrder> {
+    pub(crate) fn begin_entry<'e>(
+        &mut self,
+        entry: &'e Entry,
+    ) -> Result<ApplyStep<'e>, OutOfOrder> {
         if let Some(running) = &self.running {
             return Err(OutOfOrder::StillApplying {
-                running: running.head.id,
+                in_progress: running.head.id,
                 entry: entry.id,
             });
         }
-        if entry.id.index != self.applied.index.next() {
-            return Err(OutOfOrder::Gap {
-                applied: self.applied,
+        if entry.id.index != self.last_applied.index.next() {
+            return Err(OutOfOrder::NonConsecutiveEntry {
+                last_applied: self.last_applied,
                 entry: entry.id,
             });
         }
-        let head = HashedEntry::of(entry);
+        let head = HashedEntry::from_entry(entry);
         if entry.kind != EntryKind::Command {
-            self.finish(&head, OutcomeTag::Nothing, &[]);
-            return Ok(ApplyStep::Nothing);
+            self.finish_entry(&head, OutcomeTag::NoCommand, &[]);
+            return Ok(ApplyStep::InternalEntry);
         }
         if let Some((time_ms, to)) = Versions::from_switch_entry(entry) {
             self.advance_time(time_ms);
-            let from = self.versions;
-            self.versions = from.max(to);
-            self.finish(&head, OutcomeTag::Switched, &[]);
-            return Ok(ApplyStep::Switched { from });
+            let previous = self.versions;
+            self.versions = previous.max(to);
+            self.finish_entry(&head, OutcomeTag::VersionSwitched, &[]);
+            return Ok(ApplyStep::VersionSwitched { previous });
         }
-        let settlement = match Request::parse(&entry.data) {
-            Err(Malformed) => Settlement::Malformed,
+        let settlement = match Request::decode_borrowed(&entry.data) {
+            Err(MalformedEnvelope) => EntryOutcome::Malformed,
             Ok((time_ms, request)) => {
                 self.advance_time(time_ms);
-                match self.process(request, entry.id) {
+                match self.process_request(request, entry.id) {
                     Ok((command, id)) => {
                         self.running = Some(RunningCommand { head, id });
                         return Ok(ApplyStep::Run { command });
@@ -250,22 +257,22 @@ impl Ledger {
                 }
             }
         };
-        self.finish(&head, settlement.outcome_tag(), &[]);
-        Ok(ApplyStep::Settled(settlement))
+        self.finish_entry(&head, settlement.outcome_tag(), &[]);
+        Ok(ApplyStep::ReportOutcome(settlement))
     }
 
     fn advance_time(&mut self, time_ms: u64) {
-        self.time_ms = self.time_ms.max(time_ms);
-        self.sessions.expire(self.time_ms);
+        self.log_time_ms = self.log_time_ms.max(time_ms);
+        self.sessions.expire(self.log_time_ms);
     }
 
     /// Returns the command to apply, or the outcome if there is no command to apply.
-    fn process<C>(
+    fn process_request<C>(
         &mut self,
         request: Request<C>,
         at: LogId,
-    ) -> Result<(C, Option<ProposalId>), Settlement> {
-        let now_ms = self.time_ms;
+    ) -> Result<(C, Option<ProposalId>), EntryOutcome> {
+        let now_ms = self.log_time_ms;
         match request {
             Request::Plain { command } => Ok((command, None)),
             Request::InSession {
@@ -273,60 +280,66 @@ impl Ledger {
                 lowest_pending,
                 command,
             } => {
-                let answered = false;
-                let outcome = RecordedOutcome::Applied { at, answered };
-                let settled = self.sessions.settle(id, lowest_pending, now_ms, outcome);
+                let has_reply = false;
+                let outcome = RecordedOutcome::Applied {
+                    log_id: at,
+                    has_reply,
+                };
+                let settled = self.sessions.record(id, lowest_pending, now_ms, outcome);
                 if settled.is_err() {
-                    self.suppressed.push(at.index);
+                    self.suppressed_indexes.push(at.index);
                 }
                 settled.map(|()| (command, Some(id)))
             }
-            Request::Open { timeout_ms } => {
+            Request::OpenSession { timeout_ms } => {
                 let session = SessionId(at.index.0);
                 Err(self.sessions.open(session, timeout_ms, now_ms))
             }
             Request::Close { session } => Err(self.sessions.close(session)),
             Request::Cancel { id, lowest_pending } => {
-                let outcome = RecordedOutcome::Cancelled { at };
-                let settled = self.sessions.settle(id, lowest_pending, now_ms, outcome);
-                Err(settled.map_or_else(|known| known, |()| Settlement::Cancelled { at }))
+                let outcome = RecordedOutcome::Cancelled { log_id: at };
+                let settled = self.sessions.record(id, lowest_pending, now_ms, outcome);
+                Err(settled.map_or_else(
+                    |known| known,
+                    |()| EntryOutcome::Cancelled { cancelled_at: at },
+                ))
             }
         }
     }
 
-    /// Completes the current entry with the response to the command that [`begin`](Self::begin) returned. On nodes
-    /// without a state machine, the response is empty.
+    /// Completes the current entry with the response to the command that [`begin_entry`](Self::begin_entry) returned.
+    /// On nodes without a state machine, the response is empty.
     ///
     /// # Errors
     ///
     /// No command is being applied.
     pub(crate) fn record_response(
         &mut self,
-        answer: MachineResponse,
-    ) -> Result<Settlement, OutOfOrder> {
+        response: MachineResponse,
+    ) -> Result<EntryOutcome, OutOfOrder> {
         let Some(RunningCommand { head, id }) = self.running.take() else {
             return Err(OutOfOrder::NotApplying {
-                applied: self.applied,
+                last_applied: self.last_applied,
             });
         };
         if let Some(id) = id {
-            self.sessions.record_response(id, head.id, &answer);
+            self.sessions.record_response(id, head.id, &response);
         }
-        let outcome_tag = if answer.is_ok() {
-            OutcomeTag::Answered
+        let outcome_tag = if response.is_ok() {
+            OutcomeTag::Applied
         } else {
             OutcomeTag::Refused
         };
-        self.finish(&head, outcome_tag, answers::bytes(&answer));
-        Ok(Settlement::Applied {
-            at: head.id,
-            answer,
+        self.finish_entry(&head, outcome_tag, answers::response_bytes(&response));
+        Ok(EntryOutcome::Applied {
+            applied_at: head.id,
+            response,
         })
     }
 
-    fn finish(&mut self, head: &HashedEntry, outcome_tag: OutcomeTag, answer: &[u8]) {
-        self.digest = digest::chain(self.digest, head, outcome_tag, answer);
-        self.applied = head.id;
+    fn finish_entry(&mut self, head: &HashedEntry, outcome_tag: OutcomeTag, answer: &[u8]) {
+        self.digest = digest::next_digest(self.digest, head, outcome_tag, answer);
+        self.last_applied = head.id;
     }
 
     /// Returns what is recorded about a proposal.
@@ -335,8 +348,8 @@ impl Ledger {
             Some(session) => self
                 .sessions
                 .outcome(session, id.sequence)
-                .map_or(Lookup::NotYet, Lookup::Settled),
-            None if id.session.0 > self.applied.index.0 => Lookup::NotYet,
+                .map_or(Lookup::NoOutcomeYet, Lookup::Found),
+            None if id.session.0 > self.last_applied.index.0 => Lookup::NoOutcomeYet,
             None => Lookup::Expired,
         }
     }
@@ -345,11 +358,11 @@ impl Ledger {
     ///
     /// The result is valid from the [first entry of the log](Self::forget_before) up to the last applied entry.
     pub(crate) fn is_suppressed(&self, index: LogIndex) -> bool {
-        self.suppressed.contains(index)
+        self.suppressed_indexes.contains(index)
     }
 
-    /// Forgets the suppressed indexes before `first`, the new start of the log.
+    /// Forgets which commands were skipped before `first`, the new start of the log.
     pub(crate) fn forget_before(&mut self, first: LogIndex) {
-        self.suppressed.forget_before(first);
+        self.suppressed_indexes.forget_before(first);
     }
 }

@@ -5,20 +5,21 @@
 //!   that has a timestamp, before that entry takes effect.
 //! - `deadlines` contains each session once, at or before its real deadline. Using a session extends its deadline, but
 //!   `deadlines` is updated only when the old time is reached. So `deadlines` is not part of the replicated state.
-//! - `outcomes` is the total length of all windows.
+//! - `outcome_count` is the total length of all sessions' outcome windows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::LogId;
 
-use super::answers::{self, Answers, MachineResponse};
-use super::window::{RecordedOutcome, Window, WindowPosition};
-use super::{ProposalId, SessionId, Settlement};
+use super::answers::{self, MachineResponse, Responses};
+use super::window::{OutcomeWindow, RecordedOutcome, WindowPosition};
+use super::{EntryOutcome, ProposalId, SessionId};
 
 /// The maximum number of open sessions.
 pub(crate) const MAX_SESSIONS: usize = 10_000;
 
-/// The maximum number of outcomes across all sessions. It can be exceeded to give each session [`GUARANTEED_OUTCOMES`].
+/// The maximum number of stored proposal outcomes across all sessions. It can be exceeded to give each session
+/// [`GUARANTEED_OUTCOMES`].
 pub(crate) const MAX_OUTCOMES: usize = 1 << 21;
 
 /// The number of outcomes that each session can always store, even when the total limit is reached.
@@ -28,15 +29,16 @@ pub(crate) const GUARANTEED_OUTCOMES: usize = 128;
 pub(super) struct Session {
     pub(super) timeout_ms: u64,
     /// The log time of the last entry that used the session.
-    pub(super) active_ms: u64,
-    /// The time under which the session is listed in `deadlines`.
+    pub(super) last_used_ms: u64,
+    /// The deadline under which the session is listed in `Sessions::deadlines`. It can be earlier than the real
+    /// deadline.
     listed_deadline_ms: u64,
-    pub(super) window: Window,
+    pub(super) outcome_window: OutcomeWindow,
 }
 
 impl Session {
     pub(super) fn deadline_ms(&self) -> u64 {
-        self.active_ms.saturating_add(self.timeout_ms)
+        self.last_used_ms.saturating_add(self.timeout_ms)
     }
 }
 
@@ -44,49 +46,49 @@ impl Session {
 pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     pub(super) deadlines: BTreeSet<(u64, SessionId)>,
-    pub(super) outcomes: usize,
-    pub(super) answers: Answers,
+    pub(super) outcome_count: usize,
+    pub(super) responses: Responses,
 }
 
 impl Sessions {
     /// Opens a session at the log time `now_ms`.
-    pub(super) fn open(&mut self, id: SessionId, timeout_ms: u64, now_ms: u64) -> Settlement {
+    pub(super) fn open(&mut self, id: SessionId, timeout_ms: u64, now_ms: u64) -> EntryOutcome {
         if self.open.len() >= MAX_SESSIONS {
-            return Settlement::TooManySessions;
+            return EntryOutcome::TooManySessions;
         }
-        self.insert(id, timeout_ms, now_ms, Window::new());
-        Settlement::Opened { session: id }
+        self.insert(id, timeout_ms, now_ms, OutcomeWindow::new());
+        EntryOutcome::SessionOpened { session: id }
     }
 
     pub(super) fn insert(
         &mut self,
         id: SessionId,
         timeout_ms: u64,
-        active_ms: u64,
-        window: Window,
+        last_used_ms: u64,
+        outcome_window: OutcomeWindow,
     ) {
-        let listed_deadline_ms = active_ms.saturating_add(timeout_ms);
+        let listed_deadline_ms = last_used_ms.saturating_add(timeout_ms);
         self.deadlines.insert((listed_deadline_ms, id));
-        self.outcomes += window.outcomes.len();
+        self.outcome_count += outcome_window.outcomes.len();
         let session = Session {
             timeout_ms,
-            active_ms,
+            last_used_ms,
             listed_deadline_ms,
-            window,
+            outcome_window,
         };
         self.open.insert(id, session);
     }
 
     /// Closes a session. Closing a session that no longer exists also succeeds.
-    pub(super) fn close(&mut self, id: SessionId) -> Settlement {
+    pub(super) fn close(&mut self, id: SessionId) -> EntryOutcome {
         if let Some(session) = self.open.remove(&id) {
             self.deadlines.remove(&(session.listed_deadline_ms, id));
-            self.outcomes -= session.window.outcomes.len();
-            for outcome in session.window.outcomes.into_iter().flatten() {
-                release(&mut self.answers, outcome);
+            self.outcome_count -= session.outcome_window.outcomes.len();
+            for outcome in session.outcome_window.outcomes.into_iter().flatten() {
+                release(&mut self.responses, outcome);
             }
         }
-        Settlement::Closed
+        EntryOutcome::SessionClosed
     }
 
     /// Ends the sessions whose deadline is at or before `now_ms`.
@@ -114,70 +116,75 @@ impl Sessions {
     /// # Errors
     ///
     /// The proposal already has an outcome, or cannot get one. The error holds the result to send to the proposer.
-    pub(super) fn settle(
+    pub(super) fn record(
         &mut self,
         id: ProposalId,
         lowest_pending: u64,
         now_ms: u64,
         outcome: RecordedOutcome,
-    ) -> Result<(), Settlement> {
+    ) -> Result<(), EntryOutcome> {
         let Some(session) = self.open.get_mut(&id.session) else {
-            return Err(Settlement::SessionExpired);
+            return Err(EntryOutcome::SessionExpired);
         };
-        session.active_ms = now_ms;
-        let window = &mut session.window;
-        self.outcomes -= window.outcomes.len();
+        session.last_used_ms = now_ms;
+        let window = &mut session.outcome_window;
+        self.outcome_count -= window.outcomes.len();
         window.advance_to(lowest_pending.min(id.sequence), |outcome| {
-            release(&mut self.answers, outcome);
+            release(&mut self.responses, outcome);
         });
         let settled = match window.position_of(id.sequence) {
-            WindowPosition::Below => Err(Settlement::Acknowledged),
-            WindowPosition::Beyond => Err(Settlement::BeyondWindow {
+            WindowPosition::Below => Err(EntryOutcome::AlreadyAcknowledged),
+            WindowPosition::Beyond => Err(EntryOutcome::SequenceTooHigh {
                 lowest_pending: window.lowest_pending,
             }),
             WindowPosition::Within {
                 outcome: Some(outcome),
                 ..
-            } => Err(settlement(&self.answers, outcome)),
+            } => Err(to_entry_outcome(&self.responses, outcome)),
             WindowPosition::Within { offset, .. } => {
                 let len = window.outcomes.len().max(offset + 1);
                 let grows = len > window.outcomes.len();
-                if grows && len > GUARANTEED_OUTCOMES && self.outcomes + len > MAX_OUTCOMES {
-                    Err(Settlement::BeyondWindow {
+                if grows && len > GUARANTEED_OUTCOMES && self.outcome_count + len > MAX_OUTCOMES {
+                    Err(EntryOutcome::SequenceTooHigh {
                         lowest_pending: window.lowest_pending,
                     })
                 } else {
-                    window.settle(offset, outcome);
+                    window.record(offset, outcome);
                     Ok(())
                 }
             }
         };
-        self.outcomes += window.outcomes.len();
+        self.outcome_count += window.outcomes.len();
         settled
     }
 
     /// Records the response to the proposal `id`, which was just applied at `at`.
     pub(super) fn record_response(&mut self, id: ProposalId, at: LogId, answer: &MachineResponse) {
-        if answers::is_empty(answer) {
+        if answers::is_empty_response(answer) {
             return;
         }
         if let Some(session) = self.open.get_mut(&id.session)
-            && let WindowPosition::Within { offset, .. } = session.window.position_of(id.sequence)
+            && let WindowPosition::Within { offset, .. } =
+                session.outcome_window.position_of(id.sequence)
         {
-            let answered = true;
-            session
-                .window
-                .settle(offset, RecordedOutcome::Applied { at, answered });
-            self.answers.insert(at.index, answer);
+            let has_reply = true;
+            session.outcome_window.record(
+                offset,
+                RecordedOutcome::Applied {
+                    log_id: at,
+                    has_reply,
+                },
+            );
+            self.responses.insert(at.index, answer);
         }
     }
 
     /// The outcome of a proposal in an open session, if it is known.
-    pub(super) fn outcome(&self, session: &Session, sequence: u64) -> Option<Settlement> {
-        match session.window.position_of(sequence) {
-            WindowPosition::Below => Some(Settlement::Acknowledged),
+    pub(super) fn outcome(&self, session: &Session, sequence: u64) -> Option<EntryOutcome> {
+        match session.outcome_window.position_of(sequence) {
+            WindowPosition::Below => Some(EntryOutcome::AlreadyAcknowledged),
             WindowPosition::Within { outcome, .. } => {
-                outcome.map(|outcome| settlement(&self.answers, outcome))
+                outcome.map(|outcome| to_entry_outcome(&self.responses, outcome))
             }
             WindowPosition::Beyond => None,
         }
@@ -192,30 +199,40 @@ impl Sessions {
     }
 
     /// The number of open sessions.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn session_count(&self) -> usize {
         self.open.len()
     }
 }
 
-fn release(answers: &mut Answers, outcome: RecordedOutcome) {
-    if let RecordedOutcome::Applied { at, answered: true } = outcome {
-        answers.release(at.index);
+fn release(answers: &mut Responses, outcome: RecordedOutcome) {
+    if let RecordedOutcome::Applied {
+        log_id,
+        has_reply: true,
+    } = outcome
+    {
+        answers.remove(log_id.index);
     }
 }
 
-fn settlement(answers: &Answers, outcome: RecordedOutcome) -> Settlement {
+fn to_entry_outcome(answers: &Responses, outcome: RecordedOutcome) -> EntryOutcome {
     match outcome {
-        RecordedOutcome::Cancelled { at } => Settlement::Cancelled { at },
+        RecordedOutcome::Cancelled { log_id: at } => EntryOutcome::Cancelled { cancelled_at: at },
         RecordedOutcome::Applied {
-            at,
-            answered: false,
-        } => Settlement::Applied {
-            at,
-            answer: Ok(bytes::Bytes::new()),
+            log_id: at,
+            has_reply: false,
+        } => EntryOutcome::Applied {
+            applied_at: at,
+            response: Ok(bytes::Bytes::new()),
         },
-        RecordedOutcome::Applied { at, answered: true } => match answers.get(at.index) {
-            Some(answer) => Settlement::Applied { at, answer },
-            None => Settlement::AnswerForgotten { at },
+        RecordedOutcome::Applied {
+            log_id: at,
+            has_reply: true,
+        } => match answers.get(at.index) {
+            Some(response) => EntryOutcome::Applied {
+                applied_at: at,
+                response,
+            },
+            None => EntryOutcome::ResponseForgotten { applied_at: at },
         },
     }
 }

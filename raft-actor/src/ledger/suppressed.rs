@@ -1,7 +1,7 @@
 //! Records which log entries had their commands suppressed (not applied), so that a replay skips the same commands.
 //!
-//! Invariant: the ranges are in ascending order, are not adjacent, and begin at `from` or later. There are never more
-//! ranges than log entries, because compacting the log also removes the ranges.
+//! Invariant: the ranges are in ascending order, are not adjacent, and begin at `first_tracked` or later. There are
+//! never more ranges than log entries, because compacting the log also removes the ranges.
 
 use std::collections::VecDeque;
 
@@ -10,22 +10,22 @@ use raft_core::LogIndex;
 #[derive(Clone, Debug)]
 pub(super) struct Suppressed {
     /// The first index that is still tracked.
-    pub(super) from: LogIndex,
-    /// The first and last index of each range of suppressed commands.
+    pub(super) first_tracked: LogIndex,
+    /// The first and last index of each range of entries whose commands were skipped, for example as duplicates.
     pub(super) ranges: VecDeque<(LogIndex, LogIndex)>,
 }
 
 impl Suppressed {
     pub(super) fn new() -> Self {
         Self {
-            from: LogIndex(1),
+            first_tracked: LogIndex(1),
             ranges: VecDeque::new(),
         }
     }
 
     /// Adds `index`, which must be higher than all indexes added before.
     pub(super) fn push(&mut self, index: LogIndex) {
-        if index < self.from {
+        if index < self.first_tracked {
             return;
         }
         match self.ranges.back_mut() {
@@ -43,16 +43,16 @@ impl Suppressed {
 
     /// Stops tracking the entries before `first`.
     pub(super) fn forget_before(&mut self, first: LogIndex) {
-        self.from = self.from.max(first);
+        self.first_tracked = self.first_tracked.max(first);
         while self
             .ranges
             .front()
-            .is_some_and(|(_, last)| *last < self.from)
+            .is_some_and(|(_, last)| *last < self.first_tracked)
         {
             self.ranges.pop_front();
         }
         if let Some((range_first, _)) = self.ranges.front_mut() {
-            *range_first = self.from.max(*range_first);
+            *range_first = self.first_tracked.max(*range_first);
         }
     }
 }

@@ -14,7 +14,7 @@ mod speed;
 mod versions;
 
 /// A log whose entries are applied to the ledger as soon as they are appended.
-struct Log {
+struct TestLog {
     ledger: Ledger,
     term: u64,
     time_ms: u64,
@@ -70,7 +70,7 @@ fn empty_response() -> MachineResponse {
     Ok(Bytes::new())
 }
 
-impl Log {
+impl TestLog {
     fn new() -> Self {
         Self {
             ledger: Ledger::new(),
@@ -86,48 +86,48 @@ impl Log {
         kind: EntryKind,
         data: Bytes,
         answer: MachineResponse,
-    ) -> Option<Settlement> {
-        let index = self.ledger.applied().index.next();
+    ) -> Option<EntryOutcome> {
+        let index = self.ledger.last_applied().index.next();
         let entry = Entry::new(Term(self.term), index, kind, data);
         self.entries.push(entry.clone());
-        match self.ledger.begin(&entry).unwrap() {
+        match self.ledger.begin_entry(&entry).unwrap() {
             ApplyStep::Run { .. } => {
                 self.applied_indexes.push(index.0);
                 Some(self.ledger.record_response(answer).unwrap())
             }
-            ApplyStep::Settled(settlement) => Some(settlement),
-            ApplyStep::Nothing | ApplyStep::Switched { .. } => None,
+            ApplyStep::ReportOutcome(settlement) => Some(settlement),
+            ApplyStep::InternalEntry | ApplyStep::VersionSwitched { .. } => None,
         }
     }
 
-    fn apply_with_response(&mut self, request: &Request, answer: MachineResponse) -> Settlement {
+    fn apply_with_response(&mut self, request: &Request, answer: MachineResponse) -> EntryOutcome {
         let data = encode_envelope(request, self.time_ms);
         self.append(EntryKind::Command, data, answer).unwrap()
     }
 
     /// Applies the request, using the entry's index as the state machine's response.
-    fn apply(&mut self, request: &Request) -> Settlement {
-        let index = self.ledger.applied().index.next();
+    fn apply(&mut self, request: &Request) -> EntryOutcome {
+        let index = self.ledger.last_applied().index.next();
         self.apply_with_response(request, Ok(Bytes::from(index.to_string())))
     }
 
     fn open_session(&mut self, timeout_ms: u64) -> u64 {
-        match self.apply(&Request::Open { timeout_ms }) {
-            Settlement::Opened { session } => session.0,
+        match self.apply(&Request::OpenSession { timeout_ms }) {
+            EntryOutcome::SessionOpened { session } => session.0,
             other => panic!("{other:?}"),
         }
     }
 
-    fn at_time(&mut self, time_ms: u64) -> &mut Self {
+    fn set_time_ms(&mut self, time_ms: u64) -> &mut Self {
         self.time_ms = time_ms;
         self
     }
 }
 
 /// The outcome of a command that was applied at `index`, and whose response is that index.
-fn applied_at(index: u64) -> Settlement {
-    Settlement::Applied {
-        at: log_id(index),
-        answer: Ok(Bytes::from(index.to_string())),
+fn applied_outcome(index: u64) -> EntryOutcome {
+    EntryOutcome::Applied {
+        applied_at: log_id(index),
+        response: Ok(Bytes::from(index.to_string())),
     }
 }

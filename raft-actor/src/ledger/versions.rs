@@ -16,12 +16,13 @@ use raft_core::{Entry, EntryKind};
 /// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested.
 pub(crate) const LIBRARY_VERSION: u32 = 2;
 
-/// The tag of a version switch, which is the first byte of the entry's data.
-const SWITCH: u8 = raft_storage::VERSION_SWITCH;
-/// The combined length of the tag, the log time and the two versions, in bytes.
-const SWITCH_LEN: usize = 1 + 8 + 4 + 4;
+/// The first data byte of a version switch, which is the log entry that upgrades the cluster to new versions.
+const VERSION_SWITCH_TAG: u8 = raft_storage::VERSION_SWITCH;
+/// The length of a version switch entry's data in bytes: the tag, the log time and the two versions.
+const VERSION_SWITCH_LEN: usize = 1 + 8 + 4 + 4;
 
-/// The versions that are in use, or that an application supports. Version 0 is the first release.
+/// A library version and a state machine version, which the cluster uses or an application supports. Version 0 is the
+/// first release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub(crate) library: u32,
@@ -51,9 +52,9 @@ impl Versions {
     }
 
     /// Encodes the log entry that switches the cluster to these versions.
-    pub(crate) fn switch(self, time_ms: u64) -> Bytes {
-        let mut data = Vec::with_capacity(SWITCH_LEN);
-        data.push(SWITCH);
+    pub(crate) fn to_switch(self, time_ms: u64) -> Bytes {
+        let mut data = Vec::with_capacity(VERSION_SWITCH_LEN);
+        data.push(VERSION_SWITCH_TAG);
         data.extend(time_ms.to_be_bytes());
         data.extend(self.library.to_be_bytes());
         data.extend(self.machine.to_be_bytes());
@@ -63,15 +64,16 @@ impl Versions {
     /// Returns the log time and the new versions if `entry` is a version switch.
     pub(crate) fn from_switch_entry(entry: &Entry) -> Option<(u64, Self)> {
         match entry.kind {
-            EntryKind::Command => Self::parse(&entry.data),
+            EntryKind::Command => Self::parse_switch(&entry.data),
             _ => None,
         }
     }
 
     /// Like [`from_switch_entry`](Self::from_switch_entry), but takes the data of a command entry.
-    pub(crate) fn parse(data: &[u8]) -> Option<(u64, Self)> {
-        // This runs for every command. Usually the first byte is enough to rule out a version switch.
-        let mut rest = data.strip_prefix(&[SWITCH])?;
+    pub(crate) fn parse_switch(data: &[u8]) -> Option<(u64, Self)> {
+        // This function runs for every command, so it checks the first byte first. That usually rules out a version
+        // switch.
+        let mut rest = data.strip_prefix(&[VERSION_SWITCH_TAG])?;
         let time_ms = rest.try_get_u64().ok()?;
         let (library, machine) = (rest.try_get_u32().ok()?, rest.try_get_u32().ok()?);
         (time_ms <= super::MAX_TIME_MS).then_some((time_ms, Self { library, machine }))

@@ -13,43 +13,43 @@ use raft_core::LogId;
 /// How many sequence numbers can have an outcome, counted from the lowest one that the client has not confirmed.
 pub(crate) const WINDOW: u64 = 65_536;
 
-/// A window never shrinks its capacity below this many outcomes.
+/// The buffer of a session's outcomes never shrinks below this capacity.
 const MIN_CAPACITY: usize = 64;
 
 /// The outcome of a proposal, as its session stores it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordedOutcome {
-    /// The command was applied at `at`.
+    /// The command was applied at the log entry `log_id`.
     Applied {
-        at: LogId,
+        log_id: LogId,
         /// Whether the command had a non-empty response. The response may have been evicted since.
-        answered: bool,
+        has_reply: bool,
     },
-    /// The command was cancelled at `at`, before it was applied.
-    Cancelled { at: LogId },
+    /// The command was cancelled by the log entry `log_id` before it could be applied.
+    Cancelled { log_id: LogId },
 }
 
-/// The position of a sequence number relative to the window.
+/// The position of a sequence number relative to the window, the range of numbers whose outcomes a session can store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WindowPosition {
-    /// The number is below the window: the client has confirmed its outcome.
+    /// The client has already confirmed the outcome of this sequence number, so the outcome is no longer stored.
     Below,
     Within {
-        /// The distance from the start of the window.
+        /// The sequence number minus the session's lowest unconfirmed sequence number.
         offset: usize,
         outcome: Option<RecordedOutcome>,
     },
-    /// The number is above the window.
+    /// The sequence number is too far above the lowest unconfirmed one for its outcome to be stored.
     Beyond,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Window {
+pub(super) struct OutcomeWindow {
     pub(super) lowest_pending: u64,
     pub(super) outcomes: VecDeque<Option<RecordedOutcome>>,
 }
 
-impl Window {
+impl OutcomeWindow {
     pub(super) fn new() -> Self {
         Self {
             lowest_pending: 1,
@@ -70,7 +70,7 @@ impl Window {
     }
 
     /// Records the outcome of the sequence number at `offset`.
-    pub(super) fn settle(&mut self, offset: usize, outcome: RecordedOutcome) {
+    pub(super) fn record(&mut self, offset: usize, outcome: RecordedOutcome) {
         if offset == self.outcomes.len() {
             self.outcomes.push_back(Some(outcome));
             return;
@@ -97,7 +97,8 @@ impl Window {
         let up = usize::try_from(up).unwrap_or(usize::MAX);
         let gone = self.outcomes.drain(..up.min(self.outcomes.len()));
         gone.flatten().for_each(forgotten);
-        // Free the memory that a burst has allocated, but keep enough for the next batch of the usual size.
+        // Free the memory that a burst of proposals has allocated, but keep enough for the next batch of the usual
+        // size.
         if self.outcomes.capacity() > MIN_CAPACITY.max(4 * self.outcomes.len()) {
             self.outcomes
                 .shrink_to(MIN_CAPACITY.max(2 * self.outcomes.len()));

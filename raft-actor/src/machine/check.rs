@@ -52,8 +52,8 @@ use super::{BytesStateMachine, codec};
 pub struct SnapshotCheck(Check);
 
 enum Check {
-    Nothing,
-    /// Reads a value of the type that was written, if this process has read that type before.
+    Disabled,
+    /// Decodes the snapshot as the type that was written, provided that this process has decoded that type before.
     ByType,
     Custom(VerifyFn),
 }
@@ -64,7 +64,7 @@ impl SnapshotCheck {
     /// Accepts every snapshot without a check.
     #[must_use]
     pub fn none() -> Self {
-        Self(Check::Nothing)
+        Self(Check::Disabled)
     }
 
     /// Checks a snapshot if it is a single value that was written with [`write_snapshot`](crate::write_snapshot), and
@@ -97,7 +97,7 @@ impl SnapshotCheck {
 impl std::fmt::Debug for SnapshotCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
-            Check::Nothing => "SnapshotCheck::none()",
+            Check::Disabled => "SnapshotCheck::none()",
             Check::ByType => "SnapshotCheck::automatic()",
             Check::Custom(_) => "SnapshotCheck::new(..)",
         })
@@ -105,9 +105,9 @@ impl std::fmt::Debug for SnapshotCheck {
 }
 
 thread_local! {
-    /// The version of the state machine whose state is being captured.
+    /// The version of the state machine of which a snapshot is being taken.
     static VERSION: Cell<u32> = const { Cell::new(0) };
-    /// What was written to the current snapshot, or `None` while none is being written.
+    /// The values written to the current snapshot so far, or `None` while no snapshot is being written.
     static WRITTEN: Cell<Option<WrittenValues>> = const { Cell::new(None) };
 }
 
@@ -121,50 +121,50 @@ pub(crate) fn snapshot_check_of(machine: &dyn BytesStateMachine, version: u32) -
 #[derive(Clone, Copy)]
 enum WrittenValues {
     None,
-    One { of: &'static str, bytes: u64 },
+    One { name: &'static str, bytes: u64 },
     Several,
 }
 
 /// A reader function for each type that this process has read from a snapshot, keyed by type name. Type names are not
 /// always unique, but this matters only if an application reads one type and writes another type with the same name.
-static READERS: Mutex<BTreeMap<&'static str, Reader>> = Mutex::new(BTreeMap::new());
+static READERS: Mutex<BTreeMap<&'static str, ReadSnapshotFn>> = Mutex::new(BTreeMap::new());
 
-type Reader = fn(&mut dyn Read) -> io::Result<()>;
+type ReadSnapshotFn = fn(&mut dyn Read) -> io::Result<()>;
 
-/// Registers the type of a value that is about to be read.
+/// Registers a function that decodes `T`, so that later snapshots of this type can be checked.
 pub(super) fn register_reader<T: DeserializeOwned>() {
-    let reader: Reader = |from| codec::read::<T>(from).map(drop);
+    let reader: ReadSnapshotFn = |from| codec::read_state::<T>(from).map(drop);
     let mut readers = raft_net::lock(&READERS);
     readers.entry(type_name::<T>()).or_insert(reader);
 }
 
-/// Writes a value, and records its type and its length.
-pub(super) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    let mut to = CountingWriter { to, bytes: 0 };
-    codec::write(value, &mut to)?;
-    let (of, bytes) = (type_name::<T>(), to.bytes);
+/// Writes a value to a snapshot, and records the value's type and length for the later check of the snapshot.
+pub(super) fn write<T: Serialize>(value: &T, inner: &mut dyn Write) -> io::Result<()> {
+    let mut inner = CountingWriter { inner, bytes: 0 };
+    codec::write(value, &mut inner)?;
+    let (name, bytes) = (type_name::<T>(), inner.bytes);
     WRITTEN.set(match WRITTEN.get() {
         None => None,
-        Some(WrittenValues::None) => Some(WrittenValues::One { of, bytes }),
+        Some(WrittenValues::None) => Some(WrittenValues::One { name, bytes }),
         Some(_) => Some(WrittenValues::Several),
     });
     Ok(())
 }
 
 struct CountingWriter<'t> {
-    to: &'t mut dyn Write,
+    inner: &'t mut dyn Write,
     bytes: u64,
 }
 
 impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.to.write(bytes)?;
+        let written = self.inner.write(bytes)?;
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.inner.flush()
     }
 }
 
@@ -180,10 +180,12 @@ pub(crate) fn write_and_check<E>(
     let len = written?;
     Ok(match (check.0, values) {
         (Check::Custom(check), _) => Some(check),
-        (Check::ByType, Some(WrittenValues::One { of, bytes })) if bytes == len => {
+        (Check::ByType, Some(WrittenValues::One { name, bytes })) if bytes == len => {
             let readers = raft_net::lock(&READERS);
-            readers.get(of).map(|reader| Box::new(*reader) as VerifyFn)
+            readers
+                .get(name)
+                .map(|reader| Box::new(*reader) as VerifyFn)
         }
-        (Check::ByType | Check::Nothing, _) => None,
+        (Check::ByType | Check::Disabled, _) => None,
     })
 }

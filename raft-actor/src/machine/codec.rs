@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::decode::SomeRule;
+use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
@@ -58,17 +58,18 @@ thread_local! {
 /// Runs `call` with the encoding rules of the library version `library`. Outside of such calls, for example in an
 /// application's own tests, the newest version applies.
 pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) -> R {
-    struct RestoreVersion(Option<u32>);
-    impl Drop for RestoreVersion {
+    struct RestoreVersionOnDrop(Option<u32>);
+    impl Drop for RestoreVersionOnDrop {
         fn drop(&mut self) {
             LIBRARY.set(self.0);
         }
     }
-    let _before = RestoreVersion(LIBRARY.replace(Some(library)));
+    let _before = RestoreVersionOnDrop(LIBRARY.replace(Some(library)));
     call()
 }
 
-/// A value in both encodings, because the cluster's library version is not always known in advance.
+/// A value encoded both as plain MessagePack and with nested options preserved, because the cluster's library version
+/// is not always known in advance.
 pub(crate) struct Encoded {
     /// The plain MessagePack encoding, which versions before [`NESTED_OPTIONS_VERSION`] use.
     pub(crate) first: Bytes,
@@ -77,9 +78,11 @@ pub(crate) struct Encoded {
 }
 
 impl Encoded {
+    /// Encodes `value` both as plain MessagePack and with nested options preserved.
+    ///
     /// # Errors
     /// The value cannot be encoded, or is nested too deeply.
-    pub(crate) fn of<T: Serialize>(value: &T) -> Result<Self, CodecError> {
+    pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Self, CodecError> {
         Self::encode_counting_nils(value, MAX_NESTING).map(|(encoded, _)| encoded)
     }
 
@@ -91,7 +94,7 @@ impl Encoded {
             let mut bytes = Vec::with_capacity(128);
             let nils = encode::serialize(value, &mut bytes, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
-            let (first, nested) = match nils.somes {
+            let (first, nested) = match nils.some_count {
                 0 => (bytes.into(), None),
                 _ => (
                     stack::with_machine_stack(|| CodecError::encode(value))?,
@@ -129,7 +132,8 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     if decoded.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
         return Ok(Propose::new(first));
     }
-    // This compares only the counts of nils, because the order of a `HashMap` can differ.
+    // Compare only how many nils (`None`s and units) the values contain, not their bytes, because the order of a
+    // `HashMap` can differ.
     if round_trip(nested.as_ref().unwrap_or(&first)).is_some_and(|(_, found)| found != nils) {
         return Err(CodecError::Encode(
             "an `Option` in it would be decoded as another value. Use a plain `Option<Option<T>>`, or add \
@@ -149,7 +153,7 @@ fn max_nesting() -> usize {
     }
 }
 
-fn library() -> u32 {
+fn lib_version() -> u32 {
     LIBRARY.get().unwrap_or(NESTING_LIMIT_VERSION)
 }
 
@@ -159,7 +163,7 @@ fn library() -> u32 {
 /// The value cannot be encoded, or is nested too deeply.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
     let (encoded, _) = Encoded::encode_counting_nils(value, max_nesting())?;
-    Ok(encoded.into_version(library()))
+    Ok(encoded.into_version(lib_version()))
 }
 
 /// Decodes all of `bytes` by the rules that this thread [currently uses](with_library_version).
@@ -167,56 +171,58 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
 /// # Errors
 /// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let somes = match library() {
-        _ if !bytes.contains(&FIX_EXT_1) => SomeRule::Ignored,
-        ..NESTED_OPTIONS_VERSION => SomeRule::Ignored,
-        NESTED_OPTIONS_VERSION => SomeRule::Exact,
-        _ => SomeRule::Lenient,
+    let somes = match lib_version() {
+        _ if !bytes.contains(&FIX_EXT_1) => NestedSomeMode::Ignored,
+        ..NESTED_OPTIONS_VERSION => NestedSomeMode::Ignored,
+        NESTED_OPTIONS_VERSION => NestedSomeMode::Exact,
+        _ => NestedSomeMode::Lenient,
     };
     Depth::run_with_limit(max_nesting(), |depth| {
         let source = Source::from_slice(bytes);
         let value = decode::deserialize(&source, somes, depth)
             .map_err(|error| CodecError::Decode(error.to_string()))?;
-        match bytes.len() - source.0.into_inner().read {
+        match bytes.len() - source.0.into_inner().offset {
             0 => Ok(value),
             more => Err(CodecError::Decode(format!("{more} bytes follow it"))),
         }
     })
 }
 
-/// Writes a state to `to`. The nesting limit applies in all versions here, because it cannot affect a command's
-/// outcome.
+/// Writes a state machine's state to `to`. The nesting limit applies in all library versions here, because it cannot
+/// affect a command's outcome.
 ///
 /// # Errors
 /// The value cannot be encoded or written, or is nested too deeply.
 pub(crate) fn write<T: Serialize>(value: &T, to: &mut dyn Write) -> io::Result<()> {
-    let write =
-        |depth: &Depth| encode::serialize(value, to, library() >= NESTED_OPTIONS_VERSION, depth);
+    let write = |depth: &Depth| {
+        encode::serialize(value, to, lib_version() >= NESTED_OPTIONS_VERSION, depth)
+    };
     let written = Depth::run_on_large_stack(MAX_NESTING, write);
     written.map(drop).map_err(io::Error::other)
 }
 
-/// Reads a state from `from`. This may also consume bytes after the value.
+/// Reads a state machine's state from `from`. This may also consume bytes after the value.
 ///
 /// # Errors
 /// The value cannot be read, or has another type.
-pub(crate) fn read<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
-    let (somes, max_kept) = match library() {
-        ..NESTED_OPTIONS_VERSION => (SomeRule::Ignored, 0),
-        _ if retains_whole_snapshots() => (SomeRule::Lenient, usize::MAX),
-        _ => (SomeRule::Lenient, MAX_RETAINED_BYTES),
+pub(crate) fn read_state<T: DeserializeOwned>(from: &mut dyn Read) -> io::Result<T> {
+    let (somes, max_kept) = match lib_version() {
+        ..NESTED_OPTIONS_VERSION => (NestedSomeMode::Ignored, 0),
+        _ if retains_whole_snapshots() => (NestedSomeMode::Lenient, usize::MAX),
+        _ => (NestedSomeMode::Lenient, MAX_RETAINED_BYTES),
     };
     let limit = LIBRARY.get().map_or(max_nesting(), |_| MAX_LEGACY_NESTING);
     let source = Source::from_reader(from, max_kept);
     let read = Depth::run_on_large_stack(limit, |depth| decode::deserialize(&source, somes, depth));
     let input = source.0.into_inner();
-    if read.is_err() && input.has_buffered && input.truncated {
+    if read.is_err() && input.has_buffered_nil && input.is_start_discarded {
         RETAIN_WHOLE_SNAPSHOTS.store(true, Ordering::Relaxed);
     }
     read.map_err(io::Error::other)
 }
 
-/// Whether [`read`] keeps whole snapshots in memory. A failed `read` can turn this on, and a retry may then succeed.
+/// Whether [`read_state`] keeps whole snapshots in memory. A failed call can turn this on, and a retry may then
+/// succeed.
 pub(crate) fn retains_whole_snapshots() -> bool {
     RETAIN_WHOLE_SNAPSHOTS.load(Ordering::Relaxed)
 }

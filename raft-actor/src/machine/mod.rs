@@ -194,7 +194,8 @@ pub trait StateMachine: Send + 'static {
         StateMachine::keep(self, through, ledger)
     }
 
-    // The old names of the three methods above. By default, the new methods call these, so old implementations work.
+    // Former names of `is_persistent`, `load_persisted` and `persist`. By default, those methods call the ones below,
+    // so that old implementations keep working.
     #[doc(hidden)]
     #[deprecated(note = "use `is_persistent`")]
     fn has_own_disk(&self) -> bool {
@@ -317,9 +318,10 @@ pub trait BytesStateMachine: Send + 'static {
 
 impl<S: StateMachine> BytesStateMachine for S {
     fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        // These error messages must not change: they are part of the digest, which nodes of all versions compare.
+        // These error messages must not change: they are part of the digest of responses, which nodes of all versions
+        // compare.
         let command = codec::decode(command).map_err(|error| {
-            undecodable::log(at, type_name::<S::Command>(), &error);
+            undecodable::log_undecodable_command(at, type_name::<S::Command>(), &error);
             ApplyError::unknown_command()
         })?;
         // The command may be nested more deeply than any earlier value, so reserve stack space again.
@@ -327,7 +329,7 @@ impl<S: StateMachine> BytesStateMachine for S {
             || StateMachine::apply(self, at, command).map(|response| codec::encode(&response));
         stack::with_machine_stack(apply)?.map_err(|error| {
             let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
-            ApplyError::new(format!("{RESPONSE_NOT_ENCODED}{why}"))
+            ApplyError::new(format!("{RESPONSE_NOT_ENCODED_PREFIX}{why}"))
         })
     }
 
@@ -367,7 +369,7 @@ impl<S: StateMachine> BytesStateMachine for S {
         StateMachine::persist(self, through, ledger)
     }
 
-    // A state machine that wraps another one may call these.
+    // A state machine that wraps another one may still call the following methods by their former names.
     fn has_own_disk(&self) -> bool {
         StateMachine::is_persistent(self)
     }
@@ -387,14 +389,14 @@ impl<S: StateMachine> BytesStateMachine for S {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineType {
     types: TypeId,
-    name: &'static str,
+    type_name: &'static str,
 }
 
 impl MachineType {
     pub(crate) fn of<M: StateMachine>() -> Self {
         Self {
             types: TypeId::of::<(M::Command, M::Response)>(),
-            name: type_name::<M>(),
+            type_name: type_name::<M>(),
         }
     }
 }
@@ -424,7 +426,7 @@ const MAX_APPLY_ERROR_BYTES: usize = 1024;
 
 /// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
 /// contain only the text of an error, so the text must identify this case.
-const RESPONSE_NOT_ENCODED: &str = "its response cannot be encoded: ";
+const RESPONSE_NOT_ENCODED_PREFIX: &str = "its response cannot be encoded: ";
 
 impl ApplyError {
     /// Creates an error with this reason. Only the first 1,024 bytes are kept.
@@ -454,8 +456,8 @@ impl ApplyError {
     }
 
     /// Whether the command has changed the state despite this error.
-    pub(crate) fn is_after_apply(&self) -> bool {
-        self.0.starts_with(RESPONSE_NOT_ENCODED)
+    pub(crate) fn was_command_applied(&self) -> bool {
+        self.0.starts_with(RESPONSE_NOT_ENCODED_PREFIX)
     }
 }
 
@@ -495,7 +497,7 @@ pub fn write_snapshot<T: Serialize + Send + 'static>(value: T) -> SnapshotWriter
 /// The value cannot be read, or is not of type `T`.
 pub fn read_snapshot<T: DeserializeOwned>(from: &mut dyn io::Read) -> io::Result<T> {
     check::register_reader::<T>();
-    codec::read(from)
+    codec::read_state(from)
 }
 
 /// The kind of a node's state machine, for code that has no access to the state machine itself.
@@ -521,12 +523,12 @@ impl MachineKind {
         let why = match self {
             Self::Bytes => return Ok(()),
             Self::Typed(own) if own.types == asked.types => return Ok(()),
-            Self::Typed(own) => format!("this node's state machine is {}", own.name),
+            Self::Typed(own) => format!("this node's state machine is {}", own.type_name),
             Self::None => "this node has no state machine".to_owned(),
         };
         Err(CodecError::Encode(format!(
             "it is a command of {}, but {why}",
-            asked.name
+            asked.type_name
         )))
     }
 }
@@ -540,11 +542,11 @@ impl<M: BytesStateMachine> Machine for M {}
 mod tests {
     use super::*;
 
-    /// Adds numbers, and refuses those that would cause an overflow.
+    /// A test state machine that adds numbers, and refuses a number that would cause an overflow.
     #[derive(Default)]
-    struct Sum(u64);
+    struct SumMachine(u64);
 
-    impl StateMachine for Sum {
+    impl StateMachine for SumMachine {
         type Command = u64;
         type Response = u64;
 
@@ -571,7 +573,7 @@ mod tests {
             term: Term(1),
             log_time_ms: 0,
         };
-        let mut sum = Sum::default();
+        let mut sum = SumMachine::default();
         let bytes: &mut dyn BytesStateMachine = &mut sum;
         let command = |n: u64| Bytes::from(rmp_serde::to_vec_named(&n).unwrap());
         assert_eq!(bytes.apply(at, &command(5)), Ok(command(5)));
@@ -585,14 +587,14 @@ mod tests {
         }
         let mut written = Vec::new();
         bytes.snapshot()(&mut written).unwrap();
-        let mut other = Sum::default();
+        let mut other = SumMachine::default();
         StateMachine::restore(&mut other, &mut written.as_slice()).unwrap();
         assert_eq!(other.0, 5);
         assert!(StateMachine::restore(&mut other, &mut [].as_slice()).is_err());
     }
 
     #[test]
-    fn long_reasons_are_truncated_at_a_character_boundary() {
+    fn long_error_messages_are_truncated_at_a_character_boundary() {
         let reason = ApplyError::new("ä".repeat(1000));
         assert_eq!(reason.reason().len(), 1024);
         let reason = ApplyError::new(format!("x{}", "ä".repeat(1000)));

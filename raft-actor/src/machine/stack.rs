@@ -15,30 +15,30 @@ pub(super) const MAX_NESTING: usize = 1000;
 pub(super) const MAX_LEGACY_NESTING: usize = 65_536;
 /// The stack space reserved per nesting level for encoding or decoding, in bytes. The worst case is a debug build with
 /// large types.
-const CODEC_LEVEL_BYTES: usize = 32 << 10;
+const CODEC_STACK_BYTES_PER_LEVEL: usize = 32 << 10;
 /// The stack space reserved per nesting level for the state machine's code, in bytes.
-const MACHINE_LEVEL_BYTES: usize = 4 << 10;
+const MACHINE_STACK_BYTES_PER_LEVEL: usize = 4 << 10;
 /// The stack space assumed per nesting level for cloning or dropping a value, in bytes.
-const DROP_LEVEL_BYTES: usize = 256;
+const DROP_STACK_BYTES_PER_LEVEL: usize = 256;
 
 /// The deepest nesting that this process has encoded or decoded. A state machine may still contain such a value.
 static DEEPEST_NESTING: AtomicUsize = AtomicUsize::new(0);
 
 /// Runs `call` on a new stack if the current stack has fewer than `bytes` left. Unused stack space occupies no memory.
-fn reserve<R>(bytes: usize, call: impl FnOnce() -> R) -> R {
+fn with_reserved_stack<R>(bytes: usize, call: impl FnOnce() -> R) -> R {
     stacker::maybe_grow(bytes, bytes + bytes / 2, call)
 }
 
 /// Returns how many bytes are left on the current stack.
-fn remaining() -> usize {
+fn remaining_stack_bytes() -> usize {
     stacker::remaining_stack().unwrap_or(0)
 }
 
 /// Runs application code with enough stack for the most deeply nested value seen so far. Nested calls allocate no
 /// further stack.
 pub(crate) fn with_machine_stack<R>(call: impl FnOnce() -> R) -> R {
-    reserve(
-        DEEPEST_NESTING.load(Ordering::Relaxed) * MACHINE_LEVEL_BYTES,
+    with_reserved_stack(
+        DEEPEST_NESTING.load(Ordering::Relaxed) * MACHINE_STACK_BYTES_PER_LEVEL,
         call,
     )
 }
@@ -54,10 +54,10 @@ pub(crate) fn call_catching_panic<T>(call: impl FnOnce() -> T) -> Result<T, Stri
 
 /// Runs `call` with enough stack to encode or decode [`MAX_NESTING`] levels. This takes a few system calls.
 pub(crate) fn with_large_stack<R>(call: impl FnOnce() -> R) -> R {
-    reserve(MAX_NESTING * CODEC_LEVEL_BYTES, call)
+    with_reserved_stack(MAX_NESTING * CODEC_STACK_BYTES_PER_LEVEL, call)
 }
 
-/// Holds a state, and drops it on a large stack.
+/// Wraps a value and drops it on a large stack, because dropping a deeply nested value is recursive.
 pub(crate) struct DropOnLargeStack<T>(pub(crate) Option<T>);
 
 impl<T> Drop for DropOnLargeStack<T> {
@@ -71,7 +71,7 @@ impl<T> Drop for DropOnLargeStack<T> {
 /// The nesting limit for a value that is returned to the application. The calling thread must have enough stack to
 /// drop the value.
 pub(super) fn max_nesting_for_caller() -> usize {
-    (remaining() / DROP_LEVEL_BYTES).clamp(MAX_NESTING, MAX_LEGACY_NESTING)
+    (remaining_stack_bytes() / DROP_STACK_BYTES_PER_LEVEL).clamp(MAX_NESTING, MAX_LEGACY_NESTING)
 }
 
 /// Tracks and limits the nesting depth of one value.
@@ -87,7 +87,7 @@ impl Depth {
         limit: usize,
         mut attempt: impl FnMut(&Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        let shallow = Self::new(limit.min(remaining() / CODEC_LEVEL_BYTES));
+        let shallow = Self::new(limit.min(remaining_stack_bytes() / CODEC_STACK_BYTES_PER_LEVEL));
         if shallow.limit > 0 {
             let result = attempt(&shallow);
             if shallow.deepest.get() <= shallow.limit {
@@ -115,7 +115,7 @@ impl Depth {
 
     /// Runs `call` for a part of the value at nesting depth `level`. Fails if that depth exceeds the limit.
     #[inline]
-    pub(super) fn enter<T, E>(
+    pub(super) fn run_at_level<T, E>(
         &self,
         level: usize,
         error: fn(String) -> E,

@@ -11,11 +11,11 @@ use crate::CodecError;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// When this thread last logged a line, and how many lines it has suppressed since then.
+    /// When this thread last logged an undecodable command, and how many such warnings it has suppressed since then.
     static LAST_LOGGED: Cell<(Option<Instant>, u64)> = const { Cell::new((None, 0)) };
 }
 
-pub(super) fn log(at: EntryContext, expected: &str, why: &CodecError) {
+pub(super) fn log_undecodable_command(at: EntryContext, expected: &str, why: &CodecError) {
     let now = Instant::now();
     let (last, left_out) = LAST_LOGGED.get();
     if last.is_some_and(|last| now.saturating_duration_since(last) < LOG_INTERVAL) {
@@ -66,7 +66,7 @@ mod tests {
         tracing::subscriber::with_default(subscriber, || {
             for _ in 0..3 {
                 let why = CodecError::Decode("missing field `key`".to_owned());
-                log(at, "store::Command", &why);
+                log_undecodable_command(at, "store::Command", &why);
             }
         });
         let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();

@@ -29,7 +29,7 @@ use crate::metrics::ChangeOutcome;
 use crate::view::GroupView;
 use crate::{MembershipChanged, MembershipError};
 
-/// The maximum number of requests that have not begun.
+/// The maximum number of membership changes and leadership transfers that wait in the leader's queue.
 const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// How long a request stays queued unless it is repeated. Nodes repeat their requests every two seconds.
@@ -44,25 +44,26 @@ pub(crate) enum Origin {
     Peer { node: NodeId, request: u64 },
     /// A joining node, identified by the id of its data folder.
     JoiningNode(Incarnation),
-    /// The leader itself. If the change fails, the text is logged after "could not".
+    /// The leader has requested the change itself. The text describes the change, and is logged after "could not" if
+    /// the change fails.
     Maintenance(&'static str),
 }
 
 /// What the leader is asked to do. The steps of a change are checked or computed when the change begins. At that point,
 /// this node is the leader, and its configuration is committed and not joint.
-pub(crate) enum Goal {
-    /// Apply these steps, provided that they refer to members. If `forced`, apply them even if too few healthy voters
-    /// remain.
+pub(crate) enum Action {
+    /// Apply these membership changes, provided that they refer to members. If `forced` is set, apply them even if
+    /// too few healthy voters remain.
     Change {
         steps: Vec<MemberChange>,
         forced: bool,
     },
-    /// Apply steps that the leader has chosen itself. They need no checks.
+    /// Apply membership changes that the leader has chosen itself, and that therefore need no validation.
     Maintenance(Vec<MemberChange>),
     /// Add a joining node. The certificate is the one that the node presented, if any.
     Admit(JoinRequest, Option<PeerCertificate>),
-    /// Transfer the leadership to this node, or to the most suitable voter.
-    Transfer { to: Option<NodeId> },
+    /// Transfer the leadership to `target`, or to the most suitable voter if `target` is `None`.
+    Transfer { target: Option<NodeId> },
 }
 
 /// Why a request has not succeeded.
@@ -71,7 +72,7 @@ pub(crate) enum RequestFailure {
     /// This node is not the leader, and has not executed the request.
     NotLeader,
     /// This node has lost the leadership. The change may still be committed.
-    Deposed,
+    LeadershipLost,
     /// The request has failed and is not retried.
     Error(MembershipError),
 }
@@ -87,12 +88,13 @@ impl From<MembershipError> for RequestFailure {
 /// The leader's queue of membership changes and leadership transfers. See the [module documentation](self).
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// The requests that have not begun.
+    /// The membership changes and leadership transfers that have not begun yet.
     queue: VecDeque<QueuedRequest>,
     in_progress: Option<InProgress>,
-    /// The target of a transfer that has ended in this turn, and whether this node is still the leader.
+    /// The target of a leadership transfer that has ended during the current event, and whether this node is still the
+    /// leader.
     ended_transfer: Option<(NodeId, bool)>,
-    /// Finished requests, whose results are reported at the end of the turn.
+    /// Finished requests, whose results are reported once the current event has been handled.
     pub(super) ended: VecDeque<(Origin, RequestKind, RequestResult)>,
 }
 
@@ -102,12 +104,12 @@ pub(super) enum RequestKind {
     Transfer,
 }
 
-/// A change or a transfer that has not begun.
+/// A membership change or a leadership transfer that waits in the leader's queue.
 struct QueuedRequest {
     origin: Origin,
-    since: Instant,
+    queued_at: Instant,
     deadline: Instant,
-    goal: Goal,
+    action: Action,
     /// Whether this leader removes itself as a voter without transferring the leadership first, because no other node
     /// can take over or the transfer has failed.
     skips_transfer: bool,
@@ -115,10 +117,10 @@ struct QueuedRequest {
 
 #[derive(Clone, Copy)]
 enum InProgress {
-    /// A change whose entry is in this leader's log at index `first`.
+    /// A membership change whose first entry is in this leader's log at `first_index`.
     Change {
         origin: Origin,
-        first: LogIndex,
+        first_index: LogIndex,
         term: Term,
     },
     /// A leadership transfer that a node has requested.
@@ -128,15 +130,16 @@ enum InProgress {
 }
 
 impl<P: Ports> Group<P> {
-    /// Reports the requests that have ended, and begins queued ones until one has to wait.
+    /// Reports the results of finished membership changes and leadership transfers, and begins queued ones until one
+    /// has to wait.
     pub(super) fn continue_changes(&mut self) {
         if !self.changes.end_finished_requests(&self.view) {
             return;
         }
         loop {
             while let Some((origin, kind, result)) = self.changes.ended.pop_front() {
-                if let (RequestKind::Change, Some(outcome)) = (kind, outcome_of(&result)) {
-                    self.observer.metrics.membership_changed(outcome);
+                if let (RequestKind::Change, Some(outcome)) = (kind, metrics_outcome(&result)) {
+                    self.observer.metrics.count_membership_change(outcome);
                 }
                 self.report_result(origin, result);
             }
@@ -164,16 +167,16 @@ impl Changes {
     pub(crate) fn enqueue<L>(
         &mut self,
         origin: Origin,
-        goal: Goal,
+        action: Action,
         timeout: Duration,
         view: &GroupView<L>,
     ) {
         let deadline = view.now.instant + timeout;
         let pending = QueuedRequest {
             origin,
-            since: view.now.instant,
+            queued_at: view.now.instant,
             deadline,
-            goal,
+            action,
             skips_transfer: false,
         };
         if !view.leads() {
@@ -207,7 +210,7 @@ impl Changes {
     }
 
     /// Discards all requests, because the node is stopping.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn discard_all(&mut self) {
         *self = Self::default();
     }
 
@@ -230,7 +233,7 @@ impl Changes {
             if !leads {
                 self.end_request(pending, Err(RequestFailure::NotLeader));
             } else if pending.deadline <= now {
-                let waited = now.saturating_duration_since(pending.since);
+                let waited = now.saturating_duration_since(pending.queued_at);
                 let error = MembershipError::TimedOut { waited };
                 self.end_request(pending, Err(RequestFailure::Error(error)));
             } else {
@@ -252,11 +255,11 @@ impl Changes {
         match in_progress {
             InProgress::Change {
                 origin,
-                first,
+                first_index: first,
                 term,
             } => {
-                // Only the leader of a term appends entries in it, and it truncates nothing. So in the same term, the
-                // committed entry at this index is this change.
+                // Only the leader of a term appends entries in that term, and it never truncates its own log. So while
+                // the term is unchanged, the committed entry at this index is the requested change.
                 let is_same_term = raft.term() == term;
                 let configuration = raft.committed_configuration();
                 let result = if is_same_term && raft.commit() >= first && !configuration.is_joint()
@@ -266,14 +269,15 @@ impl Changes {
                 } else if is_same_term && leads {
                     return false;
                 } else {
-                    Err(RequestFailure::Deposed)
+                    Err(RequestFailure::LeadershipLost)
                 };
                 self.ended.push_back((origin, RequestKind::Change, result));
             }
             InProgress::Transfer { origin } => {
                 let failure = match ended_transfer {
-                    // The request is resent to the next leader, which can tell whether it is the requested target.
-                    Some((_, false)) => RequestFailure::Deposed,
+                    // The request is resent to the next leader, which can check whether it is the requested target of
+                    // the transfer.
+                    Some((_, false)) => RequestFailure::LeadershipLost,
                     Some((to, true)) => MembershipError::NotTransferred { to }.into(),
                     None if leads => return false,
                     None => RequestFailure::NotLeader,
@@ -282,7 +286,7 @@ impl Changes {
                     .push_back((origin, RequestKind::Transfer, Err(failure)));
             }
             InProgress::TransferBeforeChange => match (ended_transfer, self.queue.front_mut()) {
-                (Some((_, false)), _) => view.config.steps.at(Step::LeaveTransferred),
+                (Some((_, false)), _) => view.config.steps.reach(Step::LeaveTransferred),
                 (Some((to, true)), Some(first)) => {
                     tracing::warn!(
                         "node {to} did not take over the leadership: stepping down without transferring it"
@@ -303,8 +307,8 @@ impl Changes {
     }
 
     fn end_request(&mut self, pending: QueuedRequest, result: RequestResult) {
-        let kind = match pending.goal {
-            Goal::Transfer { .. } => RequestKind::Transfer,
+        let kind = match pending.action {
+            Action::Transfer { .. } => RequestKind::Transfer,
             _ => RequestKind::Change,
         };
         self.ended.push_back((pending.origin, kind, result));
@@ -312,12 +316,12 @@ impl Changes {
 }
 
 /// Converts a result into the outcome for the metrics. Returns `None` if this node was not the leader.
-fn outcome_of(result: &RequestResult) -> Option<ChangeOutcome> {
+fn metrics_outcome(result: &RequestResult) -> Option<ChangeOutcome> {
     Some(match result {
         Ok(Response::Changed(MembershipChanged { index: None, .. })) => ChangeOutcome::Unneeded,
         Ok(_) => ChangeOutcome::Committed,
         Err(RequestFailure::NotLeader) => return None,
-        Err(RequestFailure::Deposed) => ChangeOutcome::Deposed,
+        Err(RequestFailure::LeadershipLost) => ChangeOutcome::LeadershipLost,
         Err(RequestFailure::Error(MembershipError::TimedOut { .. })) => ChangeOutcome::TimedOut,
         Err(RequestFailure::Error(_)) => ChangeOutcome::Refused,
     })
@@ -349,9 +353,9 @@ mod tests {
         let origin = Origin::Peer { node, request: 7 };
         let pending = |origin| QueuedRequest {
             origin,
-            since: now,
+            queued_at: now,
             deadline: now + QUEUE_TIMEOUT,
-            goal: Goal::Transfer { to: None },
+            action: Action::Transfer { target: None },
             skips_transfer: false,
         };
         let mut changes = Changes::default();
@@ -362,7 +366,8 @@ mod tests {
         assert_eq!(changes.queue[0].deadline, later);
         assert!(changes.is_duplicate(origin, now));
         assert_eq!(changes.queue[0].deadline, later);
-        // The same number from another node, another number from the same node, and the same number from this node.
+        // A request is no duplicate if it has the same number but comes from another peer or from this node, or if it
+        // comes from the same peer with another number.
         for (node, request) in [(NodeId(3), 7), (node, 8)] {
             assert!(!changes.is_duplicate(Origin::Peer { node, request }, later));
         }

@@ -3,10 +3,10 @@
 //! Only the leader changes the membership, one change at a time (`changes`). Every node passes requests to the leader
 //! (`requests`), and can join (`joining`) and leave (`leaving`).
 
-pub(crate) mod census;
 pub(crate) mod changes;
 pub(crate) mod joining;
 pub(crate) mod leaving;
+pub(crate) mod member_status;
 pub(crate) mod requests;
 pub(crate) mod tolerance;
 
@@ -17,8 +17,8 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 
 impl<P: Ports> Group<P> {
-    /// Advances this node's departure, its requests to the leader, and membership changes. Called at the end of every
-    /// turn.
+    /// Advances this node's attempt to leave the cluster, its requests to the leader, and membership changes. Called
+    /// after every event.
     pub(crate) fn continue_membership(&mut self) {
         self.continue_leaving();
         self.continue_requests();

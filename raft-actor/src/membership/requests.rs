@@ -1,8 +1,8 @@
 //! Requests for the leader. A node resends its own requests until they are answered or time out. While it is the
 //! leader, it also executes the requests of its peers.
 //!
-//! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`] and
-//! [`Response`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
+//! To add a request, define its message in `message/change.rs` and export it in `lib.rs`, add variants to [`Op`]
+//! and [`Response`] and an arm to `execute_request` in this file, and give it a number in `wire.rs`.
 //!
 //! Invariants:
 //! - At most [`MAX_PENDING_REQUESTS`] of this node's requests wait, and each has a deadline.
@@ -20,7 +20,7 @@ use raft_core::NodeId;
 use raft_core::membership::{ChangeError, MemberChange};
 use raft_net::Frame;
 
-use super::changes::{Goal, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
+use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -46,9 +46,9 @@ pub(crate) enum Op {
         forced: bool,
     },
     Transfer {
-        to: Option<NodeId>,
+        target: Option<NodeId>,
     },
-    Members,
+    GetMembers,
 }
 
 /// The result of a successful request.
@@ -59,7 +59,7 @@ pub(crate) enum Response {
     Members(Members),
 }
 
-/// The answer to an [`Op`] from the node that was assumed to be the leader.
+/// The answer to a [`Op`] from the node that was assumed to be the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderAnswer {
     Success(Response),
@@ -78,29 +78,29 @@ pub(crate) enum Requester {
 }
 
 /// This node's pending requests to the leader. See the [module documentation](self).
-pub(crate) struct Requests {
-    pending: BTreeMap<u64, Request>,
+pub(crate) struct PendingRequests {
+    pending: BTreeMap<u64, PendingRequest>,
     pub(super) last_request: u64,
 }
 
-struct Request {
+struct PendingRequest {
     op: Op,
-    since: Instant,
+    created_at: Instant,
     deadline: Instant,
     /// The node to which the request was last sent.
-    to: Option<NodeId>,
-    /// Whether the node `to` may have executed the request, or may still do so.
-    sent: bool,
-    /// Whether an earlier attempt may have been executed, or may still be.
-    sent_before: bool,
+    sent_to: Option<NodeId>,
+    /// Whether the node `sent_to` may have executed the request, or may still do so.
+    may_be_executed: bool,
+    /// Whether an earlier attempt to send this request may have been executed, or may still be executed.
+    earlier_attempt_may_be_executed: bool,
     /// The request is not sent to the same node again before this time.
     resend_at: Instant,
     requester: Requester,
 }
 
-impl Requests {
-    /// `starts` is the node's start count. It becomes part of each request number, so that answers to an earlier
-    /// process are ignored.
+impl PendingRequests {
+    /// `starts` is how many times the node has been started. This count becomes part of each request number, so that
+    /// answers to requests from before a restart are ignored.
     pub(crate) fn new(starts: u64) -> Self {
         Self {
             pending: BTreeMap::new(),
@@ -120,16 +120,17 @@ impl Requests {
 
     pub(super) fn mark_sent(&mut self, request: u64, leader: NodeId, now: Instant) {
         if let Some(request) = self.pending.get_mut(&request) {
-            request.sent_before |= request.sent;
-            (request.to, request.sent, request.resend_at) =
+            request.earlier_attempt_may_be_executed |= request.may_be_executed;
+            (request.sent_to, request.may_be_executed, request.resend_at) =
                 (Some(leader), true, now + RESEND_INTERVAL);
         }
     }
 
-    /// Makes the requests that were sent to `peer` due again, because its connection broke and answers may be lost.
-    pub(crate) fn connection_lost(&mut self, peer: NodeId, now: Instant) {
+    /// Schedules the requests that were sent to `peer` for resending, because the connection broke and answers may be
+    /// lost.
+    pub(crate) fn on_connection_lost(&mut self, peer: NodeId, now: Instant) {
         for request in self.pending.values_mut() {
-            if request.to == Some(peer) {
+            if request.sent_to == Some(peer) {
                 request.resend_at = now;
             }
         }
@@ -141,19 +142,19 @@ impl<P: Ports> Group<P> {
     pub(crate) fn ask_leader(&mut self, op: Op, timeout: Duration, requester: Requester) {
         if let Err(error) = self
             .check_not_stopping()
-            .and_then(|()| self.requests.check_limits(&op))
+            .and_then(|()| self.leader_requests.check_limits(&op))
         {
             return self.finish_request(requester, Err(error));
         }
-        let requests = &mut self.requests;
+        let requests = &mut self.leader_requests;
         let now = self.view.now.instant;
-        let request = Request {
+        let request = PendingRequest {
             op,
-            since: now,
+            created_at: now,
             deadline: now + timeout.min(MAX_TIMEOUT),
-            to: None,
-            sent: false,
-            sent_before: false,
+            sent_to: None,
+            may_be_executed: false,
+            earlier_attempt_may_be_executed: false,
             resend_at: now,
             requester,
         };
@@ -170,15 +171,16 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Sends the requests that are due, and then finishes those that have timed out or that a new leader fulfils.
+    /// Sends or resends pending requests to the leader, and then finishes those that have timed out or that the
+    /// election of a new leader has fulfilled.
     pub(super) fn continue_requests(&mut self) {
-        if self.requests.pending.is_empty() {
+        if self.leader_requests.pending.is_empty() {
             return;
         }
         let now = self.view.now.instant;
         let leader = self.view.life.running().and_then(|raft| raft.leader());
         let (mut due, mut ended) = (Vec::new(), Vec::new());
-        for (number, request) in &self.requests.pending {
+        for (number, request) in &self.leader_requests.pending {
             match leader {
                 _ if now >= request.deadline => {
                     ended.push((*number, Err(request.timeout_error(now))))
@@ -186,7 +188,7 @@ impl<P: Ports> Group<P> {
                 Some(leader) if request.is_fulfilled_by(leader) => {
                     ended.push((*number, Ok(Response::Transferred(leader))));
                 }
-                Some(leader) if request.to != Some(leader) || now >= request.resend_at => {
+                Some(leader) if request.sent_to != Some(leader) || now >= request.resend_at => {
                     due.push((*number, leader, request.op.clone()));
                 }
                 _ => {}
@@ -194,11 +196,11 @@ impl<P: Ports> Group<P> {
         }
         for (request, leader, op) in due {
             if leader == self.view.id {
-                self.requests.mark_sent(request, leader, now);
+                self.leader_requests.mark_sent(request, leader, now);
                 self.execute_request(op, Origin::Local(request));
             } else if self.send_encoded(leader, |data| Frame::Manage { request, data }, op.encode())
             {
-                self.requests.mark_sent(request, leader, now);
+                self.leader_requests.mark_sent(request, leader, now);
             }
         }
         for (number, result) in ended {
@@ -219,7 +221,7 @@ impl<P: Ports> Group<P> {
         };
         match data {
             Ok(data) => {
-                let sent = self.ports.send(&peer.link, frame(data), Urgency::Gathered);
+                let sent = self.ports.send(&peer.link, frame(data), Urgency::Batched);
                 sent.is_ok()
             }
             Err(error) => {
@@ -238,13 +240,13 @@ impl<P: Ports> Group<P> {
 
     /// Handles the answer to a request. The answer is ignored if the request has since been sent to another node.
     pub(super) fn handle_leader_answer(&mut self, from: NodeId, number: u64, answer: LeaderAnswer) {
-        let request = self.requests.pending.get_mut(&number);
-        let Some(request) = request.filter(|request| request.to == Some(from)) else {
+        let request = self.leader_requests.pending.get_mut(&number);
+        let Some(request) = request.filter(|request| request.sent_to == Some(from)) else {
             return;
         };
         match answer {
             LeaderAnswer::NotLeader => {
-                request.sent = false;
+                request.may_be_executed = false;
                 request.resend_at = self.view.now.instant + NOT_LEADER_BACKOFF;
             }
             LeaderAnswer::Success(done) => self.finish_pending_request(number, Ok(done)),
@@ -253,14 +255,14 @@ impl<P: Ports> Group<P> {
     }
 
     /// Fails all requests of this node with `error`, because the node is stopping.
-    pub(crate) fn end_requests(&mut self, error: &MembershipError) {
-        for request in std::mem::take(&mut self.requests.pending).into_values() {
+    pub(crate) fn fail_all_requests(&mut self, error: &MembershipError) {
+        for request in std::mem::take(&mut self.leader_requests.pending).into_values() {
             self.finish_request(request.requester, Err(error.clone()));
         }
     }
 
     fn finish_pending_request(&mut self, number: u64, result: Result<Response, MembershipError>) {
-        if let Some(request) = self.requests.pending.remove(&number) {
+        if let Some(request) = self.leader_requests.pending.remove(&number) {
             self.finish_request(request.requester, result);
         }
     }
@@ -284,9 +286,9 @@ impl<P: Ports> Group<P> {
     /// Executes a request if this node is the leader. A request that is repeated while it is queued is executed once.
     fn execute_request(&mut self, op: Op, origin: Origin) {
         let goal = match op {
-            Op::Change { steps, forced } => Goal::Change { steps, forced },
-            Op::Transfer { to } => Goal::Transfer { to },
-            Op::Members => {
+            Op::Change { steps, forced } => Action::Change { steps, forced },
+            Op::Transfer { target } => Action::Transfer { target },
+            Op::GetMembers => {
                 let members = self.view.members_as_leader().map(Response::Members);
                 return self.report_result(origin, members.ok_or(RequestFailure::NotLeader));
             }
@@ -307,7 +309,7 @@ impl<P: Ports> Group<P> {
                 return tracing::warn!("could not {what}, trying again: {error}");
             }
             // The change may still be committed, so there is no answer: the request is repeated to the next leader.
-            (_, Err(RequestFailure::Deposed)) => return,
+            (_, Err(RequestFailure::LeadershipLost)) => return,
             (_, Err(RequestFailure::NotLeader)) => LeaderAnswer::NotLeader,
             (_, Err(RequestFailure::Error(error))) => LeaderAnswer::Error(error),
             (_, Ok(done)) => LeaderAnswer::Success(done),
@@ -316,7 +318,7 @@ impl<P: Ports> Group<P> {
             Origin::Local(request) => self.handle_leader_answer(self.view.id, request, answer),
             Origin::Peer { node, request } => {
                 if answer == LeaderAnswer::NotLeader {
-                    self.view.config.steps.at(Step::Redirecting);
+                    self.view.config.steps.reach(Step::Redirecting);
                 }
                 if let Some(data) = answer.encode() {
                     // If the answer is lost, the peer asks again.
@@ -328,11 +330,11 @@ impl<P: Ports> Group<P> {
     }
 }
 
-impl Request {
+impl PendingRequest {
     /// Returns the error for a request that has timed out. The error depends on whether a leader may have executed it.
     fn timeout_error(&self, now: Instant) -> MembershipError {
-        let waited = now.saturating_duration_since(self.since);
-        if self.sent || self.sent_before {
+        let waited = now.saturating_duration_since(self.created_at);
+        if self.may_be_executed || self.earlier_attempt_may_be_executed {
             MembershipError::TimedOut { waited }
         } else {
             MembershipError::NoLeader { waited }
@@ -342,7 +344,7 @@ impl Request {
     /// Whether this request is a transfer without a specific target, and was sent to a node other than the current
     /// `leader`.
     fn is_fulfilled_by(&self, leader: NodeId) -> bool {
-        let anybody = matches!(self.op, Op::Transfer { to: None });
-        anybody && self.sent && self.to.is_some_and(|to| to != leader)
+        let anybody = matches!(self.op, Op::Transfer { target: None });
+        anybody && self.may_be_executed && self.sent_to.is_some_and(|to| to != leader)
     }
 }

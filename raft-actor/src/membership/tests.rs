@@ -19,11 +19,11 @@ use super::joining::{
 use super::tolerance::UnhealthyReason;
 use crate::message::reply::Reply;
 use crate::view::Peer;
-use crate::view::tests::{View, cluster, run, view};
+use crate::view::tests::{View, cluster_views, follower_view, run_protocol};
 use crate::{Config, MembershipError};
 
-/// Commits a change. The first of the `views` is the leader.
-fn commit(views: &mut [View], steps: Vec<MemberChange>) {
+/// Commits a membership change. `views` holds the state of each node, and the first one is the leader's.
+fn commit_change(views: &mut [View], steps: Vec<MemberChange>) {
     for effect in views[0].step(Input::ChangeMembership(Change::Auto(steps))) {
         assert!(!matches!(effect, Effect::Rejected(_)), "{effect:?}");
         if let Effect::Persist(persist) = effect {
@@ -31,13 +31,13 @@ fn commit(views: &mut [View], steps: Vec<MemberChange>) {
             views[0].step(Input::Persisted { through });
         }
     }
-    run(views);
-    assert!(!views[0].leading().unwrap().change_is_under_way());
+    run_protocol(views);
+    assert!(!views[0].as_leader().unwrap().change_is_under_way());
 }
 
-/// Returns a step that describes a member: its data folder id equals its node id, and its address and TLS name use
-/// `host`.
-fn describe(id: NodeId, host: &str) -> MemberChange {
+/// Returns a membership change that records a member's details: its data folder id equals its node id, and its address
+/// and TLS name use `host`.
+fn describe_member_step(id: NodeId, host: &str) -> MemberChange {
     let member = Member {
         incarnation: Some(Incarnation(id.0.into())),
         address: format!("{host}:7001"),
@@ -47,15 +47,15 @@ fn describe(id: NodeId, host: &str) -> MemberChange {
 }
 
 /// Advances the time until the leader has led long enough to know which members are offline.
-fn lead_for_a_while(leader: &mut View) {
-    leader.leads_since = Some(leader.now.instant);
+fn advance_until_health_is_known(leader: &mut View) {
+    leader.leader_since = Some(leader.now.instant);
     leader.now.instant += leader.offline_timeout();
 }
 
 #[test]
 fn a_new_node_cannot_replace_the_leader() {
-    let [mut leader, ..] = cluster();
-    leader.leads_since = Some(leader.now.instant);
+    let [mut leader, ..] = cluster_views();
+    leader.leader_since = Some(leader.now.instant);
     leader.now.instant += QUEUE_TIMEOUT;
     let (node, address) = (leader.id, "new:7001".to_owned());
     let request = JoinRequest::new(Incarnation(9), address, String::new(), false, Some(node));
@@ -67,7 +67,7 @@ fn a_new_node_cannot_replace_the_leader() {
 
 #[test]
 fn a_follower_that_answers_but_stores_nothing_is_not_healthy() {
-    let mut views = cluster();
+    let mut views = cluster_views();
     let (id, answering) = (views[2].id, views[0].raft().unwrap().status());
     let reason = |leader: &View, missing: u64| {
         let mut status = answering.clone();
@@ -78,38 +78,39 @@ fn a_follower_that_answers_but_stores_nothing_is_not_healthy() {
     let far_behind = Some(UnhealthyReason::Behind(20_000));
     assert_eq!(reason(&views[0], 20_000), far_behind);
     // The follower's acknowledgement becomes overdue.
-    run(&mut views[..2]);
+    run_protocol(&mut views[..2]);
     assert_eq!(reason(&views[0], 0), None);
     assert_eq!(reason(&views[0], 1), Some(UnhealthyReason::Behind(1)));
 }
 
 #[test]
-fn only_a_healthy_voter_succeeds_the_leader() {
-    let successor = |leader: &View, only| leader.successor(leader.raft().unwrap(), |id| id == only);
-    let mut views = cluster();
+fn only_a_healthy_voter_is_chosen_as_successor() {
+    let successor =
+        |leader: &View, only| leader.best_successor(leader.raft().unwrap(), |id| id == only);
+    let mut views = cluster_views();
     let (second, third) = (views[1].id, views[2].id);
     for id in [second, third] {
         assert_eq!(successor(&views[0], id), Some(id));
     }
-    run(&mut views[..2]);
+    run_protocol(&mut views[..2]);
     assert_eq!(successor(&views[0], third), None);
 
-    let mut views = cluster();
+    let mut views = cluster_views();
     let learner = views[2].id;
-    commit(&mut views, vec![MemberChange::AddLearner(learner)]);
+    commit_change(&mut views, vec![MemberChange::AddLearner(learner)]);
     assert_eq!(successor(&views[0], learner), None);
 }
 
 #[test]
 fn an_invitation_of_a_node_that_never_joins_times_out() {
-    let (mut view, mut invitations) = (view(NodeId(1)), Invitations::default());
+    let (mut view, mut invitations) = (follower_view(NodeId(1)), Invitations::default());
     let (caller, mut answer) = oneshot::channel();
-    let reply = Reply::to(Some(caller), || Err(MembershipError::NodeEnded));
+    let reply = Reply::for_caller(Some(caller), || Err(MembershipError::NodeEnded));
     let invitation = Invitation::new(QUEUE_TIMEOUT, reply, view.now.instant);
-    let here = Ok(InquiryAnswer::here(Incarnation(9)));
+    let here = Ok(InquiryAnswer::confirm(Incarnation(9)));
     invitations.on_answer("new:7001".to_owned(), here, invitation);
     view.now.instant += QUEUE_TIMEOUT;
-    invitations.check(&view);
+    invitations.answer_finished(&view);
     let error = MembershipError::TimedOut {
         waited: QUEUE_TIMEOUT,
     };
@@ -118,16 +119,19 @@ fn an_invitation_of_a_node_that_never_joins_times_out() {
 
 /// Creates a cluster whose followers are on the hosts `online` and `offline`. The follower on `offline` has stopped.
 fn cluster_with_an_offline_member() -> [View; 3] {
-    let mut views = cluster();
+    let mut views = cluster_views();
     let (online, offline) = (views[1].id, views[2].id);
-    let steps = vec![describe(online, "online"), describe(offline, "offline")];
-    commit(&mut views, steps);
-    run(&mut views[..2]);
+    let steps = vec![
+        describe_member_step(online, "online"),
+        describe_member_step(offline, "offline"),
+    ];
+    commit_change(&mut views, steps);
+    run_protocol(&mut views[..2]);
     views
 }
 
-/// The member that is removed when a new node with this host and TLS name is admitted.
-fn replaced_by(
+/// Returns the member that is removed when a new node with this host and TLS name is admitted.
+fn member_replaced_by(
     (host, tls_name): (&str, &str),
     certificate: Option<&PeerCertificate>,
     admissions: &Admissions,
@@ -147,12 +151,12 @@ fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline(
     let [mut leader, online, offline] = cluster_with_an_offline_member();
     let mut admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
     let waits = Err(MembershipError::Busy);
-    leader.leads_since = Some(leader.now.instant);
-    let replaced = replaced_by(("offline", ""), None, &admissions, &leader);
+    leader.leader_since = Some(leader.now.instant);
+    let replaced = member_replaced_by(("offline", ""), None, &admissions, &leader);
     assert_eq!(replaced, waits, "the leader is new");
 
-    lead_for_a_while(&mut leader);
-    let replaced = |host| replaced_by((host, ""), None, &admissions, &leader);
+    advance_until_health_is_known(&mut leader);
+    let replaced = |host| member_replaced_by((host, ""), None, &admissions, &leader);
     assert_eq!(replaced("offline"), Ok(Some(offline.id)));
     assert_eq!(replaced("online"), waits);
     assert_eq!(replaced("new"), Ok(None));
@@ -160,13 +164,13 @@ fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline(
     for admitted in [offline, online] {
         admissions.handle_admission_result(admitted.incarnation, Ok(()), &leader);
     }
-    let replaced = replaced_by(("offline", ""), None, &admissions, &leader);
+    let replaced = member_replaced_by(("offline", ""), None, &admissions, &leader);
     assert_eq!(replaced, waits, "the member has had no time to connect");
 }
 
 #[test]
 fn an_admission_records_the_address_of_each_member_that_has_none() {
-    let [mut leader, ..] = cluster();
+    let [mut leader, ..] = cluster_views();
     let address_of = |id: NodeId| format!("node-{id}:7001");
     leader.own_address = address_of(leader.id);
     let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
@@ -182,7 +186,7 @@ fn an_admission_records_the_address_of_each_member_that_has_none() {
 }
 
 /// Returns a peer certificate with these names. The only way to obtain one is a TLS handshake.
-async fn certificate(names: &[&str]) -> PeerCertificate {
+async fn peer_certificate(names: &[&str]) -> PeerCertificate {
     let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -210,14 +214,15 @@ async fn certificate(names: &[&str]) -> PeerCertificate {
 }
 
 #[actix::test]
-async fn with_tls_a_new_node_needs_a_name_that_no_other_member_keeps() {
-    let certificate = certificate(&["new", "offline", "node-4", "node-7"]).await;
+async fn with_tls_a_new_node_needs_a_unique_certificate_name() {
+    let certificate = peer_certificate(&["new", "offline", "node-4", "node-7"]).await;
     let mut views = cluster_with_an_offline_member();
     let (id, offline) = (views[0].id, views[2].id);
-    lead_for_a_while(&mut views[0]);
+    advance_until_health_is_known(&mut views[0]);
     let admissions = Admissions::new(&Config::new(id), true, views[0].now.instant);
-    let replaced =
-        |name, leader: &View| replaced_by(("new", name), Some(&certificate), &admissions, leader);
+    let replaced = |name, leader: &View| {
+        member_replaced_by(("new", name), Some(&certificate), &admissions, leader)
+    };
     let refused = |name: &str| {
         let name = name.to_owned();
         Err(MembershipError::Refused(Box::new(Refusal::TlsName {
@@ -227,35 +232,38 @@ async fn with_tls_a_new_node_needs_a_name_that_no_other_member_keeps() {
     assert_eq!(replaced("", &views[0]), Ok(None));
     assert_eq!(replaced("new", &views[0]), Ok(None));
     assert_eq!(replaced("offline", &views[0]), Ok(Some(offline)));
-    // `other` is not in the certificate, and `node-7` is reserved for a later node.
+    // The name `other` is not in the certificate, and the name `node-7` is reserved for a node that joins later.
     for name in ["other", "node-7"] {
         assert_eq!(replaced(name, &views[0]), refused(name));
     }
-    commit(&mut views[..2], vec![describe(id, "new")]);
+    commit_change(&mut views[..2], vec![describe_member_step(id, "new")]);
     assert_eq!(replaced("new", &views[0]), refused("new"));
 
     // Members with default TLS names have no name in the configuration, and neither does a new node with a default
     // name.
-    let mut views = cluster();
+    let mut views = cluster_views();
     let unnamed = Member {
         address: "offline:7001".to_owned(),
         ..Member::default()
     };
     let step = MemberChange::Describe(views[2].id, unnamed);
-    commit(&mut views[..2], vec![step]);
-    lead_for_a_while(&mut views[0]);
+    commit_change(&mut views[..2], vec![step]);
+    advance_until_health_is_known(&mut views[0]);
     assert_eq!(replaced("", &views[0]), Ok(None));
 }
 
 #[test]
 fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
     let (came, absent) = (NodeId(4), NodeId(5));
-    let mut views = Vec::from(cluster());
-    views.push(view(came));
+    let mut views = Vec::from(cluster_views());
+    views.push(follower_view(came));
     let config = Config::new(views[0].id);
     let mut admissions = Admissions::new(&config, false, views[0].now.instant);
     for (id, host) in [(came, "came"), (absent, "absent")] {
-        commit(&mut views, vec![MemberChange::Join(id), describe(id, host)]);
+        commit_change(
+            &mut views,
+            vec![MemberChange::Join(id), describe_member_step(id, host)],
+        );
         admissions.handle_admission_result(Incarnation(id.0.into()), Ok(()), &views[0]);
     }
     let leader = &mut views[0];
@@ -271,8 +279,8 @@ fn a_leader_removes_only_new_members_that_have_not_connected_in_time() {
 fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
     // The first node is not connected to its leader. The second is connected to all nodes that it knows, but none of
     // them is the leader.
-    let [_, cut_off, _] = cluster();
-    let mut leaderless = view(NodeId(1));
+    let [_, cut_off, _] = cluster_views();
+    let mut leaderless = follower_view(NodeId(1));
     for peer in leaderless.peers.values_mut() {
         peer.connected = true;
     }
@@ -296,8 +304,8 @@ fn a_node_that_reaches_no_leader_asks_its_peers_and_dials_new_nodes() {
 }
 
 #[test]
-fn a_search_forgets_only_unreached_provisional_peers_and_only_when_there_is_a_leader() {
-    let ([mut leader, ..], mut leaderless) = (cluster(), view(NodeId(1)));
+fn a_search_drops_unreached_non_members_only_once_there_is_a_leader() {
+    let ([mut leader, ..], mut leaderless) = (cluster_views(), follower_view(NodeId(1)));
     let mut search = MemberSearch::new(&Config::new(NodeId(1)));
     for (id, is_provisional, connected) in [(4, true, true), (5, false, false), (6, true, false)] {
         search.check_reported_address(NodeId(id), "new:7001", &leaderless);

@@ -67,7 +67,7 @@ impl FailureTolerance {
 }
 
 /// The failure tolerance of `configuration` if all members except those in `unhealthy` are healthy.
-pub(crate) fn tolerance(
+pub(crate) fn compute_tolerance(
     configuration: &Configuration,
     unhealthy: &BTreeMap<NodeId, UnhealthyReason>,
 ) -> FailureTolerance {
@@ -92,16 +92,17 @@ pub(crate) fn tolerance(
     }
 }
 
-/// A reduced tolerance is logged only after it has lasted this long, so that restarting a node causes no warning.
+/// A reduced failure tolerance is logged only after it has lasted this long, so that restarting a node causes no
+/// warning.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 /// The interval between warnings about the same problem.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Decides when a lower tolerance is logged.
+/// Decides when to log that the cluster tolerates fewer voter failures than usual.
 #[derive(Debug, Default)]
 pub(crate) struct ToleranceMonitor {
-    /// When the tolerance became lower than it would be with all voters healthy.
-    since: Option<Instant>,
+    /// When the cluster began to tolerate fewer failures than it would with all voters healthy.
+    reduced_since: Option<Instant>,
     last_warning: Option<Instant>,
     single_copy: SingleCopyState,
 }
@@ -110,8 +111,8 @@ pub(crate) struct ToleranceMonitor {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum SingleCopyState {
     #[default]
-    No,
-    Since(Instant),
+    NotSingleCopy,
+    SingleCopySince(Instant),
     Logged,
 }
 
@@ -124,11 +125,11 @@ pub(crate) enum ToleranceNotice<'t> {
     SingleCopy,
     /// Acknowledged data is on several disks again. The value is the number of voters, a majority of which has the
     /// data.
-    Copies(usize),
+    MultipleCopies(usize),
 }
 
 impl ToleranceMonitor {
-    /// Takes the current tolerance, which is `None` unless this node is the leader, and returns what to log.
+    /// Takes the current failure tolerance, which is `None` unless this node is the leader, and returns what to log.
     pub(crate) fn update<'t>(
         &mut self,
         tolerance: Option<&'t FailureTolerance>,
@@ -142,13 +143,13 @@ impl ToleranceMonitor {
             return Some(notice);
         }
         if !tolerance.is_reduced() {
-            self.since = None;
+            self.reduced_since = None;
             return self
                 .last_warning
                 .take()
                 .map(|_| ToleranceNotice::Restored(tolerance));
         }
-        let since = *self.since.get_or_insert(now);
+        let since = *self.reduced_since.get_or_insert(now);
         let due = self
             .last_warning
             .map_or(since + WARNING_DELAY, |last_warning| {
@@ -168,12 +169,12 @@ impl ToleranceMonitor {
     ) -> Option<ToleranceNotice<'static>> {
         let (single_copy, notice) = match self.single_copy {
             SingleCopyState::Logged if !tolerance.is_single_copy() => (
-                SingleCopyState::No,
-                Some(ToleranceNotice::Copies(tolerance.voters)),
+                SingleCopyState::NotSingleCopy,
+                Some(ToleranceNotice::MultipleCopies(tolerance.voters)),
             ),
-            _ if !tolerance.is_single_copy() => (SingleCopyState::No, None),
-            SingleCopyState::No => (SingleCopyState::Since(now), None),
-            SingleCopyState::Since(since) if now >= since + WARNING_DELAY => {
+            _ if !tolerance.is_single_copy() => (SingleCopyState::NotSingleCopy, None),
+            SingleCopyState::NotSingleCopy => (SingleCopyState::SingleCopySince(now), None),
+            SingleCopyState::SingleCopySince(since) if now >= since + WARNING_DELAY => {
                 (SingleCopyState::Logged, Some(ToleranceNotice::SingleCopy))
             }
             other => (other, None),
@@ -184,7 +185,7 @@ impl ToleranceMonitor {
 }
 
 impl fmt::Display for FailureTolerance {
-    /// Writes `0 of 3 voters may fail, instead of 1: node 2: silent`.
+    /// Formats the tolerance, for example as `0 of 3 voters may fail, instead of 1: node 2: silent`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} voters may fail", self.now, self.voters)?;
         if self.is_single_copy() {
@@ -210,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    fn unhealthy(ids: &[u64]) -> BTreeMap<NodeId, UnhealthyReason> {
+    fn unhealthy_nodes(ids: &[u64]) -> BTreeMap<NodeId, UnhealthyReason> {
         ids.iter()
             .map(|id| (NodeId(*id), UnhealthyReason::Silent))
             .collect()
@@ -233,11 +234,11 @@ mod tests {
             (5, &[1, 5], 0, 2),
             (6, &[], 2, 2),
             (7, &[1], 2, 3),
-            // A node that is not a voter.
+            // An unhealthy node that is not a voter does not reduce the tolerance.
             (3, &[9], 1, 1),
         ] {
             let of = Configuration::of((1..=voters).map(NodeId));
-            let found = tolerance(&of, &unhealthy(down));
+            let found = compute_tolerance(&of, &unhealthy_nodes(down));
             assert_eq!(
                 (found.now, found.possible),
                 (now, possible),
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn joint_tolerance_is_that_of_the_weaker_half() {
+    fn joint_tolerance_is_that_of_the_weaker_voter_set() {
         // The voters change from {1, 2, 3} to {1, 4, 5}. If a voter in one half has failed, that half tolerates no more
         // failures.
         let steps = [2, 3].map(|id| MemberChange::Remove(NodeId(id)));
@@ -263,7 +264,7 @@ mod tests {
         };
         let joint = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
         for (down, now) in [(&[][..], 1), (&[2], 0), (&[4], 0), (&[2, 4], 0)] {
-            let found = tolerance(&joint, &unhealthy(down));
+            let found = compute_tolerance(&joint, &unhealthy_nodes(down));
             assert_eq!((found.now, found.possible), (now, 1), "{down:?}");
             assert_eq!(found.why.len(), down.len(), "{down:?}");
         }
@@ -274,8 +275,8 @@ mod tests {
         let change = Change::Simple(vec![MemberChange::AddLearner(NodeId(4))]);
         let of = apply(&Configuration::of([1, 2, 3].map(NodeId)), &change).unwrap();
         let (well, down) = (
-            tolerance(&of, &unhealthy(&[])),
-            tolerance(&of, &unhealthy(&[4])),
+            compute_tolerance(&of, &unhealthy_nodes(&[])),
+            compute_tolerance(&of, &unhealthy_nodes(&[4])),
         );
         assert_eq!((well.now, well.voters), (1, 3));
         assert_eq!(well, down);
@@ -285,8 +286,8 @@ mod tests {
     fn a_lasting_problem_and_its_end_are_logged() {
         let of = Configuration::of([1, 2, 3].map(NodeId));
         let (whole, reduced) = (
-            tolerance(&of, &unhealthy(&[])),
-            tolerance(&of, &unhealthy(&[2])),
+            compute_tolerance(&of, &unhealthy_nodes(&[])),
+            compute_tolerance(&of, &unhealthy_nodes(&[2])),
         );
         let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
         let mut update = |tolerance, seconds: f64| {
@@ -329,7 +330,7 @@ mod tests {
     fn the_single_copy_warning_is_logged_once() {
         let [one, three] = [1, 3].map(|voters| {
             let of = Configuration::of((1..=voters).map(NodeId));
-            tolerance(&of, &unhealthy(&[]))
+            compute_tolerance(&of, &unhealthy_nodes(&[]))
         });
         assert!(one.is_single_copy() && !three.is_single_copy());
         assert_eq!(
@@ -338,13 +339,13 @@ mod tests {
         );
         let (mut alarm, begin) = (ToleranceMonitor::default(), Instant::now());
         for (tolerance, seconds, notice) in [
-            // Other nodes join before anything is logged.
+            // If other nodes join soon enough, the warning about a single copy of the data is not logged.
             (&one, 0, None),
             (&three, 1, None),
             (&one, 2, None),
             (&one, 12, Some(ToleranceNotice::SingleCopy)),
             (&one, 4_000, None),
-            (&three, 4_001, Some(ToleranceNotice::Copies(3))),
+            (&three, 4_001, Some(ToleranceNotice::MultipleCopies(3))),
             (&three, 4_002, None),
         ] {
             let now = begin + Duration::from_secs(seconds);
@@ -353,9 +354,9 @@ mod tests {
     }
 
     #[test]
-    fn the_text_names_the_unhealthy_voters() {
+    fn the_tolerance_message_lists_the_unhealthy_voters() {
         let of = Configuration::of([1, 2, 3].map(NodeId));
-        let whole = tolerance(&of, &BTreeMap::new());
+        let whole = compute_tolerance(&of, &BTreeMap::new());
         assert_eq!(whole.to_string(), "1 of 3 voters may fail");
         assert!(!whole.is_reduced());
         let why = BTreeMap::from([
@@ -365,7 +366,7 @@ mod tests {
             ),
             (NodeId(3), UnhealthyReason::Behind(20_000)),
         ]);
-        let reduced = tolerance(&of, &why);
+        let reduced = compute_tolerance(&of, &why);
         assert!(reduced.is_reduced());
         assert_eq!(
             reduced.to_string(),

@@ -40,7 +40,8 @@ pub struct ChangeMembership {
 }
 
 impl ChangeMembership {
-    /// Creates a request without changes. Add them with the methods below.
+    /// Creates a request without any changes. Add changes with methods such as [`remove`](Self::remove) and
+    /// [`promote`](Self::promote).
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -183,8 +184,8 @@ pub struct GetMembers;
 #[rtype(result = "Result<NodeId, MembershipError>")]
 pub struct Invite {
     pub(crate) address: String,
-    pub(crate) learner: bool,
-    pub(crate) replacing: Option<NodeId>,
+    pub(crate) stays_learner: bool,
+    pub(crate) replaced_member: Option<NodeId>,
     pub(crate) timeout: Duration,
 }
 
@@ -194,8 +195,8 @@ impl Invite {
     pub fn new(address: impl Into<String>) -> Self {
         Self {
             address: address.into(),
-            learner: false,
-            replacing: None,
+            stays_learner: false,
+            replaced_member: None,
             timeout: Duration::from_secs(60),
         }
     }
@@ -204,7 +205,7 @@ impl Invite {
     /// setting [`Config::learner`](crate::Config::learner) of the new node.
     #[must_use]
     pub fn learner(mut self, on: bool) -> Self {
-        self.learner = on;
+        self.stays_learner = on;
         self
     }
 
@@ -212,7 +213,7 @@ impl Invite {
     /// leader refuses this, and `join` returns [`Refusal::Alive`](crate::Refusal::Alive) on the new node.
     #[must_use]
     pub fn replacing(mut self, node: NodeId) -> Self {
-        self.replacing = Some(node);
+        self.replaced_member = Some(node);
         self
     }
 
@@ -240,9 +241,9 @@ macro_rules! leader_requests {
                 let request: fn(Self) -> (Op, Duration) = $request;
                 let (op, timeout) = request(self);
                 let answer = |result| match result {
-                    Ok($done(response)) => reply.give(Ok(response)),
-                    Ok(_) => reply.give(Err(MembershipError::Malformed)),
-                    Err(error) => reply.give(Err(error)),
+                    Ok($done(response)) => reply.send(Ok(response)),
+                    Ok(_) => reply.send(Err(MembershipError::Malformed)),
+                    Err(error) => reply.send(Err(error)),
                 };
                 Event::LeaderRequest(op, timeout, Requester::Caller(Box::new(answer)))
             }
@@ -255,8 +256,8 @@ macro_rules! leader_requests {
 leader_requests! {
     ChangeMembership => Response::Changed,
         |Self { steps, forced, timeout }| (Op::Change { steps, forced }, timeout.unwrap_or(DEFAULT_TIMEOUT));
-    TransferLeadership => Response::Transferred, |Self { to }| (Op::Transfer { to }, DEFAULT_TIMEOUT);
-    GetMembers => Response::Members, |_| (Op::Members, DEFAULT_TIMEOUT);
+    TransferLeadership => Response::Transferred, |Self { to }| (Op::Transfer { target: to }, DEFAULT_TIMEOUT);
+    GetMembers => Response::Members, |_| (Op::GetMembers, DEFAULT_TIMEOUT);
 }
 
 impl Raft {

@@ -45,7 +45,7 @@ pub struct Health {
 #[serde(rename_all = "snake_case")]
 pub enum NotReady {
     /// The cluster is new and has not started, because some of its nodes are not running yet.
-    #[error("waiting for {}", crate::config::check::ids(.waiting_for))]
+    #[error("waiting for {}", crate::config::check::format_ids(.waiting_for))]
     Forming {
         /// The nodes that have not answered yet.
         waiting_for: Vec<NodeId>,
@@ -73,9 +73,9 @@ pub enum NotReady {
 }
 
 impl Health {
-    /// Computes a node's health from `view`. `lagging` is the number of unapplied entries if the node is too far behind
-    /// to serve requests.
-    pub(crate) fn of(view: &NodeView, lagging: Option<u64>) -> Self {
+    /// Computes a node's health from its current state, `view`. `lagging` is the number of unapplied entries if the
+    /// node is too far behind to serve requests.
+    pub(crate) fn from_view(view: &NodeView, lagging: Option<u64>) -> Self {
         let why = match &view.phase {
             Phase::Forming { waiting_for } => Some(NotReady::Forming {
                 waiting_for: waiting_for.iter().map(|(id, _)| *id).collect(),
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
     use crate::RaftActor;
 
-    fn running() -> NodeView {
+    fn running_view() -> NodeView {
         NodeView {
             phase: Phase::Running,
             leader: Some(NodeId(2)),
@@ -156,13 +156,19 @@ mod tests {
         }
     }
 
-    fn of(phase: Phase) -> Health {
-        Health::of(&NodeView { phase, ..running() }, None)
+    fn health_in_phase(phase: Phase) -> Health {
+        Health::from_view(
+            &NodeView {
+                phase,
+                ..running_view()
+            },
+            None,
+        )
     }
 
     #[test]
     fn a_running_node_with_a_leader_and_no_lag_is_ready() {
-        let health = Health::of(&running(), None);
+        let health = Health::from_view(&running_view(), None);
         let leader = Some(NodeId(2));
         let ready = Health {
             live: true,
@@ -175,28 +181,34 @@ mod tests {
 
     #[test]
     fn not_ready_nodes_report_a_reason_and_stay_live_unless_failed() {
-        let lagging = Health::of(&running(), Some(10_001));
-        let no_leader = Health::of(
+        let lagging = Health::from_view(&running_view(), Some(10_001));
+        let no_leader = Health::from_view(
             &NodeView {
                 leader: None,
-                ..running()
+                ..running_view()
             },
             None,
         );
-        let forming = of(Phase::Forming {
+        let forming = health_in_phase(Phase::Forming {
             waiting_for: vec![(NodeId(3), "no answer yet".into())],
         });
         for (health, why) in [
             (lagging, "10001 committed entries are not applied yet"),
             (no_leader, "no leader is known"),
             (forming, "waiting for 3"),
-            (of(Phase::Leaving), "the node is leaving the cluster"),
-            (of(Phase::ShuttingDown), "the node is shutting down"),
+            (
+                health_in_phase(Phase::Leaving),
+                "the node is leaving the cluster",
+            ),
+            (
+                health_in_phase(Phase::ShuttingDown),
+                "the node is shutting down",
+            ),
         ] {
             assert!(health.live && !health.ready, "{health:?}");
             assert_eq!(health.why.unwrap().to_string(), why);
         }
-        let failed = of(Phase::Failed(NodeFailure::PartStopped("delivery")));
+        let failed = health_in_phase(Phase::Failed(NodeFailure::PartStopped("delivery")));
         assert!(!failed.live && !failed.ready, "{failed:?}");
         assert!(
             failed
@@ -210,21 +222,21 @@ mod tests {
     /// Makes the node's actor panic, as a bug would.
     #[derive(Message)]
     #[rtype(result = "()")]
-    struct Panic;
+    struct PanicRequest;
 
-    impl Handler<Panic> for crate::node::Node {
+    impl Handler<PanicRequest> for crate::node::Node {
         type Result = ();
 
-        fn handle(&mut self, _: Panic, _: &mut Self::Context) {
+        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
             panic!("as the test wants it");
         }
     }
 
-    impl Handler<Panic> for RaftActor {
+    impl Handler<PanicRequest> for RaftActor {
         type Result = ();
 
-        fn handle(&mut self, _: Panic, _: &mut Self::Context) {
-            self.node.do_send(Panic);
+        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
+            self.node.do_send(PanicRequest);
         }
     }
 
@@ -238,7 +250,7 @@ mod tests {
         let mut views = raft.send(crate::Watch).await.unwrap();
         views.wait_for(|view| view.leader.is_some()).await.unwrap();
         assert!(raft.send(GetHealth).await.unwrap().ready);
-        raft.do_send(Panic);
+        raft.do_send(PanicRequest);
         let failed = |view: &NodeView| matches!(view.phase, Phase::Failed(_));
         let seen = tokio::time::timeout(std::time::Duration::from_secs(10), views.wait_for(failed));
         seen.await.expect("the failure was not shown").unwrap();

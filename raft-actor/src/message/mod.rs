@@ -20,7 +20,7 @@ pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,
 };
 pub use read::{Consistency, Read, ReadIndex, ReadValue};
-pub(crate) use subscribe::Start;
+pub(crate) use subscribe::StartPosition;
 pub use subscribe::{
     Compacted, Delivered, DeliveredBatch, ForgetCursor, SnapshotReader, Subscribe, Subscriber,
     Subscription, SubscriptionEnd,
@@ -68,4 +68,4 @@ pub struct WaitForEnd;
 /// Stops the actors of a node without stopping the thread that they run on.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Stop;
+pub(crate) struct StopNodeActors;

@@ -28,7 +28,8 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 #[rtype(result = "Result<Committed, ProposeError>")]
 pub struct Propose {
     pub(crate) command: Bytes,
-    /// The command in the encoding that newer library versions use for nested options, if it differs from `command`.
+    /// The command in the encoding that distinguishes `Some(None)` from `None`, if that differs from `command`. Newer
+    /// library versions use this encoding.
     pub(crate) nested_encoding: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
@@ -37,10 +38,10 @@ pub struct Propose {
 /// How a proposal gets its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdSource {
-    /// The id comes from the node's own session.
-    Node,
+    /// The id comes from the session that the node opens for its own proposals.
+    OwnSession,
     /// The proposal has no id.
-    Nothing,
+    NoId,
     /// The client has chosen the id, and knows the outcomes of all sequence numbers below `done_below`.
     Client { id: ProposalId, done_below: u64 },
 }
@@ -54,7 +55,7 @@ impl Propose {
             command: command.into(),
             nested_encoding: None,
             timeout: None,
-            id_source: IdSource::Node,
+            id_source: IdSource::OwnSession,
         }
     }
 
@@ -63,7 +64,7 @@ impl Propose {
     /// # Errors
     /// [`CodecError::Encode`] if the command cannot be encoded.
     pub fn of<C: Serialize>(command: &C) -> Result<Self, CodecError> {
-        let Encoded { first, nested } = Encoded::of(command)?;
+        let Encoded { first, nested } = Encoded::encode(command)?;
         Ok(Self {
             nested_encoding: nested.map(Box::new),
             ..Self::new(first)
@@ -110,7 +111,7 @@ impl Propose {
     /// changes, the outcome can be [unknown](ProposeError::Unknown), and you cannot look it up later.
     #[must_use]
     pub fn without_session(mut self) -> Self {
-        self.id_source = IdSource::Nothing;
+        self.id_source = IdSource::NoId;
         self
     }
 }

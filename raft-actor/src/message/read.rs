@@ -42,7 +42,7 @@ pub enum Consistency {
 pub struct Read<S, R> {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) read: Box<dyn FnOnce(&S) -> R + Send>,
+    pub(crate) read_fn: Box<dyn FnOnce(&S) -> R + Send>,
 }
 
 impl<S: 'static, R: Send + 'static> Read<S, R> {
@@ -54,7 +54,7 @@ impl<S: 'static, R: Send + 'static> Read<S, R> {
         Self {
             consistency: Consistency::default(),
             timeout: None,
-            read: Box::new(read),
+            read_fn: Box::new(read),
         }
     }
 
@@ -105,7 +105,7 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Creates a linearizable request.
+    /// Creates a request for a linearizable read index.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -10,83 +10,87 @@ use std::sync::{Arc, Mutex};
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::{Actor, Message};
 
-enum Slot<R> {
+enum ReplyState<R> {
     Empty,
     CallerWaiting(OneshotSender<R>),
     Answered(R),
-    Done,
+    ResponseSent,
 }
 
-/// What a handler returns if it replies later.
-pub struct DeferredReply<R>(Arc<Mutex<Slot<R>>>);
+/// The value that an actix handler returns if the response is sent after the handler has returned.
+pub struct DeferredReply<R>(Arc<Mutex<ReplyState<R>>>);
 
 /// Sends a single response to a caller.
 pub(crate) struct Reply<R> {
-    to: Destination<R>,
-    fallback: fn() -> R,
+    destination: Destination<R>,
+    fallback_response: fn() -> R,
 }
 
 enum Destination<R> {
-    /// A slot shared with the [`DeferredReply`], because actix provides the caller only after the handler has returned.
-    Slot(Arc<Mutex<Slot<R>>>),
+    /// State that is shared with the [`DeferredReply`], because actix provides the caller's channel only after the
+    /// handler has returned.
+    Shared(Arc<Mutex<ReplyState<R>>>),
     Caller(OneshotSender<R>),
-    /// There is no caller, or it has been answered.
+    /// There is no caller, or the caller has already been answered.
     None,
 }
 
 /// Creates the result of a handler, and the [`Reply`] that answers its caller. If the `Reply` is dropped unused, the
 /// caller receives the result of `fallback`.
 pub(crate) fn deferred_reply<R>(fallback: fn() -> R) -> (DeferredReply<R>, Reply<R>) {
-    let slot = Arc::new(Mutex::new(Slot::Empty));
+    let slot = Arc::new(Mutex::new(ReplyState::Empty));
     (
         DeferredReply(Arc::clone(&slot)),
         Reply {
-            to: Destination::Slot(slot),
-            fallback,
+            destination: Destination::Shared(slot),
+            fallback_response: fallback,
         },
     )
 }
 
 impl<R> DeferredReply<R> {
     /// Creates a reply whose answer is already known.
-    pub(crate) fn now(answer: R) -> Self {
-        Self(Arc::new(Mutex::new(Slot::Answered(answer))))
+    pub(crate) fn ready(answer: R) -> Self {
+        Self(Arc::new(Mutex::new(ReplyState::Answered(answer))))
     }
 }
 
 impl<R> Reply<R> {
     /// Creates a reply for a caller whose channel is already known. If `caller` is `None`, the answer is discarded.
-    pub(crate) fn to(caller: Option<OneshotSender<R>>, fallback: fn() -> R) -> Self {
+    pub(crate) fn for_caller(
+        caller: Option<OneshotSender<R>>,
+        fallback_response: fn() -> R,
+    ) -> Self {
         Self {
-            to: caller.map_or(Destination::None, Destination::Caller),
-            fallback,
+            destination: caller.map_or(Destination::None, Destination::Caller),
+            fallback_response,
         }
     }
 
     /// Answers the caller. Does nothing if the caller is no longer waiting.
-    pub(crate) fn give(mut self, answer: R) {
+    pub(crate) fn send(mut self, answer: R) {
         self.send_once(answer);
     }
 
     fn send_once(&mut self, answer: R) {
-        let slot = match std::mem::replace(&mut self.to, Destination::None) {
-            Destination::Slot(slot) => slot,
+        let slot = match std::mem::replace(&mut self.destination, Destination::None) {
+            Destination::Shared(slot) => slot,
             Destination::Caller(caller) => return drop(caller.send(answer)),
             Destination::None => return,
         };
         let mut slot = raft_net::lock(&slot);
-        match std::mem::replace(&mut *slot, Slot::Done) {
-            Slot::CallerWaiting(caller) => drop(caller.send(answer)),
-            Slot::Empty => *slot = Slot::Answered(answer),
-            Slot::Answered(_) | Slot::Done => {}
+        match std::mem::replace(&mut *slot, ReplyState::ResponseSent) {
+            ReplyState::CallerWaiting(caller) => drop(caller.send(answer)),
+            ReplyState::Empty => *slot = ReplyState::Answered(answer),
+            ReplyState::Answered(_) | ReplyState::ResponseSent => {}
         }
     }
 }
 
 impl<R> Drop for Reply<R> {
     fn drop(&mut self) {
-        if !matches!(self.to, Destination::None) {
-            self.send_once((self.fallback)());
+        if !matches!(self.destination, Destination::None) {
+            self.send_once((self.fallback_response)());
         }
     }
 }
@@ -99,19 +103,19 @@ where
 {
     fn handle(self, _: &mut A::Context, caller: Option<OneshotSender<R>>) {
         if let Some(caller) = caller {
-            self.answer(caller);
+            self.attach_caller(caller);
         }
     }
 }
 
 impl<R> DeferredReply<R> {
-    /// Answers `caller`, now or later.
-    pub(crate) fn answer(self, caller: OneshotSender<R>) {
+    /// Sends the response to `caller`, either at once or as soon as the response is known.
+    pub(crate) fn attach_caller(self, caller: OneshotSender<R>) {
         let mut slot = raft_net::lock(&self.0);
-        match std::mem::replace(&mut *slot, Slot::Done) {
-            Slot::Empty => *slot = Slot::CallerWaiting(caller),
-            Slot::Answered(answer) => drop(caller.send(answer)),
-            Slot::CallerWaiting(_) | Slot::Done => {}
+        match std::mem::replace(&mut *slot, ReplyState::ResponseSent) {
+            ReplyState::Empty => *slot = ReplyState::CallerWaiting(caller),
+            ReplyState::Answered(answer) => drop(caller.send(answer)),
+            ReplyState::CallerWaiting(_) | ReplyState::ResponseSent => {}
         }
     }
 }

@@ -66,14 +66,14 @@ pub enum Phase {
         /// The nodes that have not answered, each with the result of the last attempt to connect to it.
         waiting_for: Vec<(NodeId, String)>,
     },
-    /// The node takes part in the cluster.
+    /// The node is running normally as a member of the cluster.
     Running,
-    /// The node still takes part, but refuses new proposals: [`Leave`](crate::Leave) was requested, and the removal is
-    /// not committed yet.
+    /// The node still takes part in the cluster, but refuses new proposals: [`Leave`](crate::Leave) was requested, and
+    /// the removal is not committed yet.
     Leaving,
     /// The node has received [`Shutdown`](crate::Shutdown) or has left the cluster, and refuses new proposals.
     ShuttingDown,
-    /// The node has failed, for this reason, and no longer takes part.
+    /// The node has failed for the given reason, and no longer takes part in the cluster.
     Failed(NodeFailure),
 }
 
@@ -158,7 +158,7 @@ pub struct ReplicationProgress {
     /// The number of messages with log entries that the follower has not acknowledged yet.
     pub inflight: usize,
     /// Whether the leader has received anything from the follower within the last two election timeouts. A leader that
-    /// does not hear from a majority steps down.
+    /// receives nothing from a majority steps down.
     pub active: bool,
 }
 

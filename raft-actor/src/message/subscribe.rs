@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::CodecError;
 use crate::SubscribeError;
 use crate::machine::codec;
-use crate::message::ending::Ending;
+use crate::message::ending::SubscriptionControl;
 use crate::snapshots::file::SnapshotContentReader;
 use serde::de::DeserializeOwned;
 
@@ -41,7 +41,8 @@ pub struct Delivered {
 #[rtype(result = "()")]
 pub struct DeliveredBatch(pub Arc<Vec<Delivered>>);
 
-/// A message to a subscriber whose next commands were removed from the log. [`Subscribe::or_compacted`] requests it.
+/// The message that a subscriber receives in place of commands that were removed from the log. Request it with
+/// [`Subscribe::or_compacted`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum Compacted {
@@ -108,16 +109,17 @@ impl std::fmt::Debug for SnapshotReader {
 #[derive(Message)]
 #[rtype(result = "Result<Subscription, SubscribeError>")]
 pub struct Subscribe {
-    pub(crate) from: Start,
-    pub(crate) to: Subscriber,
+    pub(crate) start: StartPosition,
+    pub(crate) subscriber: Subscriber,
     pub(crate) compacted: Option<Recipient<Compacted>>,
-    /// Set if the subscriber is a stream. The sender is dropped when the application asks for the first event.
-    pub(crate) first_request: Option<oneshot::Receiver<()>>,
+    /// Signals that the application has asked for the first event, by dropping the sender. Set only if the subscriber
+    /// is a stream.
+    pub(crate) first_poll_signal: Option<oneshot::Receiver<()>>,
 }
 
 /// Where a subscription starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
+pub(crate) enum StartPosition {
     Index(LogIndex),
     Now,
     Cursor(String),
@@ -145,12 +147,12 @@ impl From<Recipient<DeliveredBatch>> for Subscriber {
 }
 
 impl Subscribe {
-    fn starting_at(from: Start, to: impl Into<Subscriber>) -> Self {
+    fn starting_at(start: StartPosition, to: impl Into<Subscriber>) -> Self {
         Self {
-            from,
-            to: to.into(),
+            start,
+            subscriber: to.into(),
             compacted: None,
-            first_request: None,
+            first_poll_signal: None,
         }
     }
 
@@ -164,7 +166,7 @@ impl Subscribe {
     /// command that it has handled, and pass the index after it. Index 0 is refused with [`SubscribeError::IndexZero`].
     #[must_use]
     pub fn from_index(index: LogIndex, to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(Start::Index(index), to)
+        Self::starting_at(StartPosition::Index(index), to)
     }
 
     /// Delivers only commands that this node has not applied yet.
@@ -173,7 +175,7 @@ impl Subscribe {
     /// confirmed that they are committed.
     #[must_use]
     pub fn from_now(to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(Start::Now, to)
+        Self::starting_at(StartPosition::Now, to)
     }
 
     /// Continues where the last subscriber with this name stopped on this node. A new name starts with the first
@@ -188,7 +190,7 @@ impl Subscribe {
     /// delete a name, use [`ForgetCursor`].
     #[must_use]
     pub fn from_cursor(name: impl Into<String>, to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(Start::Cursor(name.into()), to)
+        Self::starting_at(StartPosition::Cursor(name.into()), to)
     }
 
     /// Sets the actor that receives [`Compacted`] if the next commands were removed from the log. Delivery continues
@@ -205,7 +207,7 @@ impl Subscribe {
 pub struct Subscription {
     /// The index at which the subscription starts. The first command can have a higher index.
     pub next: LogIndex,
-    pub(crate) ending: Ending,
+    pub(crate) ending: SubscriptionControl,
 }
 
 impl Subscription {
@@ -216,7 +218,7 @@ impl Subscription {
 
     /// Waits until the subscription has ended and returns the reason.
     pub async fn ended(&self) -> SubscriptionEnd {
-        self.ending.wait().await
+        self.ending.wait_for_end().await
     }
 }
 

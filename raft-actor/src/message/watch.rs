@@ -31,7 +31,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// The view of a node that has not started.
+    /// Returns the `NodeView` of a node that has not started yet.
     pub(crate) fn not_started() -> Self {
         Self {
             phase: Phase::Forming {

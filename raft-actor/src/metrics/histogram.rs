@@ -12,21 +12,21 @@ const MAX_BUCKETS: usize = 20;
 
 /// The bucket limits for one unit: durations or sizes.
 #[derive(Debug, PartialEq, Eq)]
-struct Scale {
+struct BucketScale {
     /// The number of buckets in use.
-    count: usize,
+    bucket_count: usize,
     /// The inclusive upper limit of each bucket. The last bucket is unbounded.
-    limits: [u64; MAX_BUCKETS],
+    upper_limits: [u64; MAX_BUCKETS],
     /// Maps a bit length to the bucket of the smallest value with that many bits. Larger values with the same bit
     /// length are in that bucket or the next one.
-    bucket_by_bits: [u8; 65],
+    bucket_by_bit_length: [u8; 65],
     /// The divisor that converts a stored integer to the exported unit, such as nanoseconds to seconds.
-    per_unit: u64,
+    export_divisor: u64,
 }
 
 /// The buckets for durations, in nanoseconds. They range from 10 µs, which is faster than any disk sync, to 10 s, when
 /// most requests have timed out.
-static DURATIONS: Scale = Scale::new(
+static DURATION_SCALE: BucketScale = BucketScale::new(
     &[
         10_000,
         25_000,
@@ -51,49 +51,49 @@ static DURATIONS: Scale = Scale::new(
     1_000_000_000,
 );
 
-static SIZES: Scale = Scale::new(
+static SIZE_SCALE: BucketScale = BucketScale::new(
     &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096],
     1,
 );
 
-impl Scale {
-    /// Each limit must be at least twice the one before it.
-    const fn new(limits: &[u64], per_unit: u64) -> Self {
+impl BucketScale {
+    /// Creates a scale with these bucket limits. Each limit must be at least twice the previous limit.
+    const fn new(limits: &[u64], export_divisor: u64) -> Self {
         let mut scale = Self {
-            count: limits.len() + 1,
-            limits: [u64::MAX; MAX_BUCKETS],
-            bucket_by_bits: [0; 65],
-            per_unit,
+            bucket_count: limits.len() + 1,
+            upper_limits: [u64::MAX; MAX_BUCKETS],
+            bucket_by_bit_length: [0; 65],
+            export_divisor,
         };
         let mut at = 0;
         while at < limits.len() {
             assert!(at == 0 || limits[at] >= 2 * limits[at - 1]);
-            scale.limits[at] = limits[at];
+            scale.upper_limits[at] = limits[at];
             at += 1;
         }
         let (mut bits, mut bucket) = (1, 0);
         while bits <= 64 {
-            while scale.limits[bucket] < 1 << (bits - 1) {
+            while scale.upper_limits[bucket] < 1 << (bits - 1) {
                 bucket += 1;
             }
-            scale.bucket_by_bits[bits] = bucket as u8;
+            scale.bucket_by_bit_length[bits] = bucket as u8;
             bits += 1;
         }
         scale
     }
 
     /// Returns the first bucket whose limit is at least `value`. A binary search would take three times as long.
-    fn bucket(&self, value: u64) -> usize {
+    fn bucket_index(&self, value: u64) -> usize {
         let bits = u64::BITS - value.leading_zeros();
-        let first = usize::from(self.bucket_by_bits[bits as usize]);
-        first + usize::from(self.limits[first] < value)
+        let first = usize::from(self.bucket_by_bit_length[bits as usize]);
+        first + usize::from(self.upper_limits[first] < value)
     }
 }
 
 /// The counters of one histogram. Any thread can update them without a lock.
 #[derive(Debug)]
 pub(super) struct Buckets {
-    scale: &'static Scale,
+    scale: &'static BucketScale,
     /// The number of values in each bucket.
     counts: [AtomicU64; MAX_BUCKETS],
     /// The sum of all values. For durations, it wraps around after 584 years, which Prometheus treats like a restart.
@@ -102,7 +102,7 @@ pub(super) struct Buckets {
 
 /// The cumulative counts and the sum of a histogram, as Prometheus expects them.
 #[derive(Debug, PartialEq)]
-pub(super) struct Totals {
+pub(super) struct HistogramTotals {
     /// The limit of each bucket, and the number of values at or below that limit. The last limit is infinite.
     pub(super) buckets: Vec<(f64, u64)>,
     pub(super) sum: f64,
@@ -111,8 +111,8 @@ pub(super) struct Totals {
 impl Buckets {
     pub(super) fn new(unit: Unit) -> Self {
         let scale = match unit {
-            Unit::Seconds => &DURATIONS,
-            _ => &SIZES,
+            Unit::Seconds => &DURATION_SCALE,
+            _ => &SIZE_SCALE,
         };
         Self {
             scale,
@@ -122,37 +122,39 @@ impl Buckets {
     }
 
     pub(super) fn add_duration(&self, duration: Duration) {
-        debug_assert_eq!(self.scale, &DURATIONS);
+        debug_assert_eq!(self.scale, &DURATION_SCALE);
         // 64 bits of nanoseconds are enough for 584 years.
         self.add(duration.as_nanos() as u64);
     }
 
     pub(super) fn add_size(&self, size: u32) {
-        debug_assert_eq!(self.scale, &SIZES);
+        debug_assert_eq!(self.scale, &SIZE_SCALE);
         self.add(size.into());
     }
 
     fn add(&self, value: u64) {
-        let bucket = self.scale.bucket(value);
+        let bucket = self.scale.bucket_index(value);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
-    pub(super) fn totals(&self) -> Totals {
-        let Scale {
-            count, per_unit, ..
+    pub(super) fn totals(&self) -> HistogramTotals {
+        let BucketScale {
+            bucket_count,
+            export_divisor,
+            ..
         } = *self.scale;
-        let limits = self.scale.limits[..count - 1].iter();
-        let limits = limits.map(|limit| *limit as f64 / per_unit as f64);
+        let limits = self.scale.upper_limits[..bucket_count - 1].iter();
+        let limits = limits.map(|limit| *limit as f64 / export_divisor as f64);
         let mut total = 0;
         let buckets = limits.chain([f64::INFINITY]).zip(&self.counts);
-        let buckets = buckets.map(|(limit, count)| {
-            total += count.load(Ordering::Relaxed);
+        let buckets = buckets.map(|(limit, bucket_count)| {
+            total += bucket_count.load(Ordering::Relaxed);
             (limit, total)
         });
-        Totals {
+        HistogramTotals {
             buckets: buckets.collect(),
-            sum: self.sum.load(Ordering::Relaxed) as f64 / per_unit as f64,
+            sum: self.sum.load(Ordering::Relaxed) as f64 / export_divisor as f64,
         }
     }
 }
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_in_seconds() {
+    fn durations_are_exported_in_seconds() {
         let durations = Buckets::new(Unit::Seconds);
         for nanos in [9_000, 10_000, 10_001, 100_000_000] {
             durations.add_duration(Duration::from_nanos(nanos));
@@ -190,15 +192,15 @@ mod tests {
 
     #[test]
     fn the_lookup_by_bit_length_agrees_with_a_binary_search() {
-        for scale in [&DURATIONS, &SIZES] {
-            let limits = &scale.limits[..scale.count - 1];
+        for scale in [&DURATION_SCALE, &SIZE_SCALE] {
+            let limits = &scale.upper_limits[..scale.bucket_count - 1];
             let near = limits
                 .iter()
                 .flat_map(|limit| [limit - 1, *limit, limit + 1]);
             let powers = (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
             for value in near.chain(powers).chain([u64::MAX]) {
                 let expected = limits.partition_point(|limit| *limit < value);
-                assert_eq!(scale.bucket(value), expected, "{value}");
+                assert_eq!(scale.bucket_index(value), expected, "{value}");
             }
         }
     }

@@ -18,7 +18,7 @@
 
 // Invariants:
 // - Only the metrics of proposal results are updated for every proposal.
-// - The text and all recorders have the same numbers, because they come from the same updates.
+// - The Prometheus text and all recorders have the same numbers, because they come from the same updates.
 
 mod histogram;
 mod node;
@@ -33,7 +33,7 @@ use std::time::Duration;
 use ::metrics::Unit;
 
 pub(crate) use node::{ChangeOutcome, NodeMetrics, SnapshotEvent};
-pub(crate) use proposals::Proposals;
+pub(crate) use proposals::ProposalMetrics;
 pub(crate) use registry::{Counter, Gauge, Registry};
 pub use table::ALL;
 pub(crate) use table::DeliveryMetrics;
@@ -76,7 +76,7 @@ impl DeliveryMetrics {
     }
 
     /// Updates the gauges. `lag` is the number of applied entries that the slowest subscriber has not handled.
-    pub(crate) fn sample(&self, sessions: usize, subscribers: usize, lag: u64) {
+    pub(crate) fn update_gauges(&self, sessions: usize, subscribers: usize, lag: u64) {
         self.sessions.set_count(sessions as u64);
         self.subscribers.set_count(subscribers as u64);
         self.subscriber_lag.set_count(lag);

@@ -17,14 +17,14 @@ use crate::FailureTolerance;
 #[derive(Clone, Copy)]
 pub(crate) enum SnapshotEvent {
     Taken,
-    NotTaken,
+    CreationFailed,
     Sent,
-    NotSent,
+    SendFailed,
     Received,
 }
 
 /// The labels of [`SnapshotEvent`]s, in the same order.
-const SNAPSHOT_EVENTS: [&str; 5] = ["taken", "not_taken", "sent", "not_sent", "received"];
+const SNAPSHOT_EVENT_LABELS: [&str; 5] = ["taken", "not_taken", "sent", "not_sent", "received"];
 
 /// The result of a requested membership change.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(crate) enum ChangeOutcome {
     Unneeded,
     Refused,
     TimedOut,
-    Deposed,
+    LeadershipLost,
 }
 
 /// The labels of [`ChangeOutcome`]s, in the same order.
@@ -46,12 +46,12 @@ const DROP_REASONS: [&str; 4] = ["full", "not_connected", "too_large", "lost"];
 pub(crate) struct NodeMetrics {
     registry: Registry,
     pub(crate) node: NodeSeries,
-    snapshots: [Counter; SNAPSHOT_EVENTS.len()],
-    changes: [Counter; CHANGE_OUTCOMES.len()],
-    /// `None` without TLS, so that the series is absent.
+    snapshot_counters: [Counter; SNAPSHOT_EVENT_LABELS.len()],
+    change_counters: [Counter; CHANGE_OUTCOMES.len()],
+    /// The gauge for the expiry of the TLS certificate. It is `None` without TLS, so that the series is not exported.
     tls_expiry: Option<Gauge>,
-    tls_loaded: Counter,
-    tls_failed: Counter,
+    tls_reload_count: Counter,
+    tls_reload_failures: Counter,
     peers: BTreeMap<NodeId, PeerMetrics>,
 }
 
@@ -62,26 +62,26 @@ impl NodeMetrics {
         Self {
             registry: registry.clone(),
             node: NodeSeries::new(registry),
-            snapshots: SNAPSHOT_EVENTS.map(event),
-            changes: CHANGE_OUTCOMES.map(|label| outcome("raft_changes_total", label)),
+            snapshot_counters: SNAPSHOT_EVENT_LABELS.map(event),
+            change_counters: CHANGE_OUTCOMES.map(|label| outcome("raft_changes_total", label)),
             tls_expiry: None,
-            tls_loaded: outcome("raft_tls_reloads_total", "loaded"),
-            tls_failed: outcome("raft_tls_reloads_total", "failed"),
+            tls_reload_count: outcome("raft_tls_reloads_total", "loaded"),
+            tls_reload_failures: outcome("raft_tls_reloads_total", "failed"),
             peers: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn snapshot_event(&self, event: SnapshotEvent) {
-        self.snapshots[event as usize].increment(1);
+    pub(crate) fn count_snapshot_event(&self, event: SnapshotEvent) {
+        self.snapshot_counters[event as usize].increment(1);
     }
 
     /// Counts a membership change that was requested from this node as the leader.
-    pub(crate) fn membership_changed(&self, outcome: ChangeOutcome) {
-        self.changes[outcome as usize].increment(1);
+    pub(crate) fn count_membership_change(&self, outcome: ChangeOutcome) {
+        self.change_counters[outcome as usize].increment(1);
     }
 
     /// Updates the membership gauges, including the number of tolerated voter failures if it is known.
-    pub(crate) fn sample_membership(
+    pub(crate) fn update_membership(
         &self,
         configuration: &Configuration,
         leads: bool,
@@ -98,7 +98,7 @@ impl NodeMetrics {
     }
 
     /// Updates the gauges of the protocol. `status` is `None` while the protocol is not running.
-    pub(crate) fn sample(&self, status: Option<&Status>, applied: u64, waiting: usize) {
+    pub(crate) fn update(&self, status: Option<&Status>, applied: u64, waiting: usize) {
         let node = &self.node;
         node.proposals_waiting.set_count(waiting as u64);
         node.applied_index.set_count(applied);
@@ -124,7 +124,7 @@ impl NodeMetrics {
     }
 
     /// Updates the metrics of the TLS files, if there are any.
-    pub(crate) fn sample_tls(&mut self, tls: Option<TlsStats>) {
+    pub(crate) fn update_tls_metrics(&mut self, tls: Option<TlsStats>) {
         let Some(tls) = tls else {
             return self.node.tls_left.set(f64::INFINITY);
         };
@@ -138,17 +138,17 @@ impl NodeMetrics {
                 registry.gauge("raft_tls_certificate_expiry_timestamp_seconds", &[])
             })
             .set(expiry.unwrap_or_default().as_secs_f64());
-        self.tls_loaded.absolute(tls.reloads);
-        self.tls_failed.absolute(tls.reloads_failed);
+        self.tls_reload_count.raise_to(tls.reloads);
+        self.tls_reload_failures.raise_to(tls.reloads_failed);
     }
 
     /// Counts a message from a peer after the protocol has accepted the message.
-    pub(crate) fn message_accepted(&mut self, from: NodeId) {
-        self.peer(from).series.messages.increment(1);
+    pub(crate) fn count_accepted_message(&mut self, from: NodeId) {
+        self.peer_metrics(from).series.messages.increment(1);
     }
 
     /// Returns the metrics of a peer, and creates them if it is new.
-    pub(crate) fn peer(&mut self, peer: NodeId) -> &PeerMetrics {
+    pub(crate) fn peer_metrics(&mut self, peer: NodeId) -> &PeerMetrics {
         let new = || PeerMetrics::new(&self.registry, peer);
         self.peers.entry(peer).or_insert_with(new)
     }
@@ -157,7 +157,7 @@ impl NodeMetrics {
     pub(crate) fn forget_peer(&mut self, peer: NodeId) {
         if let Some(metrics) = self.peers.remove(&peer) {
             metrics.series.clear();
-            self.registry.remove("peer", &peer.to_string());
+            self.registry.remove_by_label("peer", &peer.to_string());
         }
     }
 }
@@ -167,7 +167,7 @@ impl Drop for NodeMetrics {
         self.clear_leadership();
         self.node.proposals_waiting.set(0.0);
         for peer in self.peers.values() {
-            peer.sample(&PeerStats::default(), 0, None);
+            peer.update(&PeerStats::default(), 0, None);
         }
     }
 }
@@ -190,7 +190,7 @@ impl PeerMetrics {
     }
 
     /// Updates all metrics of the peer. `healthy` is unknown on a node that is not the leader.
-    pub(crate) fn sample(&self, stats: &PeerStats, lag: u64, healthy: Option<bool>) {
+    pub(crate) fn update(&self, stats: &PeerStats, lag: u64, healthy: Option<bool>) {
         let peer = &self.series;
         peer.healthy.set(healthy.map_or(f64::NAN, f64::from));
         peer.connected.set(stats.connected.into());
@@ -204,16 +204,16 @@ impl PeerMetrics {
         peer.queue_bytes.set(stats.queued_bytes as f64);
         peer.queue_frames_max.set(stats.queued_frames_max as f64);
         peer.queue_bytes_max.set(stats.queued_bytes_max as f64);
-        peer.sent_bytes.absolute(stats.bytes);
-        peer.sent_frames.absolute(stats.frames);
-        peer.dials.absolute(stats.dials);
-        peer.connects.absolute(stats.connects);
-        peer.refusals.absolute(stats.refusals);
+        peer.sent_bytes.raise_to(stats.bytes);
+        peer.sent_frames.raise_to(stats.frames);
+        peer.dials.raise_to(stats.dials);
+        peer.connects.raise_to(stats.connects);
+        peer.refusals.raise_to(stats.refusals);
         let [full, not_connected, too_large, lost] = &self.dropped;
-        full.absolute(stats.dropped_full);
-        not_connected.absolute(stats.dropped_not_connected);
-        too_large.absolute(stats.dropped_too_large);
-        lost.absolute(stats.dropped_lost);
+        full.raise_to(stats.dropped_full);
+        not_connected.raise_to(stats.dropped_not_connected);
+        too_large.raise_to(stats.dropped_too_large);
+        lost.raise_to(stats.dropped_lost);
     }
 }
 
@@ -223,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    fn value(registry: &Registry, name: &str) -> Option<String> {
+    fn rendered_value(registry: &Registry, name: &str) -> Option<String> {
         let text = registry.render();
         let line = format!("{name}{{node=\"1\"}} ");
         text.lines()
@@ -242,9 +242,15 @@ mod tests {
             learners: ids(&[5]),
             ..Configuration::default()
         };
-        metrics.sample_membership(&joint, true, None);
-        assert_eq!(value(&registry, "raft_voters").as_deref(), Some("3"));
-        assert_eq!(value(&registry, "raft_learners").as_deref(), Some("1"));
+        metrics.update_membership(&joint, true, None);
+        assert_eq!(
+            rendered_value(&registry, "raft_voters").as_deref(),
+            Some("3")
+        );
+        assert_eq!(
+            rendered_value(&registry, "raft_learners").as_deref(),
+            Some("1")
+        );
     }
 
     #[test]
@@ -253,16 +259,16 @@ mod tests {
         let mut metrics = NodeMetrics::new(&registry);
         let [left, expiry] =
             ["left", "expiry_timestamp"].map(|name| format!("raft_tls_certificate_{name}_seconds"));
-        metrics.sample_tls(None);
-        assert_eq!(value(&registry, &left).as_deref(), Some("+Inf"));
-        assert_eq!(value(&registry, &expiry), None);
-        metrics.sample_tls(Some(TlsStats {
+        metrics.update_tls_metrics(None);
+        assert_eq!(rendered_value(&registry, &left).as_deref(), Some("+Inf"));
+        assert_eq!(rendered_value(&registry, &expiry), None);
+        metrics.update_tls_metrics(Some(TlsStats {
             reloads: 0,
             reloads_failed: 0,
             not_after: UNIX_EPOCH + Duration::from_secs(86_400),
         }));
-        assert_eq!(value(&registry, &left).as_deref(), Some("0"));
-        assert_eq!(value(&registry, &expiry).as_deref(), Some("86400"));
+        assert_eq!(rendered_value(&registry, &left).as_deref(), Some("0"));
+        assert_eq!(rendered_value(&registry, &expiry).as_deref(), Some("86400"));
     }
 
     #[test]
@@ -273,12 +279,17 @@ mod tests {
             connected: true,
             ..PeerStats::default()
         };
-        metrics.peer(NodeId(2)).sample(&stats, 7, Some(true));
+        metrics
+            .peer_metrics(NodeId(2))
+            .update(&stats, 7, Some(true));
         metrics.node.is_leader.set(1.0);
         let connected = "raft_peer_connected{node=\"1\",peer=\"2\"} ";
         assert!(registry.render().contains(&format!("{connected}1\n")));
         drop(metrics);
-        assert_eq!(value(&registry, "raft_is_leader").as_deref(), Some("0"));
+        assert_eq!(
+            rendered_value(&registry, "raft_is_leader").as_deref(),
+            Some("0")
+        );
         assert!(registry.render().contains(&format!("{connected}0\n")));
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use super::registry::{Counter, Histogram, Registry};
 use crate::ProposeError;
-use crate::ledger::Settlement;
+use crate::ledger::EntryOutcome;
 use crate::proposals::ProposalOutcome;
 
 /// The number of proposals with each result, and the latency of the committed ones.
-pub(crate) struct Proposals {
-    results: [Counter; RESULT_LABELS.len()],
+pub(crate) struct ProposalMetrics {
+    result_counters: [Counter; RESULT_LABELS.len()],
     duration: Histogram,
 }
 
@@ -52,40 +52,47 @@ const RESULT_LABELS: [&str; 14] = [
     "unknown",
 ];
 
-impl Proposals {
+impl ProposalMetrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let results = RESULT_LABELS.map(|result| ("outcome", result));
         Self {
-            results: results.map(|label| registry.counter("raft_proposals_total", &[label])),
+            result_counters: results
+                .map(|label| registry.counter("raft_proposals_total", &[label])),
             duration: registry.histogram("raft_proposal_duration_seconds", &[]),
         }
     }
 
     /// Counts an answered proposal. `took` is the time since the node received it.
-    pub(crate) fn answered(&self, outcome: &ProposalOutcome, took: Duration) {
+    pub(crate) fn record_outcome(&self, outcome: &ProposalOutcome, took: Duration) {
         let settled = match outcome {
             Ok(settled) => settled,
-            Err(error) => return self.refused(error),
+            Err(error) => return self.record_error(error),
         };
-        self.count(match &settled.settlement {
-            Settlement::Applied { answer: Err(_), .. } => ProposalResult::Refused,
-            Settlement::Applied { .. } | Settlement::Opened { .. } | Settlement::Closed => {
+        self.count_result(match &settled.outcome {
+            EntryOutcome::Applied {
+                response: Err(_), ..
+            } => ProposalResult::Refused,
+            EntryOutcome::Applied { .. }
+            | EntryOutcome::SessionOpened { .. }
+            | EntryOutcome::SessionClosed => {
                 self.duration.record(took);
                 ProposalResult::Committed
             }
-            Settlement::Cancelled { .. } => ProposalResult::Cancelled,
-            Settlement::AnswerForgotten { .. } | Settlement::Acknowledged => {
+            EntryOutcome::Cancelled { .. } => ProposalResult::Cancelled,
+            EntryOutcome::ResponseForgotten { .. } | EntryOutcome::AlreadyAcknowledged => {
                 ProposalResult::Forgotten
             }
-            Settlement::SessionExpired => ProposalResult::SessionExpired,
-            Settlement::TooManySessions => ProposalResult::TooManySessions,
-            Settlement::BeyondWindow { .. } | Settlement::Malformed => ProposalResult::Invalid,
+            EntryOutcome::SessionExpired => ProposalResult::SessionExpired,
+            EntryOutcome::TooManySessions => ProposalResult::TooManySessions,
+            EntryOutcome::SequenceTooHigh { .. } | EntryOutcome::Malformed => {
+                ProposalResult::Invalid
+            }
         });
     }
 
     /// Counts a proposal that is answered with an error.
-    pub(crate) fn refused(&self, error: &ProposeError) {
-        self.count(match error {
+    pub(crate) fn record_error(&self, error: &ProposeError) {
+        self.count_result(match error {
             ProposeError::TooLarge { .. } => ProposalResult::TooLarge,
             ProposeError::Busy => ProposalResult::Busy,
             ProposeError::NoLeader { .. } => ProposalResult::NoLeader,
@@ -106,8 +113,8 @@ impl Proposals {
         });
     }
 
-    fn count(&self, result: ProposalResult) {
-        self.results[result as usize].increment(1);
+    fn count_result(&self, result: ProposalResult) {
+        self.result_counters[result as usize].increment(1);
     }
 }
 
@@ -120,16 +127,16 @@ mod tests {
     #[test]
     fn each_result_has_its_own_label() {
         let registry = Registry::new(NodeId(1));
-        let proposals = Proposals::new(&registry);
+        let proposals = ProposalMetrics::new(&registry);
         for error in [
             ProposeError::Busy,
             ProposeError::ShuttingDown,
             ProposeError::Malformed,
         ] {
-            proposals.refused(&error);
+            proposals.record_error(&error);
         }
-        proposals.count(ProposalResult::Committed);
-        proposals.count(ProposalResult::Unknown);
+        proposals.count_result(ProposalResult::Committed);
+        proposals.count_result(ProposalResult::Unknown);
         let text = registry.render();
         for (at, label) in RESULT_LABELS.iter().enumerate() {
             let is_counted =

@@ -12,9 +12,9 @@ use ::metrics_0_25 as v0_25;
 use super::{Kind, Metric};
 
 /// The module that recorders see as the origin of the metrics.
-const TARGET: &str = "raft_actor::metrics";
+const METRICS_TARGET: &str = "raft_actor::metrics";
 
-/// Defines a handle to the same metric in both recorders.
+/// Defines a handle that updates the same metric in the recorders of both supported versions of the crate `metrics`.
 macro_rules! define_handle {
     ($name:ident, $register:ident, $($update:ident($value:ty)),+) => {
         pub(super) struct $name {
@@ -26,9 +26,9 @@ macro_rules! define_handle {
         impl $name {
             pub(super) fn new(name: &'static str, labels: &[(&'static str, String)]) -> Self {
                 Self {
-                    v0_24: ::metrics::$register!(target: TARGET, name, labels),
+                    v0_24: ::metrics::$register!(target: METRICS_TARGET, name, labels),
                     #[cfg(feature = "metrics-0-25")]
-                    v0_25: v0_25::$register!(target: TARGET, name, labels),
+                    v0_25: v0_25::$register!(target: METRICS_TARGET, name, labels),
                 }
             }
 
@@ -46,7 +46,7 @@ define_handle!(Gauge, gauge, set(f64));
 define_handle!(Histogram, histogram, record(f64));
 
 /// Passes the description of a metric to the recorders.
-pub(super) fn describe(metric: &Metric) {
+pub(super) fn describe_metric(metric: &Metric) {
     let Metric {
         name,
         kind,

@@ -15,25 +15,25 @@ use raft_core::NodeId;
 use super::histogram::Buckets;
 use super::{ALL, recorders, text};
 
-/// The metrics of one node. Clones share them.
+/// The metrics of one node. All clones of a registry share the same metrics.
 #[derive(Clone)]
 pub(crate) struct Registry(Arc<RegistryState>);
 
 struct RegistryState {
     node: String,
-    values: Mutex<Values>,
+    values: Mutex<SeriesValues>,
 }
 
-/// The current values of all series, by name and labels. Clones share them.
+/// The current values of all series, by name and labels. A clone shares the underlying values with the original.
 #[derive(Clone, Default)]
-pub(super) struct Values {
+pub(super) struct SeriesValues {
     pub(super) counters: Families<AtomicU64>,
     /// Each value is an `f64`, stored with [`f64::to_bits`].
     pub(super) gauges: Families<AtomicU64>,
     pub(super) histograms: Families<Buckets>,
 }
 
-/// All metrics of one kind, keyed by metric name and then by labels, as formatted by [`text::labels`].
+/// All metrics of one kind, keyed by metric name and then by labels, as formatted by [`text::format_labels`].
 pub(super) type Families<T> = BTreeMap<&'static str, BTreeMap<Arc<str>, Arc<T>>>;
 
 /// A number that only increases.
@@ -90,7 +90,7 @@ impl Series for Histogram {
 impl Registry {
     /// Creates an empty registry, and passes the descriptions of the metrics to the installed recorders.
     pub(crate) fn new(node: NodeId) -> Self {
-        ALL.iter().for_each(recorders::describe);
+        ALL.iter().for_each(recorders::describe_metric);
         let (node, values) = (node.to_string(), Mutex::default());
         Self(Arc::new(RegistryState { node, values }))
     }
@@ -98,7 +98,7 @@ impl Registry {
     /// All metrics as Prometheus text.
     pub(crate) fn render(&self) -> String {
         // Clones share the values, so the lock is not held while the text is written.
-        let values = self.values().clone();
+        let values = self.lock_values().clone();
         values.to_string()
     }
 
@@ -106,7 +106,7 @@ impl Registry {
     pub(crate) fn counter(&self, name: &'static str, labels: &Labels) -> Counter {
         let labels = self.with_node_label(labels);
         let new = AtomicU64::default;
-        let count = get_or_create(&mut self.values().counters, name, &labels, new);
+        let count = get_or_create(&mut self.lock_values().counters, name, &labels, new);
         let recorder = recorders::Counter::new(name, &labels);
         let counter = Counter { count, recorder };
         // Some recorders show a counter only after its first update.
@@ -118,7 +118,7 @@ impl Registry {
     pub(crate) fn gauge(&self, name: &'static str, labels: &Labels) -> Gauge {
         let labels = self.with_node_label(labels);
         let new = AtomicU64::default;
-        let bits = get_or_create(&mut self.values().gauges, name, &labels, new);
+        let bits = get_or_create(&mut self.lock_values().gauges, name, &labels, new);
         let recorder = recorders::Gauge::new(name, &labels);
         Gauge { bits, recorder }
     }
@@ -129,15 +129,15 @@ impl Registry {
         let metric = ALL.iter().find(|metric| metric.name == name);
         let unit = metric.map_or(Unit::Count, |metric| metric.unit);
         let new = || Buckets::new(unit);
-        let buckets = get_or_create(&mut self.values().histograms, name, &labels, new);
+        let buckets = get_or_create(&mut self.lock_values().histograms, name, &labels, new);
         let recorder = recorders::Histogram::new(name, &labels);
         Histogram { buckets, recorder }
     }
 
     /// Removes all series with this label from the Prometheus text. Recorders keep these series.
-    pub(crate) fn remove(&self, key: &'static str, value: &str) {
-        let label = text::labels(&[(key, value.to_owned())]);
-        let values = &mut *self.values();
+    pub(crate) fn remove_by_label(&self, key: &'static str, value: &str) {
+        let label = text::format_labels(&[(key, value.to_owned())]);
+        let values = &mut *self.lock_values();
         remove_series(&mut values.counters, &label);
         remove_series(&mut values.gauges, &label);
         remove_series(&mut values.histograms, &label);
@@ -151,7 +151,7 @@ impl Registry {
         node.chain(others).collect()
     }
 
-    fn values(&self) -> MutexGuard<'_, Values> {
+    fn lock_values(&self) -> MutexGuard<'_, SeriesValues> {
         raft_net::lock(&self.0.values)
     }
 }
@@ -175,7 +175,7 @@ fn get_or_create<T>(
         "{name} is not documented"
     );
     let family = families.entry(name).or_default();
-    let number = family.entry(text::labels(labels).into());
+    let number = family.entry(text::format_labels(labels).into());
     Arc::clone(number.or_insert_with(|| Arc::new(new())))
 }
 
@@ -186,7 +186,7 @@ impl Counter {
     }
 
     /// Raises the counter to the total `to`, for events that are counted elsewhere.
-    pub(crate) fn absolute(&self, to: u64) {
+    pub(crate) fn raise_to(&self, to: u64) {
         self.count.fetch_max(to, Ordering::Relaxed);
         self.recorder.absolute(to);
     }

@@ -48,7 +48,7 @@ macro_rules! metrics {
             }
         }
 
-        /// The series about one peer.
+        /// The metric series that describe the connection and the replication to one peer.
         pub(crate) struct PeerSeries {
             $($(pub(crate) $peer: $kind,)?)*
         }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_all_metrics() {
-        // The manual can format any word as code.
+        // Remove the backticks before comparing, because the manual may format any word as code.
         let manual = include_str!("../../fixtures/operations.md").replace('`', "");
         let table = manual
             .lines()

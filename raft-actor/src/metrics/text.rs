@@ -8,12 +8,12 @@
 use std::fmt::{self, Display, Formatter, Write};
 use std::sync::atomic::Ordering;
 
-use super::histogram::{Buckets, Totals};
-use super::registry::Values;
+use super::histogram::{Buckets, HistogramTotals};
+use super::registry::SeriesValues;
 use super::{ALL, Kind, Metric};
 
 /// Formats labels as the comma-separated list that appears between the braces after a metric's name.
-pub(super) fn labels(labels: &[(&'static str, String)]) -> String {
+pub(super) fn format_labels(labels: &[(&'static str, String)]) -> String {
     let label = |(key, value): &(&'static str, String)| {
         let value = value.replace('\\', r"\\").replace('\n', r"\n");
         format!("{key}=\"{}\"", value.replace('"', "\\\""))
@@ -21,7 +21,7 @@ pub(super) fn labels(labels: &[(&'static str, String)]) -> String {
     labels.iter().map(label).collect::<Vec<_>>().join(",")
 }
 
-impl Display for Values {
+impl Display for SeriesValues {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         for metric in ALL {
             let name = metric.name;
@@ -68,7 +68,7 @@ fn write_header<T: IntoIterator>(
 }
 
 fn write_histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Buckets) -> fmt::Result {
-    let Totals { buckets, sum } = buckets.totals();
+    let HistogramTotals { buckets, sum } = buckets.totals();
     for (limit, count) in &buckets {
         let limit = PrometheusFloat(*limit);
         writeln!(f, "{name}_bucket{{{labels},le=\"{limit}\"}} {count}")?;
@@ -78,7 +78,7 @@ fn write_histogram(f: &mut impl Write, name: &str, labels: &str, buckets: &Bucke
     writeln!(f, "{name}_count{{{labels}}} {count}")
 }
 
-/// A float as Prometheus writes it.
+/// A float that is displayed in the Prometheus text format.
 struct PrometheusFloat(f64);
 
 impl Display for PrometheusFloat {
@@ -86,7 +86,7 @@ impl Display for PrometheusFloat {
         match self.0 {
             f64::INFINITY => f.write_str("+Inf"),
             f64::NEG_INFINITY => f.write_str("-Inf"),
-            // This includes NaN.
+            // NaN needs no special case, because Rust formats it as Prometheus expects.
             number => write!(f, "{number}"),
         }
     }
@@ -167,8 +167,8 @@ raft_voters{node="7"} 3
     #[test]
     fn labels_are_escaped() {
         let value = |value: &str| vec![("node", "1".to_owned()), ("reason", value.to_owned())];
-        assert_eq!(labels(&value("lost")), r#"node="1",reason="lost""#);
+        assert_eq!(format_labels(&value("lost")), r#"node="1",reason="lost""#);
         let expected = r#"node="1",reason="C:\\n \"a\"\n""#;
-        assert_eq!(labels(&value("C:\\n \"a\"\n")), expected);
+        assert_eq!(format_labels(&value("C:\\n \"a\"\n")), expected);
     }
 }

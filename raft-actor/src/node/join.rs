@@ -15,10 +15,10 @@ use raft_net::{AddressProblem, ConnectionAttempt, Limits, Tls, inquire, is_withi
 use raft_storage::MetadataUpdate;
 use tokio::time::timeout;
 
-use self::request::{JoinListener, Joining, answer_inquiry};
+use self::request::{JoinAttempt, JoinListener, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ANSWER_ABOUT_TO_LEAD;
-use crate::group::only_voter::LISTEN_DURATION;
+use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::{BytesStateMachine, Machine};
 use crate::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES,
@@ -46,7 +46,7 @@ impl RaftActor {
     /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
     /// [`JoinError::Expected`] if an existing cluster expects one of its members at this address.
     pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
-        lead(config, None).await
+        start_as_first_node(config, None).await
     }
 
     /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
@@ -58,7 +58,7 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        lead(config, Some(Box::new(machine))).await
+        start_as_first_node(config, Some(Box::new(machine))).await
     }
 
     /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
@@ -82,7 +82,7 @@ impl RaftActor {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Addr<Self>, StartError> {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        join(config, None, addresses).await
+        join_cluster(config, None, addresses).await
     }
 
     /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see [`join`](Self::join)
@@ -96,7 +96,7 @@ impl RaftActor {
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
         let addresses = addresses.into_iter().map(Into::into).collect();
-        join(config, Some(Box::new(machine)), addresses).await
+        join_cluster(config, Some(Box::new(machine)), addresses).await
     }
 }
 
@@ -123,7 +123,7 @@ async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
 }
 
 /// Opens the data folder and binds the address. Also returns the id of the node if the folder belongs to a member.
-fn prepare(
+fn prepare_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, Option<NodeId>), StartError> {
@@ -131,18 +131,19 @@ fn prepare(
         return Err(ConfigError::IdGiven { id }.into());
     }
     let prepared = PreparedNode::new(config, machine)?;
-    let identity = &prepared.opened.identity;
-    // If the folder has an id from a list of peers but has never taken part in a cluster, nothing depends on that id,
-    // and the node gets a new one. This happens if a node that has lost its folder is first started with the list.
+    let identity = &prepared.store.identity;
+    // The data folder may have a node id from a configured list of peers without ever having taken part in a cluster.
+    // Then nothing depends on that id, and the node gets a new one. This happens if a node that has lost its folder is
+    // first started with the list.
     let node = identity.node.filter(|_| identity.known.is_some());
     Ok((prepared, node))
 }
 
-async fn lead(
+async fn start_as_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<Addr<RaftActor>, StartError> {
-    let (mut prepared, node) = prepare(config, machine)?;
+    let (mut prepared, node) = prepare_node(config, machine)?;
     if let Some(id) = node {
         return prepared.start(id);
     }
@@ -151,10 +152,10 @@ async fn lead(
         return Err(ConfigError::IdGiven { id }.into());
     }
     prepared.warn_of_join_settings();
-    let incarnation = prepared.opened.identity.incarnation;
+    let incarnation = prepared.store.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
     let expected = timeout(
-        LISTEN_DURATION.max(prepared.config.election_timeout_min),
+        CLUSTER_DETECTION_WAIT.max(prepared.config.election_timeout_min),
         async {
             loop {
                 tokio::select! {
@@ -174,15 +175,15 @@ async fn lead(
         },
     );
     let expected = expected.await;
-    prepared.bound = Some(listening.listener.stop().await);
+    prepared.listener = Some(listening.listener.stop().await);
     if let Ok(error) = expected {
         return Err(error.into());
     }
     let id = NodeId(1);
     let mut known = Configuration::of([id]);
-    let member = JoinRequest::of(&prepared.config, incarnation).member();
+    let member = JoinRequest::from_config(&prepared.config, incarnation).member();
     known.about.insert(id, member);
-    prepared.record(MetadataUpdate {
+    prepared.write_metadata(MetadataUpdate {
         node: Some(id),
         known: Some(known),
         ..MetadataUpdate::default()
@@ -190,26 +191,26 @@ async fn lead(
     prepared.start(id)
 }
 
-async fn join(
+async fn join_cluster(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     mut addresses: Vec<String>,
 ) -> Result<Addr<RaftActor>, StartError> {
     // Ignore empty addresses, which result from a trailing separator in a list.
     addresses.retain(|address| !address.is_empty());
-    let (mut prepared, node) = prepare(config, machine)?;
+    let (mut prepared, node) = prepare_node(config, machine)?;
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
         find_members(&mut prepared, &addresses).await?;
         return prepared.start(id);
     }
-    check_addresses(&addresses, prepared.config.own_address().as_deref())?;
+    check_addresses(&addresses, prepared.config.advertised_address().as_deref())?;
     let steps = prepared.config.steps;
     let listening = JoinListener::open(&mut prepared)?;
-    let joining = Joining::new(&prepared, addresses);
-    let (welcome, address, bound) = joining.run(listening).await?;
-    steps.at(Step::JoinTold);
-    prepared.bound = Some(bound);
+    let joining = JoinAttempt::new(&prepared, addresses);
+    let (welcome, address, bound) = joining.run_until_admitted(listening).await?;
+    steps.reach(Step::JoinTold);
+    prepared.listener = Some(bound);
     let (id, cluster) = (welcome.id(), welcome.cluster());
     let malformed = |what: &str| JoinError::Malformed {
         address: address.clone(),
@@ -218,7 +219,7 @@ async fn join(
     let known = welcome
         .configuration_to_record()
         .ok_or_else(|| malformed("its list of members is invalid"))?;
-    let incarnation = prepared.opened.identity.incarnation;
+    let incarnation = prepared.store.identity.incarnation;
     let about = known.about.get(&id).and_then(|about| about.incarnation);
     if about != Some(incarnation) {
         return Err(malformed("its list of members does not contain this node").into());
@@ -227,13 +228,13 @@ async fn join(
         return Err(malformed("its cluster has no voters").into());
     }
     tracing::info!(node = %id, %cluster, "joined the cluster through {address}");
-    prepared.record(MetadataUpdate {
+    prepared.write_metadata(MetadataUpdate {
         node: Some(id),
         known: Some(known),
         cluster: Some(cluster),
         ..MetadataUpdate::default()
     })?;
-    steps.at(Step::JoinRecorded);
+    steps.reach(Step::JoinRecorded);
     prepared.start(id)
 }
 
@@ -269,7 +270,7 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
 /// Asks for the current addresses of this cluster's nodes. Fails only if a node of another cluster answers and no node
 /// of this cluster does.
 async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Result<(), StartError> {
-    let Some(ours) = prepared.opened.identity.cluster else {
+    let Some(ours) = prepared.store.identity.cluster else {
         return Ok(());
     };
     let (mut found, mut other) = (false, None);

@@ -1,9 +1,10 @@
-//! `Node`: the actor around a [`Group`]. It reads the clock for the group, and does what needs the actor's context.
+//! `Node`: the actor that runs a [`Group`] (the node's logic). It reads the clock for the group, and does what needs
+//! the actor's context.
 //!
 //! Invariants:
 //! - Each handler turns a message into an [`Event`], and never waits.
 //! - A flood of requests does not delay the timers. The mailbox contains only reads, whose number is limited, and
-//!   messages from the node's own parts, each of which has only a few in flight. Proposals wait in the
+//!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::proposals::queue::ProposalQueue).
 
 mod join;
@@ -17,14 +18,14 @@ use raft_core::{LogId, NodeId};
 use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
 use crate::config::TICK;
-use crate::delivery::{FromDelivery, PartFailed, ReadJob};
+use crate::delivery::{ComponentFailed, FromDelivery, ReadJob};
 use crate::group::event::Event;
-use crate::group::{Ending, Group};
+use crate::group::{Group, StopResult};
 use crate::membership::leaving::LeaveResult;
-use crate::message::Stop;
+use crate::message::StopNodeActors;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
-use crate::node::parts::died;
+use crate::node::parts::actor_died_error;
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::StorageProgress;
 use crate::proposals::queue::ProposalsQueued;
@@ -41,7 +42,7 @@ pub(crate) struct Node {
     pub(crate) timer: Option<SpawnHandle>,
 }
 
-/// A read for the node to confirm.
+/// Asks the node to queue a read and confirm it with Raft.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct QueueRead(pub(crate) ReadJob);
@@ -59,28 +60,28 @@ struct ReadsQueued;
 pub(crate) struct LeaveWithChannel(pub(crate) tokio::sync::oneshot::Sender<LeaveResult>);
 
 impl Node {
-    fn event(&mut self, event: Event, ctx: &mut Context<Self>) {
+    fn handle_event(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Now::read();
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::event(self.group.view.id, now, &event);
+        crate::simulation::recording::record_event(self.group.view.id, now, &event);
         self.group.handle(now, event);
         self.run_context_actions(ctx);
     }
 
     /// Performs the actions that the group has requested and that need the actor's context.
     fn run_context_actions(&mut self, ctx: &mut Context<Self>) {
-        let next = std::mem::take(&mut self.group.ports.next);
+        let next = std::mem::take(&mut self.group.ports.pending_actions);
         let ContextActions {
-            proposals,
-            reads,
-            disk,
-            gather,
-            stop,
+            wake_for_proposals,
+            wake_for_reads,
+            wake_for_writes: disk,
+            batch_timer_change: gather,
+            should_stop,
         } = next;
-        if proposals {
+        if wake_for_proposals {
             ctx.notify(ProposalsQueued);
         }
-        if reads {
+        if wake_for_reads {
             ctx.notify(ReadsQueued);
         }
         if disk {
@@ -93,24 +94,24 @@ impl Node {
             self.timer = time.map(|time| {
                 ctx.run_later(time, |node, ctx| {
                     node.timer = None;
-                    node.event(Event::BatchTimerExpired, ctx);
+                    node.handle_event(Event::BatchTimerExpired, ctx);
                 })
             });
         }
-        if stop {
+        if should_stop {
             ctx.stop();
         }
     }
 
     /// Handles a request that is answered later.
-    fn request<R>(
+    fn handle_request<R>(
         &mut self,
         fallback: fn() -> R,
         event: impl FnOnce(Reply<R>) -> Event,
         ctx: &mut Context<Self>,
     ) -> DeferredReply<R> {
         let (later, answer) = deferred_reply(fallback);
-        self.event(event(answer), ctx);
+        self.handle_event(event(answer), ctx);
         later
     }
 }
@@ -119,8 +120,8 @@ impl Actor for Node {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(TICK, |node, ctx| node.event(Event::Tick, ctx));
-        self.event(Event::Started, ctx);
+        ctx.run_interval(TICK, |node, ctx| node.handle_event(Event::Tick, ctx));
+        self.handle_event(Event::Started, ctx);
     }
 }
 
@@ -132,7 +133,7 @@ macro_rules! events {
 
             fn handle(&mut self, message: $message, ctx: &mut Self::Context) {
                 let event: fn($message) -> Event = $event;
-                self.event(event(message), ctx);
+                self.handle_event(event(message), ctx);
             }
         }
     )*};
@@ -145,7 +146,7 @@ events! {
     SnapshotSent => Event::SnapshotSent,
     Inquiry => Event::InquiryReceived,
     FromDelivery => Event::FromApplier,
-    PartFailed => |PartFailed(failure)| Event::PartFailed(failure),
+    ComponentFailed => |ComponentFailed(failure)| Event::ComponentFailed(failure),
     ProposalsQueued => |_| Event::ProposalsQueued,
     ReadsQueued => |_| Event::ReadsQueued,
     AllowUpgrade => |_| Event::AllowUpgrade,
@@ -159,7 +160,7 @@ macro_rules! requests {
 
             fn handle(&mut self, message: $message, ctx: &mut Self::Context) -> Self::Result {
                 let event: fn($message, Reply<$result>) -> Event = $event;
-                self.request($fallback, |answer| event(message, answer), ctx)
+                self.handle_request($fallback, |answer| event(message, answer), ctx)
             }
         }
     )*};
@@ -175,15 +176,15 @@ requests! {
         |_, answer| Event::TakeSnapshot(answer);
     Invite => Result<NodeId, MembershipError>, node_ended, Event::Invite;
     Leave => LeaveResult, node_ended, Event::Leave;
-    Shutdown => Ending, died, |_, answer| Event::Shutdown(answer);
-    WaitForEnd => Ending, died, |_, answer| Event::WaitForEnd(answer);
+    Shutdown => StopResult, actor_died_error, |_, answer| Event::Shutdown(answer);
+    WaitForEnd => StopResult, actor_died_error, |_, answer| Event::WaitForEnd(answer);
 }
 
 impl<T: 'static, M: LeaderRequest<Result = Result<T, MembershipError>>> Handler<M> for Node {
     type Result = DeferredReply<M::Result>;
 
     fn handle(&mut self, message: M, ctx: &mut Self::Context) -> Self::Result {
-        self.request(node_ended, |reply| message.into_event(reply), ctx)
+        self.handle_request(node_ended, |reply| message.into_event(reply), ctx)
     }
 }
 
@@ -191,8 +192,8 @@ impl Handler<LeaveWithChannel> for Node {
     type Result = ();
 
     fn handle(&mut self, LeaveWithChannel(caller): LeaveWithChannel, ctx: &mut Self::Context) {
-        let answer = Reply::to(Some(caller), node_ended);
-        self.event(Event::Leave(Leave::default(), answer), ctx);
+        let answer = Reply::for_caller(Some(caller), node_ended);
+        self.handle_event(Event::Leave(Leave::default(), answer), ctx);
     }
 }
 
@@ -200,7 +201,7 @@ impl Handler<QueueRead> for Node {
     type Result = ();
 
     fn handle(&mut self, QueueRead(job): QueueRead, ctx: &mut Self::Context) {
-        self.group.read(job);
+        self.group.queue_read(job);
         self.run_context_actions(ctx);
     }
 }
@@ -209,8 +210,8 @@ impl Handler<StorageProgress> for Node {
     type Result = ();
 
     fn handle(&mut self, _: StorageProgress, ctx: &mut Self::Context) {
-        self.group.ports.report.on_wakeup();
-        self.event(Event::WriteCompleted, ctx);
+        self.group.ports.write_report.on_wakeup();
+        self.handle_event(Event::WriteCompleted, ctx);
     }
 }
 
@@ -219,7 +220,7 @@ impl Handler<GetStatus> for Node {
 
     fn handle(&mut self, _: GetStatus, ctx: &mut Self::Context) -> Self::Result {
         // Process completed writes first, so that the status includes them.
-        self.event(Event::WriteCompleted, ctx);
+        self.handle_event(Event::WriteCompleted, ctx);
         MessageResult(self.group.status())
     }
 }
@@ -228,16 +229,17 @@ impl Handler<GetVersions> for Node {
     type Result = MessageResult<GetVersions>;
 
     fn handle(&mut self, _: GetVersions, ctx: &mut Self::Context) -> Self::Result {
-        // Handle an event first, so that `GetHealth` reports the same versions.
-        self.event(Event::WriteCompleted, ctx);
+        // Handle an event first to refresh the node's published state, so that `GetHealth` reports the same versions as
+        // this response.
+        self.handle_event(Event::WriteCompleted, ctx);
         MessageResult(self.group.version_status())
     }
 }
 
-impl Handler<Stop> for Node {
+impl Handler<StopNodeActors> for Node {
     type Result = ();
 
-    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: StopNodeActors, ctx: &mut Self::Context) {
         ctx.stop();
     }
 }

@@ -1,4 +1,4 @@
-//! The parts of a node that must end with it.
+//! The components of a node (storage, delivery, listener and connections) that must stop when the node stops.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,65 +11,65 @@ use raft_storage::{Close, LogStorage, StorageError};
 use tokio::time::timeout;
 
 use crate::NodeFailure;
-use crate::delivery::{Delivery, Finish};
+use crate::delivery::{Delivery, StopDelivery};
 
 /// How long to wait for connections to close. They close immediately unless their thread is busy.
-const CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECTION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for [`Delivery`] to stop. It may have to finish applying a command, and must save its cursors.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the storage, which may be in the middle of a sync.
-const STORAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const DELIVERY_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the storage to close. It may be in the middle of a sync.
+const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The actor addresses of the node's parts. Clones refer to the same parts.
+/// The handles of the node's actors and connections. Clones refer to the same actors and connections.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub(crate) struct Components {
     pub(crate) storage: Addr<LogStorage>,
     pub(crate) delivery: Addr<Delivery>,
     pub(crate) listener: Addr<Listener>,
     /// The connections to the current peers.
-    pub(crate) senders: Senders,
-    pub(crate) snapshots: SnapshotSender,
+    pub(crate) peer_senders: PeerSenders,
+    pub(crate) snapshot_sender: SnapshotSender,
 }
 
 /// The node's connections to its peers, shared between its threads.
 #[derive(Clone, Default)]
-pub(crate) struct Senders(Arc<Mutex<BTreeMap<NodeId, PeerSender>>>);
+pub(crate) struct PeerSenders(Arc<Mutex<BTreeMap<NodeId, PeerSender>>>);
 
-impl Senders {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerSender>> {
+impl PeerSenders {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerSender>> {
         raft_net::lock(&self.0)
     }
 
-    pub(crate) fn of(&self, id: NodeId) -> Option<PeerSender> {
-        self.all().get(&id).cloned()
+    pub(crate) fn get(&self, id: NodeId) -> Option<PeerSender> {
+        self.lock().get(&id).cloned()
     }
 
     pub(crate) fn insert(&self, id: NodeId, sender: PeerSender) {
-        self.all().insert(id, sender);
+        self.lock().insert(id, sender);
     }
 
     pub(crate) fn remove(&self, id: NodeId) {
-        self.all().remove(&id);
+        self.lock().remove(&id);
     }
 }
 
-impl Parts {
-    /// Stops all parts, and waits until the address and the data folder are free. [`Delivery`] answers its waiting
+impl Components {
+    /// Stops all components, and waits until the address and the data folder are free. [`Delivery`] answers its waiting
     /// callers immediately.
     ///
     /// # Errors
     /// Fails if the storage could not be closed cleanly, or did not close in time.
-    pub(crate) async fn release(self) -> Result<(), NodeFailure> {
-        let finish = self.delivery.send(Finish);
-        self.snapshots.stop();
-        let senders: Vec<_> = self.senders.all().values().cloned().collect();
+    pub(crate) async fn stop_all(self) -> Result<(), NodeFailure> {
+        let finish = self.delivery.send(StopDelivery);
+        self.snapshot_sender.stop();
+        let senders: Vec<_> = self.peer_senders.lock().values().cloned().collect();
         for sender in &senders {
             sender.stop();
         }
         let storage = async {
-            // If `Delivery` has ended already, it has nothing to save.
-            let finished = timeout(DELIVERY_TIMEOUT, finish).await;
-            let closed = timeout(STORAGE_TIMEOUT, self.storage.send(Close)).await;
+            // An error means that the `Delivery` actor has already stopped, in which case it has nothing to save.
+            let finished = timeout(DELIVERY_STOP_TIMEOUT, finish).await;
+            let closed = timeout(STORAGE_CLOSE_TIMEOUT, self.storage.send(Close)).await;
             (finished, closed)
         };
         let connections = async {
@@ -78,26 +78,26 @@ impl Parts {
             for sender in &senders {
                 sender.stopped().await;
             }
-            self.snapshots.stopped().await;
+            self.snapshot_sender.stopped().await;
         };
         let (connections, (finished, closed)) =
-            tokio::join!(timeout(CONNECTIONS_TIMEOUT, connections), storage);
+            tokio::join!(timeout(CONNECTION_CLOSE_TIMEOUT, connections), storage);
         if connections.is_err() {
-            tracing::warn!("some connections did not close within {CONNECTIONS_TIMEOUT:?}");
+            tracing::warn!("some connections did not close within {CONNECTION_CLOSE_TIMEOUT:?}");
         }
         match closed {
-            // If the storage has ended already, the folder is free.
+            // If the storage actor has already stopped, the data folder is no longer in use.
             Ok(Ok(Ok(()) | Err(StorageError::Closed)) | Err(_)) => match finished {
                 Ok(_) => Ok(()),
-                Err(_) => Err(NodeFailure::StateMachineBusy(DELIVERY_TIMEOUT)),
+                Err(_) => Err(NodeFailure::StateMachineBusy(DELIVERY_STOP_TIMEOUT)),
             },
             Ok(Ok(Err(error))) => Err(error.into()),
-            Err(_) => Err(NodeFailure::CloseTimedOut(STORAGE_TIMEOUT)),
+            Err(_) => Err(NodeFailure::CloseTimedOut(STORAGE_CLOSE_TIMEOUT)),
         }
     }
 }
 
-/// The answer for callers if the node's actor dies.
-pub(crate) fn died() -> Result<(), NodeFailure> {
+/// Returns the error that waiting callers receive if the node's actor dies.
+pub(crate) fn actor_died_error() -> Result<(), NodeFailure> {
     Err(NodeFailure::PartStopped("the node's actor"))
 }

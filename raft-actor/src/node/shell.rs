@@ -19,7 +19,7 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::RaftActor;
 use crate::group::event::Event;
-use crate::group::ports::{Ports, Task, ToDelivery, Wake, Written};
+use crate::group::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;
 use crate::membership::joining::{
@@ -27,43 +27,43 @@ use crate::membership::joining::{
 };
 use crate::node::Node;
 use crate::node::join::ask_for_nodes;
-use crate::node::parts::Parts;
+use crate::node::parts::Components;
 use crate::node::write_report::WriteReport;
 use crate::proposals::OwnSessionReply;
 use crate::snapshots::file::{CapturedState, OutgoingSnapshot};
 use crate::view::link::send_frame;
-use crate::view::{NotSent, Urgency};
+use crate::view::{SendFailure, Urgency};
 
 /// How long a leader tries to reach a node that wants to join.
-const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer with the addresses of the cluster's nodes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Implements [`Ports`] for a real node. See the [module documentation](self).
+/// Implements [`Ports`], the interface through which the node's logic performs I/O, with real actors and connections.
 pub(crate) struct Shell {
     pub(crate) node: Addr<Node>,
-    pub(crate) front: Addr<RaftActor>,
-    pub(crate) parts: Parts,
-    pub(crate) reads: Addr<LogReads>,
+    pub(crate) raft_actor: Addr<RaftActor>,
+    pub(crate) components: Components,
+    pub(crate) log_reader: Addr<LogReads>,
     pub(crate) snapshots: Arc<dyn Snapshots>,
-    pub(crate) report: WriteReport,
-    pub(crate) progress: watch::Receiver<ApplyProgress>,
-    pub(crate) local: LocalNode,
+    pub(crate) write_report: WriteReport,
+    pub(crate) apply_progress: watch::Receiver<ApplyProgress>,
+    pub(crate) local_node: LocalNode,
     pub(crate) limits: Limits,
     pub(crate) tls: Option<Tls>,
     pub(crate) encoder: FrameEncoder,
-    pub(crate) next: ContextActions,
+    pub(crate) pending_actions: ContextActions,
 }
 
 /// The actions that the actor runs after it has handled an event.
 #[derive(Debug, Default)]
 pub(crate) struct ContextActions {
-    pub(crate) proposals: bool,
-    pub(crate) reads: bool,
-    pub(crate) disk: bool,
+    pub(crate) wake_for_proposals: bool,
+    pub(crate) wake_for_reads: bool,
+    pub(crate) wake_for_writes: bool,
     /// A pending change to the batch timer; see [`Ports::set_batch_timer`].
-    pub(crate) gather: Option<Option<Duration>>,
-    pub(crate) stop: bool,
+    pub(crate) batch_timer_change: Option<Option<Duration>>,
+    pub(crate) should_stop: bool,
 }
 
 impl Ports for Shell {
@@ -71,67 +71,68 @@ impl Ports for Shell {
 
     fn connect(&mut self, peer: NodeId) -> PeerSender {
         let events = self.node.clone().recipient();
-        let sender = PeerConnection::start(peer, self.local.clone(), self.limits.clone(), events);
-        self.parts.senders.insert(peer, sender.clone());
+        let sender =
+            PeerConnection::start(peer, self.local_node.clone(), self.limits.clone(), events);
+        self.components.peer_senders.insert(peer, sender.clone());
         sender
     }
 
     fn disconnect(&mut self, peer: NodeId, link: &PeerSender) {
         link.stop();
-        self.parts.senders.remove(peer);
+        self.components.peer_senders.remove(peer);
     }
 
-    fn send(&mut self, to: &PeerSender, frame: Frame, urgency: Urgency) -> Result<(), NotSent> {
+    fn send(&mut self, to: &PeerSender, frame: Frame, urgency: Urgency) -> Result<(), SendFailure> {
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::sent(self.local.node(), to.peer(), &frame);
+        crate::simulation::recording::record_sent_frame(self.local_node.node(), to.peer(), &frame);
         send_frame(&mut self.encoder, to, frame, urgency)
     }
 
     fn local(&self) -> &LocalNode {
-        &self.local
+        &self.local_node
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
-        self.parts.storage.do_send(Write(writes));
+        self.components.storage.do_send(Write(writes));
     }
 
-    fn written(&mut self) -> Written {
-        self.report.take()
+    fn take_written(&mut self) -> WriteResults {
+        self.write_report.take_results()
     }
 
-    fn await_write(&mut self, awaited: bool) {
-        self.next.disk |= self.report.set_awaited(awaited);
+    fn set_write_wakeup(&mut self, awaited: bool) {
+        self.pending_actions.wake_for_writes |= self.write_report.set_awaited(awaited);
     }
 
     fn deliver(&mut self, message: ToDelivery<PeerSender>) {
-        self.parts.delivery.do_send(message);
+        self.components.delivery.do_send(message);
     }
 
     fn applied(&self) -> ApplyProgress {
-        *self.progress.borrow()
+        *self.apply_progress.borrow()
     }
 
-    fn wake(&mut self, wake: Wake) {
+    fn wake(&mut self, wake: WakeReason) {
         match wake {
-            Wake::Proposals => self.next.proposals = true,
-            Wake::Reads => self.next.reads = true,
+            WakeReason::Proposals => self.pending_actions.wake_for_proposals = true,
+            WakeReason::Reads => self.pending_actions.wake_for_reads = true,
         }
     }
 
     fn set_batch_timer(&mut self, time: Option<Duration>) {
-        self.next.gather = Some(time);
+        self.pending_actions.batch_timer_change = Some(time);
     }
 
     fn start(&mut self, task: Task) {
         match task {
-            Task::Read(request, read) => {
-                let sent = self.reads.send(read);
-                self.report(sent, move |result| Event::EntriesRead(request, result));
+            Task::ReadLog(request, read) => {
+                let sent = self.log_reader.send(read);
+                self.forward(sent, move |result| Event::EntriesRead(request, result));
             }
             // If the storage actor has died, the node detects that on the next tick.
-            Task::Record { record, then } => {
-                let sent = self.parts.storage.send(record);
-                self.report(sent, move |result| Event::MetadataWritten(then, result));
+            Task::Record { update, then } => {
+                let sent = self.components.storage.send(update);
+                self.forward(sent, move |result| Event::MetadataWritten(then, result));
             }
             Task::WriteSnapshot { captured, meta } => self.write_snapshot(captured, meta),
             Task::SendSnapshot {
@@ -147,28 +148,30 @@ impl Ports for Shell {
                     }
                 });
             }
-            Task::Reach {
+            Task::CheckReachability {
                 request,
                 certificate,
-                has_switched,
-            } => self.reach(request, certificate, has_switched),
+                has_switched_versions,
+            } => self.check_reachability(request, certificate, has_switched_versions),
             Task::FindNodes { address, cluster } => self.find_nodes(address, cluster),
             Task::Invite {
                 address,
-                question,
+                encoded_request,
                 invitation,
-            } => self.invite(address, question, invitation),
+            } => self.send_invitation(address, encoded_request, invitation),
             Task::GetListenerStats => {
-                let sent = self.parts.listener.send(GetListenerStats);
-                self.report(sent, Event::ListenerStats);
+                let sent = self.components.listener.send(GetListenerStats);
+                self.forward(sent, Event::ListenerStats);
             }
-            Task::Close => {
-                self.report.mute();
-                self.parts.snapshots.stop();
-                let (closing, node) = (self.parts.clone().release(), self.node.clone());
-                actix_rt::spawn(async move { node.do_send(Event::PartsClosed(closing.await)) });
+            Task::CloseComponents => {
+                self.write_report.mute();
+                self.components.snapshot_sender.stop();
+                let (closing, node) = (self.components.clone().stop_all(), self.node.clone());
+                actix_rt::spawn(
+                    async move { node.do_send(Event::ComponentsClosed(closing.await)) },
+                );
             }
-            Task::Stop => self.next.stop = true,
+            Task::StopActor => self.pending_actions.should_stop = true,
         }
     }
 
@@ -177,13 +180,13 @@ impl Ports for Shell {
         Box::new(move |opened| node.do_send(Event::OwnSessionOpened(opened)))
     }
 
-    fn stopped_part(&self) -> Option<&'static str> {
+    fn stopped_component(&self) -> Option<&'static str> {
         let parts = [
-            ("the storage", self.parts.storage.connected()),
-            ("the log reader", self.reads.connected()),
-            ("delivery", self.parts.delivery.connected()),
-            ("the listener", self.parts.listener.connected()),
-            ("the actor for requests", self.front.connected()),
+            ("the storage", self.components.storage.connected()),
+            ("the log reader", self.log_reader.connected()),
+            ("delivery", self.components.delivery.connected()),
+            ("the listener", self.components.listener.connected()),
+            ("the actor for requests", self.raft_actor.connected()),
         ];
         let mut parts = parts.into_iter();
         parts
@@ -194,7 +197,7 @@ impl Ports for Shell {
 
 impl Shell {
     /// Passes the answer of another actor to the node as an event. If that actor has died, there is no event.
-    fn report<R: 'static>(
+    fn forward<R: 'static>(
         &self,
         sent: impl Future<Output = Result<R, MailboxError>> + 'static,
         event: impl FnOnce(R) -> Event + 'static,
@@ -233,9 +236,9 @@ impl Shell {
             (Ok(source), Some(address)) => {
                 tracing::info!(peer = %to, %last, bytes = source.info().bytes, "sending a snapshot to node {to}");
                 let outgoing = OutgoingSnapshot(source);
-                let offer = outgoing.offer(message);
+                let offer = outgoing.to_offer(message);
                 let (source, told) = (Box::new(outgoing), self.node.clone().recipient());
-                let sender = &self.parts.snapshots;
+                let sender = &self.components.snapshot_sender;
                 sender.send(to, address, offer, source, told);
             }
             (source, _) => {
@@ -247,7 +250,7 @@ impl Shell {
         }
     }
 
-    fn reach(
+    fn check_reachability(
         &self,
         request: JoinRequest,
         certificate: Option<PeerCertificate>,
@@ -257,30 +260,30 @@ impl Shell {
         let incarnation: Incarnation = request.incarnation();
         actix_rt::spawn(async move {
             let limits = Limits {
-                connect_timeout: REACH_TIMEOUT,
+                connect_timeout: REACHABILITY_TIMEOUT,
                 ..Limits::default()
             };
             let is_there = async |question: InquiryRequest| {
                 let asked = inquire(&request.address, question.encode(), tls.as_ref(), &limits);
-                let answer = timeout(REACH_TIMEOUT, asked).await;
+                let answer = timeout(REACHABILITY_TIMEOUT, asked).await;
                 let answer = answer.ok().and_then(Result::ok);
                 answer.and_then(|bytes| InquiryAnswer::decode(&bytes))
-                    == Some(InquiryAnswer::here(incarnation))
+                    == Some(InquiryAnswer::confirm(incarnation))
             };
-            let found =
+            let reachability =
                 if has_switched && is_there(InquiryRequest::reach_upgraded(incarnation)).await {
                     Reachability::Reached
                 } else if !is_there(InquiryRequest::reach(incarnation)).await {
                     Reachability::Unreachable
                 } else if has_switched {
-                    Reachability::TooOld
+                    Reachability::ReleaseTooOld
                 } else {
                     Reachability::Reached
                 };
             node.do_send(Event::ReachabilityChecked {
                 request,
                 certificate,
-                found,
+                reachability,
             });
         });
     }
@@ -297,12 +300,12 @@ impl Shell {
         });
     }
 
-    fn invite(&self, address: String, question: bytes::Bytes, invitation: Invitation) {
+    fn send_invitation(&self, address: String, question: bytes::Bytes, invitation: Invitation) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         actix_rt::spawn(async move {
             let limits = Limits::default();
             let asked = inquire(&address, question, tls.as_ref(), &limits);
-            let answer = match timeout_at(invitation.until.into(), asked).await {
+            let answer = match timeout_at(invitation.deadline.into(), asked).await {
                 Ok(Ok(bytes)) => {
                     InquiryAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".to_owned())
                 }

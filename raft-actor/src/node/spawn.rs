@@ -14,18 +14,18 @@ use raft_storage::{LogReads, LogStorage, MetadataUpdate, OpenedStore, offline, o
 use tokio::sync::watch;
 
 use crate::api::actor::RaftActor;
-use crate::api::unconfirmed::Unconfirmed;
+use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::config::Store;
-use crate::delivery::{Delivery, DeliveryParts, Thread};
-use crate::group::start::{GroupStart, Recovery};
+use crate::delivery::{Delivery, DeliveryArgs, Thread};
+use crate::group::start::{RecoveredGroup, RecoveredNode};
 use crate::machine::{BytesStateMachine, Machine};
 use crate::node::Node;
-use crate::node::parts::{Parts, Senders};
+use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::WriteReport;
 use crate::reads::ReadLimiter;
 use crate::view::Now;
-use crate::view::members::add_listed_addresses;
+use crate::view::members::add_configured_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
 impl RaftActor {
@@ -65,7 +65,7 @@ impl RaftActor {
 /// Restarts the node that the data folder belongs to, or starts a new node with the configured peers.
 fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftActor>, StartError> {
     let prepared = PreparedNode::new(config, machine)?;
-    let identity = &prepared.opened.identity;
+    let identity = &prepared.store.identity;
     match (identity.node, &identity.known) {
         (None, _) => Err(ConfigError::NotBorn.into()),
         (Some(id), None) if prepared.addresses.is_empty() => Err(ConfigError::Unborn { id }.into()),
@@ -86,11 +86,11 @@ pub(crate) struct PreparedNode {
     pub(crate) found: BTreeMap<NodeId, String>,
     /// The TLS configuration. The node's own name has not been checked, because its id may not be known yet.
     pub(crate) tls: Option<Tls>,
-    files: Option<TlsFiles>,
+    tls_files: Option<TlsFiles>,
     tls_names: BTreeMap<NodeId, TlsName>,
-    pub(crate) opened: OpenedStore,
-    /// `None` while the node has no id and a temporary listener answers requests.
-    pub(crate) bound: Option<BoundListener>,
+    pub(crate) store: OpenedStore,
+    /// The bound listener. It is `None` while the node has no id and a temporary listener answers requests.
+    pub(crate) listener: Option<BoundListener>,
 }
 
 impl PreparedNode {
@@ -107,19 +107,23 @@ impl PreparedNode {
         }
         let addresses = config.validate()?;
         let any = config.id.unwrap_or(NodeId(1));
-        let core_config = config.core(any, addresses.keys().copied());
+        let core_config = config.to_core_config(any, addresses.keys().copied());
         Raft::new(core_config, Recovered::default()).map_err(ConfigError::Core)?;
-        let (tls, files, tls_names) = match config.checked_tls()? {
-            Some((files, names)) => (Some(Tls::load(files.clone(), None)?), Some(files), names),
+        let (tls, tls_files, tls_names) = match config.validate_tls()? {
+            Some((tls_files, names)) => (
+                Some(Tls::load(tls_files.clone(), None)?),
+                Some(tls_files),
+                names,
+            ),
             None => (None, None, BTreeMap::new()),
         };
-        let mut opened = open(&config)?;
-        if opened.identity.has_departed() {
-            let node = opened.identity.node;
+        let mut store = open_store(&config)?;
+        if store.identity.has_departed() {
+            let node = store.identity.node;
             return Err(StartError::Departed { node });
         }
-        if let Some(known) = &mut opened.identity.known {
-            add_listed_addresses(known, &addresses);
+        if let Some(known) = &mut store.identity.known {
+            add_configured_addresses(known, &addresses);
         }
         let listed = config.id.and_then(|id| addresses.get(&id));
         let own = [config.listen.as_ref(), config.at.as_ref(), listed];
@@ -140,10 +144,10 @@ impl PreparedNode {
             addresses,
             found: BTreeMap::new(),
             tls,
-            files,
+            tls_files,
             tls_names,
-            opened,
-            bound: Some(bound),
+            store,
+            listener: Some(bound),
         })
     }
 
@@ -164,10 +168,10 @@ impl PreparedNode {
     }
 
     /// Records the id of the node, its cluster or the members on the disk.
-    pub(crate) fn record(&mut self, record: MetadataUpdate) -> Result<(), StartError> {
+    pub(crate) fn write_metadata(&mut self, record: MetadataUpdate) -> Result<(), StartError> {
         let failed = |error| StartError::Node(NodeFailure::from(error));
-        self.opened.store.record(&record).map_err(failed)?;
-        let identity = &mut self.opened.identity;
+        self.store.store.record(&record).map_err(failed)?;
+        let identity = &mut self.store.identity;
         identity.node = record.node.or(identity.node);
         identity.cluster = record.cluster.or(identity.cluster);
         identity.known = record.known.or(identity.known.take());
@@ -176,7 +180,7 @@ impl PreparedNode {
 
     /// The name that the node's own certificate must contain if its id is `id`.
     fn own_tls_name(&self, id: NodeId) -> TlsName {
-        let known = self.opened.identity.known.as_ref();
+        let known = self.store.identity.known.as_ref();
         let recorded = known.and_then(|known| Some(known.about.get(&id)?.tls_name.clone()));
         let own = [self.config.own_tls_name.clone(), recorded];
         let own = own
@@ -190,9 +194,9 @@ impl PreparedNode {
     /// Starts the node. `id` is the node id recorded in its data folder.
     pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
         let own_name = self.own_tls_name(id);
-        let tls = self.files.map(|files| Tls::load(files, Some(own_name)));
+        let tls = self.tls_files.map(|files| Tls::load(files, Some(own_name)));
         let tls = tls.transpose()?;
-        let Some(bound) = self.bound else {
+        let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")
         };
         let mut random = [0; 16];
@@ -200,17 +204,17 @@ impl PreparedNode {
         getrandom::fill(&mut random).map_err(failed)?;
         let (cluster, now) = (ClusterId(u128::from_be_bytes(random)), Now::read());
         let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
-        let mut recovery = GroupStart::recover(
+        let mut recovery = RecoveredGroup::recover(
             config,
             self.addresses,
             self.machine,
-            self.opened,
+            self.store,
             cluster,
             now,
         )?;
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
-        let create = move |ctx: &mut _| assemble(ctx, recovery, local, bound, tls);
+        let create = move |ctx: &mut _| create_actors(ctx, recovery, local, bound, tls);
         Ok(if is_current_thread {
             RaftActor::create(create)
         } else {
@@ -220,9 +224,9 @@ impl PreparedNode {
     }
 }
 
-fn open(config: &Config) -> Result<OpenedStore, StartError> {
+fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
     Ok(match &config.store {
-        Store::Missing => return Err(ConfigError::NoDataDir.into()),
+        Store::NotConfigured => return Err(ConfigError::NoDataDir.into()),
         Store::Folder(dir) => {
             let opened = open_folder(dir, config.id, config.store_kind.unwrap_or_default())?;
             if let Some(configured) = config.store_kind
@@ -242,23 +246,24 @@ fn open(config: &Config) -> Result<OpenedStore, StartError> {
     })
 }
 
-/// Creates the actors and the other parts of the node. Called on the node's own thread.
-fn assemble(
+/// Creates the actors and the other components of the node. Called on the node's own thread.
+fn create_actors(
     ctx: &mut Context<RaftActor>,
-    (start, replica, store, cursors): Recovery<PeerSender>,
-    local: LocalNode,
+    (start, replica, store, cursors): RecoveredNode<PeerSender>,
+    local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
 ) -> RaftActor {
     let (id, config) = (start.view.id, start.view.config.clone());
-    let shared = start.handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
+    let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     let has_machine = replica.has_machine();
     if has_machine {
-        // These entries are not applied again, but they can be among those kept behind the next snapshot.
-        let last = replica.applied().index;
+        // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the
+        // entries that the log keeps after the next snapshot.
+        let last = replica.last_applied().index;
         let first = LogIndex(last.0.saturating_sub(config.snapshots.margin_entries));
-        let (sizes, log) = (&shared.lag.sizes, store.reader());
-        sizes.measure(log.as_ref(), first.max(start.first), last);
+        let (sizes, log) = (&shared.backlog_counters.log_sizes, store.reader());
+        sizes.add_from_log(log.as_ref(), first.max(start.first_index), last);
     }
 
     // The frame size limit is the same on every node, regardless of its settings, because every log entry must reach
@@ -269,7 +274,7 @@ fn assemble(
     };
     // A member that runs the library's first release with the same settings accepts responses only up to this length.
     let answer_limits = Limits {
-        frame_len_max: config.frame_len_max(start.view.core_config.append_bytes_max),
+        frame_len_max: config.max_frame_bytes(start.view.core_config.append_bytes_max),
         ..Limits::default()
     };
 
@@ -283,14 +288,19 @@ fn assemble(
     };
     let snapshots = store.snapshots();
     let listener = bound.start(
-        local.clone(),
+        local_node.clone(),
         limits.clone(),
         recipients,
-        shared.incoming.clone(),
+        shared.incoming_snapshots.clone(),
     );
-    let reads = LogReads::start(store.reader());
-    let (report, senders) = (WriteReport::default(), Senders::default());
-    let reporter = report.reporter(id, address.clone().recipient(), senders.clone(), &limits);
+    let log_reader = LogReads::start(store.reader());
+    let (write_report, peer_senders) = (WriteReport::default(), PeerSenders::default());
+    let reporter = write_report.reporter(
+        id,
+        address.clone().recipient(),
+        peer_senders.clone(),
+        &limits,
+    );
     let inline =
         config.sync_inline || config.current_thread && matches!(config.store, Store::Memory(_));
     let storage = match inline {
@@ -299,68 +309,68 @@ fn assemble(
     };
     let storage = storage.addr;
     let (progress, progress_seen) = watch::channel(replica.progress());
-    let making = DeliveryParts {
+    let making = DeliveryArgs {
         id,
         metrics: shared.metrics.clone(),
         replica,
         progress,
-        lag: Arc::clone(&shared.lag),
-        reads: reads.clone(),
+        backlog_counters: Arc::clone(&shared.backlog_counters),
+        log_reader: log_reader.clone(),
         storage: storage.clone(),
         snapshots: Arc::clone(&snapshots),
         node: address.clone().recipient(),
-        failed: address.clone().recipient(),
+        failure_recipient: address.clone().recipient(),
         encoder: FrameEncoder::new(&answer_limits),
-        first: start.first,
-        snapshot: start.snapshot,
-        last: start.last,
+        first_index: start.first_index,
+        snapshot_last: start.snapshot_last,
+        last_index: start.last_index,
         cursors,
     };
-    // Application code may be slow, and must not delay the protocol.
+    // Run a state machine on a separate thread, because application code may be slow and must not delay Raft.
     let delivery = match &config.delivery_arbiter {
         Some(thread) => {
             Delivery::start_in_arbiter(thread, |_| Delivery::new(making, Thread::Configured))
         }
         None if has_machine => {
             let arbiter = Arbiter::new().handle();
-            Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Own))
+            Delivery::start_in_arbiter(&arbiter, |_| Delivery::new(making, Thread::Dedicated))
         }
         None => Delivery::new(making, Thread::SharedWithNode).start(),
     };
-    let parts = Parts {
+    let components = Components {
         storage,
         delivery: delivery.clone(),
         listener,
-        senders,
-        snapshots: SnapshotSender::new(local.clone(), &limits),
+        peer_senders,
+        snapshot_sender: SnapshotSender::new(local_node.clone(), &limits),
     };
     let shell = Shell {
         node: address,
-        front: ctx.address(),
-        parts: parts.clone(),
-        reads,
+        raft_actor: ctx.address(),
+        components: components.clone(),
+        log_reader,
         snapshots,
-        report,
-        progress: progress_seen,
-        local,
+        write_report,
+        apply_progress: progress_seen,
+        local_node,
         encoder: FrameEncoder::new(&limits),
         limits,
         tls,
-        next: ContextActions::default(),
+        pending_actions: ContextActions::default(),
     };
     let now = Now::read();
     #[cfg(feature = "simulation")]
-    crate::simulation::tape::created(id, now);
-    let group = start.group(shell, &shared, now);
+    crate::simulation::recording::record_creation(id, now);
+    let group = start.into_group(shell, &shared, now);
     RaftActor {
         last_status: group.status(),
         node: node_ctx.run(Node { group, timer: None }),
         delivery,
         queue: shared.queue,
-        reading: ReadLimiter::new(config.propose_timeout),
-        unconfirmed: Unconfirmed::new(config.propose_timeout),
-        parts,
-        published: shared.published,
+        read_limiter: ReadLimiter::new(config.propose_timeout),
+        unconfirmed: UnconfirmedCommands::new(config.propose_timeout),
+        components,
+        published_state: shared.published_state,
         metrics: shared.metrics,
         has_own_thread: !config.current_thread,
     }

@@ -22,11 +22,11 @@ use raft_core::{DurableMessage, NodeId};
 use raft_net::{Frame, FrameEncoder, Limits};
 use raft_storage::{DurableWrites, WriteListener, WriteResult};
 
-use crate::group::ports::Written;
+use crate::group::ports::WriteResults;
 
-use crate::node::parts::Senders;
+use crate::node::parts::PeerSenders;
 
-/// The node's side of the report.
+/// The handle through which the node reads the results that the log writer thread reports.
 #[derive(Default)]
 pub(crate) struct WriteReport(Arc<SharedReport>);
 
@@ -39,17 +39,17 @@ struct SharedReport {
 
 #[derive(Default)]
 struct ReportState {
-    written: Written,
+    written: WriteResults,
     /// Whether the node waits for the next write.
-    awaited: bool,
+    is_write_awaited: bool,
     /// Whether a [`StorageProgress`] is on its way to the node.
     is_wakeup_pending: bool,
-    /// Whether the node has failed or is ending, so that nothing is sent.
+    /// Whether the node has failed or is stopping, in which case no more messages are sent to peers.
     is_muted: bool,
 }
 
 impl SharedReport {
-    fn state(&self) -> MutexGuard<'_, ReportState> {
+    fn lock_state(&self) -> MutexGuard<'_, ReportState> {
         raft_net::lock(&self.state)
     }
 }
@@ -57,23 +57,23 @@ impl SharedReport {
 impl ReportState {
     /// Whether the node must be woken.
     fn needs_wakeup(&mut self) -> bool {
-        let wanted =
-            self.written.failed.is_some() || self.awaited && !self.written.durable.is_empty();
+        let wanted = self.written.error.is_some()
+            || self.is_write_awaited && !self.written.durable.is_empty();
         wanted && !std::mem::replace(&mut self.is_wakeup_pending, true)
     }
 }
 
-/// Wakes the node, because the report contains a result that cannot wait for the node's next event.
+/// Wakes the node, because the log writer thread has reported a result that cannot wait for the node's next event.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StorageProgress;
 
-/// The writing thread's side of the report.
+/// The handle through which the log writer thread reports completed writes to the node and its peers.
 pub(crate) struct WriteReporter {
     shared: Arc<SharedReport>,
     node: Recipient<StorageProgress>,
-    own: NodeId,
-    senders: Senders,
+    own_id: NodeId,
+    peer_senders: PeerSenders,
     encoder: FrameEncoder,
 }
 
@@ -83,58 +83,58 @@ impl WriteReport {
         &self,
         own: NodeId,
         node: Recipient<StorageProgress>,
-        senders: Senders,
+        peer_senders: PeerSenders,
         limits: &Limits,
     ) -> WriteReporter {
         WriteReporter {
             shared: Arc::clone(&self.0),
             node,
-            own,
-            senders,
+            own_id: own,
+            peer_senders,
             encoder: FrameEncoder::new(limits),
         }
     }
 
     /// Sets whether the node is waiting for the next write. Returns whether the report already has unread results.
     pub(crate) fn set_awaited(&self, awaited: bool) -> bool {
-        let mut state = self.0.state();
-        state.awaited = awaited;
+        let mut state = self.0.lock_state();
+        state.is_write_awaited = awaited;
         state.needs_wakeup()
     }
 
     /// Stops sending messages to peers, because the node has failed or is ending.
     pub(crate) fn mute(&self) {
-        self.0.state().is_muted = true;
+        self.0.lock_state().is_muted = true;
     }
 
     /// Returns the write results that were reported since the last call.
-    pub(crate) fn take(&self) -> Written {
+    pub(crate) fn take_results(&self) -> WriteResults {
         if !self.0.is_new.load(Ordering::Acquire) {
-            return Written::default();
+            return WriteResults::default();
         }
-        let mut state = self.0.state();
+        let mut state = self.0.lock_state();
         self.0.is_new.store(false, Ordering::Relaxed);
         std::mem::take(&mut state.written)
     }
 
     /// Records that the node has received the [`StorageProgress`] message.
     pub(crate) fn on_wakeup(&self) {
-        self.0.state().is_wakeup_pending = false;
+        self.0.lock_state().is_wakeup_pending = false;
     }
 }
 
 impl WriteListener for WriteReporter {
     fn hear(&mut self, WriteResult(result): WriteResult) {
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::synced(self.own);
-        let mut state = self.shared.state();
+        crate::simulation::recording::record_sync(self.own_id);
+        let mut state = self.shared.lock_state();
         let messages = match result {
             Ok(DurableWrites { through, messages }) => {
                 state.written.durable.push((through, Instant::now()));
                 if state.is_muted { Vec::new() } else { messages }
             }
             Err(error) => {
-                state.written.failed = Some(error);
+                state.written.error = Some(error);
                 Vec::new()
             }
         };
@@ -157,17 +157,17 @@ impl WriteListener for WriteReporter {
 impl WriteReporter {
     /// Sends a Raft message. The message may be lost, which Raft tolerates.
     fn send(&mut self, to: NodeId, message: DurableMessage) {
-        let Some(sender) = self.senders.of(to) else {
+        let Some(sender) = self.peer_senders.get(to) else {
             return;
         };
         let frame = Frame::Raft(message.into());
         #[cfg(feature = "simulation")]
-        crate::simulation::tape::sent(self.own, to, &frame);
+        crate::simulation::recording::record_sent_frame(self.own_id, to, &frame);
         match self.encoder.encode_for(&sender, frame) {
-            // The connection counts dropped frames itself.
+            // The error can be ignored, because the connection itself counts dropped frames.
             Ok(frame) => drop(sender.try_send_now(frame)),
             Err(error) => {
-                let own = self.own;
+                let own = self.own_id;
                 tracing::error!(node = %own, peer = %to, "cannot encode a message: {error}");
             }
         }

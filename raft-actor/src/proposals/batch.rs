@@ -9,59 +9,61 @@ type ProposeResult = Result<Committed, ProposeError>;
 
 struct BatchState {
     outcomes: Vec<Option<ProposeResult>>,
-    remaining: usize,
-    answer: Option<Reply<Vec<ProposeResult>>>,
+    missing_outcomes: usize,
+    reply: Option<Reply<Vec<ProposeResult>>>,
 }
 
-/// The slot for one outcome in the reply to a batch. If the slot is dropped unfilled, the outcome is unknown.
-pub(crate) struct BatchSlot {
+/// Receives the outcome of one proposal in a batch. If this value is dropped before it is filled, the outcome is
+/// reported as unknown.
+pub(crate) struct BatchReply {
     batch: Arc<Mutex<BatchState>>,
-    at: usize,
+    index_in_batch: usize,
     is_filled: bool,
 }
 
-/// Creates `count` slots. `answer` is sent when the last of them is filled.
-pub(crate) fn slots(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<BatchSlot> {
+/// Creates one sender for each of the `count` proposals in a batch. `answer` is sent when all senders have been filled
+/// with an outcome.
+pub(crate) fn replies(count: usize, answer: Reply<Vec<ProposeResult>>) -> Vec<BatchReply> {
     if count == 0 {
-        answer.give(Vec::new());
+        answer.send(Vec::new());
         return Vec::new();
     }
     let batch = Arc::new(Mutex::new(BatchState {
         outcomes: vec![None; count],
-        remaining: count,
-        answer: Some(answer),
+        missing_outcomes: count,
+        reply: Some(answer),
     }));
-    let place = |at| BatchSlot {
+    let place = |at| BatchReply {
         batch: Arc::clone(&batch),
-        at,
+        index_in_batch: at,
         is_filled: false,
     };
     (0..count).map(place).collect()
 }
 
-impl BatchSlot {
+impl BatchReply {
     pub(crate) fn fill(mut self, outcome: ProposeResult) {
-        self.store(outcome);
+        self.store_outcome(outcome);
     }
 
-    fn store(&mut self, outcome: ProposeResult) {
+    fn store_outcome(&mut self, outcome: ProposeResult) {
         self.is_filled = true;
         let mut batch = raft_net::lock(&self.batch);
-        batch.outcomes[self.at] = Some(outcome);
-        batch.remaining -= 1;
-        if batch.remaining == 0
-            && let Some(answer) = batch.answer.take()
+        batch.outcomes[self.index_in_batch] = Some(outcome);
+        batch.missing_outcomes -= 1;
+        if batch.missing_outcomes == 0
+            && let Some(answer) = batch.reply.take()
         {
             let outcomes = std::mem::take(&mut batch.outcomes);
-            answer.give(outcomes.into_iter().flatten().collect());
+            answer.send(outcomes.into_iter().flatten().collect());
         }
     }
 }
 
-impl Drop for BatchSlot {
+impl Drop for BatchReply {
     fn drop(&mut self) {
         if !self.is_filled {
-            self.store(super::node_ended());
+            self.store_outcome(super::node_ended());
         }
     }
 }

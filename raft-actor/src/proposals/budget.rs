@@ -12,7 +12,7 @@ pub(crate) struct Budget {
     max_count: usize,
     max_bytes: usize,
     /// Counts the outcomes of the proposals of this process.
-    pub(crate) metrics: Option<metrics::Proposals>,
+    pub(crate) metrics: Option<metrics::ProposalMetrics>,
 }
 
 /// A reservation for one item in a [`Budget`]. Dropping the permit releases the reservation.
@@ -30,7 +30,7 @@ impl Budget {
     pub(crate) fn with_metrics(
         max_count: usize,
         max_bytes: usize,
-        metrics: Option<metrics::Proposals>,
+        metrics: Option<metrics::ProposalMetrics>,
     ) -> Arc<Self> {
         Arc::new(Self {
             metrics,
@@ -54,7 +54,7 @@ impl Budget {
     /// Records in the metrics that a proposal was refused immediately.
     pub(crate) fn record_refusal(&self, error: &ProposeError) {
         if let Some(metrics) = &self.metrics {
-            metrics.refused(error);
+            metrics.record_error(error);
         }
     }
 
@@ -66,7 +66,7 @@ impl Budget {
 
     /// Reserves room for a command of `bytes` bytes, or returns `None` if the budget is used up. Only one thread may
     /// reserve, but any thread may release.
-    pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
+    pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
         if !self.has_room(1, bytes) {
             return None;
         }

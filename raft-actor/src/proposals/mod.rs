@@ -5,29 +5,30 @@
 //!   of its own. When the budget is used up, callers receive `Busy`.
 //! - Every proposal has a deadline. When it passes, whichever component holds the proposal answers the caller.
 //! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
-//!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger confirms this.
+//!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger of proposal outcomes
+//!   confirms this.
 
 pub(crate) mod batch;
 mod budget;
 mod outcome;
 pub(crate) mod own_session;
+pub(crate) mod pacing;
 pub(crate) mod queue;
-pub(crate) mod rhythm;
 pub(crate) mod router;
 
 pub(crate) use budget::{Budget, Permit};
-pub(crate) use outcome::{Settled, committed, node_ended};
-use outcome::{cancelled, closed, opened, to_forward_outcome};
+pub(crate) use outcome::{Settled, node_ended, to_committed};
+use outcome::{to_cancel_result, to_closed, to_forward_outcome, to_opened};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Rejection, Term};
 
-use crate::ledger::{Request, Settlement};
+use crate::ledger::{EntryOutcome, Request};
 use crate::machine::codec::Encoded;
 use crate::message::reply::Reply;
-use crate::proposals::batch::BatchSlot;
-use crate::proposals::own_session::Ticket;
+use crate::proposals::batch::BatchReply;
+use crate::proposals::own_session::SequenceTracker;
 use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// The outcome of a proposal.
@@ -39,9 +40,9 @@ pub(crate) type PeerReply = (NodeId, raft_net::Answer);
 /// The result of passing a proposal to Raft.
 pub(crate) enum Proposed {
     Appended {
-        first: LogIndex,
+        first_index: LogIndex,
         term: Term,
-        count: usize,
+        entry_count: usize,
     },
     Rejected(Rejection),
 }
@@ -49,44 +50,45 @@ pub(crate) enum Proposed {
 /// A single clock reading, used to compute the latencies of proposals that are answered together.
 pub(crate) struct BatchClock {
     now: Instant,
-    last: (Instant, Duration),
+    cached_elapsed: (Instant, Duration),
 }
 
 impl BatchClock {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             now,
-            last: (now, Duration::ZERO),
+            cached_elapsed: (now, Duration::ZERO),
         }
     }
 
     /// The time since `since`. The last result is cached, because the proposals of a batch have the same start time.
-    fn since(&mut self, since: Instant) -> Duration {
-        if self.last.0 != since {
-            self.last = (since, self.now.saturating_duration_since(since));
+    fn elapsed_since(&mut self, since: Instant) -> Duration {
+        if self.cached_elapsed.0 != since {
+            self.cached_elapsed = (since, self.now.saturating_duration_since(since));
         }
-        self.last.1
+        self.cached_elapsed.1
     }
 }
 
 /// A proposal that has no outcome yet, and its caller.
 pub(crate) struct Proposal {
     pub(crate) request: Request,
-    /// The command as newer library versions encode it. Set only if the encodings differ and none is chosen yet.
+    /// The command in the encoding that distinguishes `Some(None)` from `None`. Set only if it differs from the plain
+    /// encoding and neither has been chosen yet.
     pub(crate) nested_encoding: Option<Box<Bytes>>,
     /// Whether the proposal still needs an id from the node's own session.
     pub(crate) needs_id: bool,
     /// Tracks the proposal's sequence number as outstanding. Set only if the id comes from the node's own session.
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) ticket: Option<SequenceTracker>,
     /// How many copies of the proposal may be in the log of some leader.
-    pub(crate) copies: u32,
+    pub(crate) copy_count: u32,
     pub(crate) waiter: Waiter,
 }
 
 /// The caller that waits for an outcome.
 pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
-    pub(crate) since: Instant,
+    pub(crate) start: Instant,
     pub(crate) deadline: Instant,
     /// Whether the timeout starts only once a new cluster has formed. True if the caller has not set a timeout.
     pub(crate) timeout_starts_after_formation: bool,
@@ -94,14 +96,14 @@ pub(crate) struct Waiter {
 }
 
 pub(crate) enum ReplyTo {
-    /// A local caller. This variant and the next four differ only in the kind of request.
+    /// A local caller that has proposed a single command.
     Propose(Reply<Result<Committed, ProposeError>>),
-    Batch(BatchSlot),
+    Batch(BatchReply),
     Open(Reply<Result<SessionId, ProposeError>>),
     Close(Reply<Result<(), ProposeError>>),
     Cancel(Reply<Result<Cancellation, ProposeError>>),
-    /// The node itself, which opens its own session.
-    Node(OwnSessionReply),
+    /// The node itself, which is opening the session that gives ids to its proposals.
+    OwnSession(OwnSessionReply),
     /// The peer that has forwarded the proposal, and its request number.
     Peer {
         node: NodeId,
@@ -113,10 +115,10 @@ pub(crate) enum ReplyTo {
 pub(crate) type OwnSessionReply = Box<dyn FnOnce(Result<SessionId, ProposeError>) + Send>;
 
 impl Waiter {
-    pub(crate) fn new(to: ReplyTo, since: Instant, deadline: Instant, permit: Permit) -> Self {
+    pub(crate) fn new(to: ReplyTo, start: Instant, deadline: Instant, permit: Permit) -> Self {
         Self {
             to,
-            since,
+            start,
             deadline,
             timeout_starts_after_formation: false,
             permit,
@@ -131,7 +133,7 @@ impl Proposal {
             nested_encoding: None,
             needs_id: false,
             ticket: None,
-            copies: 0,
+            copy_count: 0,
             waiter,
         }
     }
@@ -151,14 +153,16 @@ impl Proposal {
     pub(crate) fn id(&self) -> Option<ProposalId> {
         match &self.request {
             Request::InSession { id, .. } => Some(*id),
-            Request::Plain { .. } | Request::Open { .. } | Request::Close { .. } => None,
+            Request::Plain { .. } | Request::OpenSession { .. } | Request::Close { .. } => None,
             Request::Cancel { id, .. } => Some(*id),
         }
     }
 
-    /// Whether sending another copy is harmless. If a session is opened twice, the unused one expires.
+    /// Whether it is harmless to send the proposal again. Opening a session twice is harmless, because the unused
+    /// session expires.
     pub(crate) fn may_be_sent_again(&self) -> bool {
-        !self.is_from_peer() && (self.copies == 0 || !matches!(self.request, Request::Plain { .. }))
+        !self.is_from_peer()
+            && (self.copy_count == 0 || !matches!(self.request, Request::Plain { .. }))
     }
 
     pub(crate) fn is_from_peer(&self) -> bool {
@@ -166,7 +170,7 @@ impl Proposal {
     }
 
     /// The size of the encoded request, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         self.request.encoded_len()
     }
 
@@ -174,24 +178,25 @@ impl Proposal {
     pub(crate) fn command_len(&self) -> usize {
         match &self.request {
             Request::Plain { command } | Request::InSession { command, .. } => command.len(),
-            Request::Open { .. } | Request::Close { .. } | Request::Cancel { .. } => 0,
+            Request::OpenSession { .. } | Request::Close { .. } | Request::Cancel { .. } => 0,
         }
     }
 
-    pub(crate) fn unknown(&self, cause: UnknownCause) -> ProposeError {
+    pub(crate) fn unknown_outcome_error(&self, cause: UnknownCause) -> ProposeError {
         let id = self.id();
         ProposeError::Unknown { cause, id }
     }
 
     /// Tells the caller that the outcome is unknown.
     pub(crate) fn answer_unknown(self, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
-        let error = self.unknown(cause);
+        let error = self.unknown_outcome_error(cause);
         self.answer(Err(error), now)
     }
 
-    /// Answers with `error` if no copy can be in a log. Otherwise reports an unknown outcome with the given `cause`.
+    /// Answers with `error` if no copy of the proposal can be in any node's log. Otherwise reports an unknown outcome
+    /// with the given `cause`.
     fn refuse(self, error: ProposeError, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
-        match self.copies {
+        match self.copy_count {
             0 => self.answer(Err(error), now),
             _ => self.answer_unknown(cause, now),
         }
@@ -199,11 +204,11 @@ impl Proposal {
 
     /// Answers the caller. If the caller is a peer, returns the answer to send to that peer instead.
     pub(crate) fn answer(self, outcome: ProposalOutcome, now: Instant) -> Option<PeerReply> {
-        self.answer_at(outcome, &mut BatchClock::new(now))
+        self.answer_with_clock(outcome, &mut BatchClock::new(now))
     }
 
     /// Like [`answer`](Self::answer), but uses a clock reading that several proposals share.
-    pub(crate) fn answer_at(
+    pub(crate) fn answer_with_clock(
         self,
         mut outcome: ProposalOutcome,
         clock: &mut BatchClock,
@@ -211,33 +216,33 @@ impl Proposal {
         let id = self.id();
         let did_nothing = |outcome: &ProposalOutcome| match outcome {
             Ok(settled) => matches!(
-                settled.settlement,
-                Settlement::BeyondWindow { .. } | Settlement::Malformed
+                settled.outcome,
+                EntryOutcome::SequenceTooHigh { .. } | EntryOutcome::Malformed
             ),
             Err(error) => matches!(error, ProposeError::TooLarge { .. }),
         };
-        if self.copies > 1 && did_nothing(&outcome) {
+        if self.copy_count > 1 && did_nothing(&outcome) {
             // This copy of the proposal had no effect, but another copy may still be applied.
-            outcome = Err(self.unknown(UnknownCause::OtherCopy));
+            outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
         }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {
-            metrics.answered(&outcome, clock.since(self.waiter.since));
+            metrics.record_outcome(&outcome, clock.elapsed_since(self.waiter.start));
         }
         if let Some(ticket) = self.ticket
             && !matches!(outcome, Err(ProposeError::Unknown { .. }))
         {
-            ticket.done();
+            ticket.mark_done();
         }
         let Waiter { to, permit, .. } = self.waiter;
         // Release the permit before the answer, because the caller may propose again at once.
         drop(permit);
         match to {
-            ReplyTo::Propose(answer) => answer.give(outcome.and_then(|s| committed(s, id))),
-            ReplyTo::Batch(place) => place.fill(outcome.and_then(|s| committed(s, id))),
-            ReplyTo::Open(answer) => answer.give(opened(outcome)),
-            ReplyTo::Close(answer) => answer.give(closed(outcome, &self.request)),
-            ReplyTo::Cancel(answer) => answer.give(cancelled(outcome, id)),
-            ReplyTo::Node(reply) => reply(opened(outcome)),
+            ReplyTo::Propose(answer) => answer.send(outcome.and_then(|s| to_committed(s, id))),
+            ReplyTo::Batch(place) => place.fill(outcome.and_then(|s| to_committed(s, id))),
+            ReplyTo::Open(answer) => answer.send(to_opened(outcome)),
+            ReplyTo::Close(answer) => answer.send(to_closed(outcome, &self.request)),
+            ReplyTo::Cancel(answer) => answer.send(to_cancel_result(outcome, id)),
+            ReplyTo::OwnSession(reply) => reply(to_opened(outcome)),
             ReplyTo::Peer { node, request } => {
                 let outcome = to_forward_outcome(outcome);
                 return Some((node, raft_net::Answer { request, outcome }));

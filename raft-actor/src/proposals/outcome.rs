@@ -5,20 +5,21 @@ use raft_core::LogId;
 use raft_net::{ForwardOutcome, NotApplied};
 
 use crate::UnknownCause;
-use crate::ledger::{Request, Settlement};
+use crate::ledger::{EntryOutcome, Request};
 use crate::proposals::ProposalOutcome;
 use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
 
 /// The outcome of a committed proposal, together with the id of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
-    /// The entry that holds this copy of the proposal. If an earlier copy was applied, `settlement` names its entry.
+    /// The log entry that holds this copy of the proposal. If an earlier copy was applied, `outcome` names the entry of
+    /// that copy.
     pub(crate) at: LogId,
-    pub(crate) settlement: Settlement,
+    pub(crate) outcome: EntryOutcome,
 }
 
 /// Converts an outcome into the result that the caller of a proposal receives.
-pub(crate) fn committed(
+pub(crate) fn to_committed(
     settled: Settled,
     id: Option<ProposalId>,
 ) -> Result<Committed, ProposeError> {
@@ -26,10 +27,10 @@ pub(crate) fn committed(
         session: SessionId(0),
         sequence: 0,
     });
-    Err(match settled.settlement {
-        Settlement::Applied {
-            at: LogId { term, index },
-            answer,
+    Err(match settled.outcome {
+        EntryOutcome::Applied {
+            applied_at: LogId { term, index },
+            response: answer,
         } => match answer {
             Ok(response) => {
                 return Ok(Committed {
@@ -44,44 +45,44 @@ pub(crate) fn committed(
                 reason: ApplyError::new(&*reason),
             },
         },
-        Settlement::AnswerForgotten {
-            at: LogId { term, index },
+        EntryOutcome::ResponseForgotten {
+            applied_at: LogId { term, index },
         } => ProposeError::ResponseForgotten { index, term },
-        Settlement::Cancelled { .. } => ProposeError::Cancelled,
-        Settlement::SessionExpired => ProposeError::SessionExpired(id.session),
-        Settlement::BeyondWindow { .. } => ProposeError::BeyondWindow(id),
-        Settlement::Acknowledged => ProposeError::Done(id),
-        Settlement::TooManySessions => ProposeError::TooManySessions,
-        Settlement::Malformed | Settlement::Opened { .. } | Settlement::Closed => {
-            ProposeError::Malformed
-        }
+        EntryOutcome::Cancelled { .. } => ProposeError::Cancelled,
+        EntryOutcome::SessionExpired => ProposeError::SessionExpired(id.session),
+        EntryOutcome::SequenceTooHigh { .. } => ProposeError::BeyondWindow(id),
+        EntryOutcome::AlreadyAcknowledged => ProposeError::Done(id),
+        EntryOutcome::TooManySessions => ProposeError::TooManySessions,
+        EntryOutcome::Malformed
+        | EntryOutcome::SessionOpened { .. }
+        | EntryOutcome::SessionClosed => ProposeError::Malformed,
     })
 }
 
-pub(crate) fn opened(outcome: ProposalOutcome) -> Result<SessionId, ProposeError> {
+pub(crate) fn to_opened(outcome: ProposalOutcome) -> Result<SessionId, ProposeError> {
     let settled = outcome?;
-    match settled.settlement {
-        Settlement::Opened { session } => Ok(session),
-        _ => Err(refusal(settled, None)),
+    match settled.outcome {
+        EntryOutcome::SessionOpened { session } => Ok(session),
+        _ => Err(to_propose_error(settled, None)),
     }
 }
 
-pub(crate) fn closed(outcome: ProposalOutcome, request: &Request) -> Result<(), ProposeError> {
+pub(crate) fn to_closed(outcome: ProposalOutcome, request: &Request) -> Result<(), ProposeError> {
     let settled = outcome?;
-    match (&settled.settlement, request) {
-        (Settlement::Closed, _) => Ok(()),
-        (Settlement::SessionExpired, Request::Close { session }) => {
+    match (&settled.outcome, request) {
+        (EntryOutcome::SessionClosed, _) => Ok(()),
+        (EntryOutcome::SessionExpired, Request::Close { session }) => {
             Err(ProposeError::SessionExpired(*session))
         }
-        _ => Err(refusal(settled, None)),
+        _ => Err(to_propose_error(settled, None)),
     }
 }
 
-pub(crate) fn cancelled(
+pub(crate) fn to_cancel_result(
     outcome: ProposalOutcome,
     id: Option<ProposalId>,
 ) -> Result<Cancellation, ProposeError> {
-    match committed(outcome?, id) {
+    match to_committed(outcome?, id) {
         Ok(committed) => Ok(Cancellation::Applied(committed)),
         Err(ProposeError::Cancelled) => Ok(Cancellation::Cancelled),
         Err(error) => Err(error),
@@ -89,8 +90,8 @@ pub(crate) fn cancelled(
 }
 
 /// Converts an unsuccessful outcome into the error for the caller.
-pub(crate) fn refusal(settled: Settled, id: Option<ProposalId>) -> ProposeError {
-    committed(settled, id)
+pub(crate) fn to_propose_error(settled: Settled, id: Option<ProposalId>) -> ProposeError {
+    to_committed(settled, id)
         .err()
         .unwrap_or(ProposeError::Malformed)
 }
@@ -99,10 +100,13 @@ pub(crate) fn refusal(settled: Settled, id: Option<ProposalId>) -> ProposeError 
 pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
     let not_applied = |why| ForwardOutcome::NotApplied { why };
     match outcome {
-        Ok(Settled { at, settlement }) => match settlement {
-            Settlement::Applied {
-                at: LogId { term, index },
-                answer,
+        Ok(Settled {
+            at,
+            outcome: settlement,
+        }) => match settlement {
+            EntryOutcome::Applied {
+                applied_at: LogId { term, index },
+                response: answer,
             } => match answer {
                 Ok(response) => ForwardOutcome::Committed {
                     index,
@@ -115,22 +119,24 @@ pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
                     reason: Bytes::copy_from_slice(reason.as_bytes()),
                 },
             },
-            Settlement::Opened { .. } | Settlement::Closed => ForwardOutcome::Committed {
-                index: at.index,
-                term: at.term,
-                response: Bytes::new(),
-            },
-            Settlement::AnswerForgotten {
-                at: LogId { term, index },
+            EntryOutcome::SessionOpened { .. } | EntryOutcome::SessionClosed => {
+                ForwardOutcome::Committed {
+                    index: at.index,
+                    term: at.term,
+                    response: Bytes::new(),
+                }
+            }
+            EntryOutcome::ResponseForgotten {
+                applied_at: LogId { term, index },
             } => not_applied(NotApplied::AnswerForgotten { index, term }),
-            Settlement::Cancelled {
-                at: LogId { term, index },
+            EntryOutcome::Cancelled {
+                cancelled_at: LogId { term, index },
             } => not_applied(NotApplied::Cancelled { index, term }),
-            Settlement::SessionExpired => not_applied(NotApplied::SessionExpired),
-            Settlement::BeyondWindow { .. } => not_applied(NotApplied::BeyondWindow),
-            Settlement::Acknowledged => not_applied(NotApplied::Acknowledged),
-            Settlement::TooManySessions => not_applied(NotApplied::TooManySessions),
-            Settlement::Malformed => not_applied(NotApplied::Malformed),
+            EntryOutcome::SessionExpired => not_applied(NotApplied::SessionExpired),
+            EntryOutcome::SequenceTooHigh { .. } => not_applied(NotApplied::BeyondWindow),
+            EntryOutcome::AlreadyAcknowledged => not_applied(NotApplied::Acknowledged),
+            EntryOutcome::TooManySessions => not_applied(NotApplied::TooManySessions),
+            EntryOutcome::Malformed => not_applied(NotApplied::Malformed),
         },
         Err(ProposeError::TooLarge { max, .. }) => ForwardOutcome::TooLarge { max: max as u64 },
         Err(ProposeError::Busy) => ForwardOutcome::Busy,
@@ -142,7 +148,7 @@ pub(crate) fn to_forward_outcome(outcome: ProposalOutcome) -> ForwardOutcome {
     }
 }
 
-/// The outcome for a caller whose node ends before the real outcome is known.
+/// Returns the error for a caller whose node stops before the outcome of the proposal is known.
 pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
     let (cause, id) = (UnknownCause::NodeEnded, None);
     Err(ProposeError::Unknown { cause, id })
@@ -151,29 +157,32 @@ pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
 /// Builds the outcome of `request` from the leader's `response`. The request was committed at `at`.
 pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
     let (session, answer) = (SessionId(at.index.0), Ok(response));
-    let settlement = match request {
-        Request::Open { .. } => Settlement::Opened { session },
-        Request::Close { .. } => Settlement::Closed,
-        _ => Settlement::Applied { at, answer },
+    let outcome = match request {
+        Request::OpenSession { .. } => EntryOutcome::SessionOpened { session },
+        Request::Close { .. } => EntryOutcome::SessionClosed,
+        _ => EntryOutcome::Applied {
+            applied_at: at,
+            response: answer,
+        },
     };
-    Settled { at, settlement }
+    Settled { at, outcome }
 }
 
 /// Builds the outcome of a request that the leader reports as committed but not applied.
 pub(super) fn from_not_applied(why: NotApplied) -> Settled {
-    let settlement = match why {
-        NotApplied::AnswerForgotten { index, term } => Settlement::AnswerForgotten {
-            at: LogId::new(term, index),
+    let outcome = match why {
+        NotApplied::AnswerForgotten { index, term } => EntryOutcome::ResponseForgotten {
+            applied_at: LogId::new(term, index),
         },
-        NotApplied::Cancelled { index, term } => Settlement::Cancelled {
-            at: LogId::new(term, index),
+        NotApplied::Cancelled { index, term } => EntryOutcome::Cancelled {
+            cancelled_at: LogId::new(term, index),
         },
-        NotApplied::SessionExpired => Settlement::SessionExpired,
-        NotApplied::BeyondWindow => Settlement::BeyondWindow { lowest_pending: 0 },
-        NotApplied::Acknowledged => Settlement::Acknowledged,
-        NotApplied::TooManySessions => Settlement::TooManySessions,
-        NotApplied::Malformed => Settlement::Malformed,
+        NotApplied::SessionExpired => EntryOutcome::SessionExpired,
+        NotApplied::BeyondWindow => EntryOutcome::SequenceTooHigh { lowest_pending: 0 },
+        NotApplied::Acknowledged => EntryOutcome::AlreadyAcknowledged,
+        NotApplied::TooManySessions => EntryOutcome::TooManySessions,
+        NotApplied::Malformed => EntryOutcome::Malformed,
     };
     let at = LogId::ZERO;
-    Settled { at, settlement }
+    Settled { at, outcome }
 }

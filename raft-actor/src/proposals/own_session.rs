@@ -23,51 +23,52 @@ const MAX_OUTSTANDING: u64 = WINDOW;
 /// How long to wait before retrying when the cluster has no room for a session. Each attempt costs a log entry.
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// See the [module](self).
+/// The session that a node opens to give ids to proposals that have none. See the [module documentation](self).
 pub(crate) struct OwnSession {
     /// After this time without use, the session may have expired.
     max_idle: Duration,
-    state: State,
-    /// The last error that was logged.
-    reported: Option<ProposeError>,
+    state: OwnSessionState,
+    /// The last error from opening the session that was logged.
+    last_logged_error: Option<ProposeError>,
 }
 
-enum State {
-    None,
+enum OwnSessionState {
+    NotOpen,
     Opening,
-    /// The cluster had no room for another session. The node tries again at `until`.
-    NoRoom {
-        until: Instant,
+    /// The cluster has reached its limit of sessions. The node tries again at `retry_at`.
+    SessionLimitReached {
+        retry_at: Instant,
     },
     Open {
         id: SessionId,
-        next: u64,
+        next_sequence: u64,
         /// When the last sequence number was assigned. The log records the session as used at that time or later.
-        used: Instant,
-        outstanding: Arc<Outstanding>,
+        last_used_at: Instant,
+        outstanding: Arc<OutstandingSequences>,
     },
 }
 
 /// The sequence numbers of a session whose outcomes are not known.
 #[derive(Debug)]
-pub(crate) struct Outstanding {
+pub(crate) struct OutstandingSequences {
     /// The lowest outstanding sequence number. Written under the lock, but read lock-free once for each proposal.
     lowest_pending: AtomicU64,
     /// For each sequence number starting at `lowest_pending`, whether its outcome is known.
-    done: Mutex<VecDeque<bool>>,
+    is_outcome_known: Mutex<VecDeque<bool>>,
 }
 
-/// Tracks one outstanding sequence number. The number stays outstanding unless [`done`](Self::done) is called.
+/// Tracks one sequence number whose outcome is not known yet. The number stays outstanding unless
+/// [`mark_done`](Self::mark_done) is called.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct SequenceTracker {
     sequence: u64,
-    outstanding: Arc<Outstanding>,
+    outstanding: Arc<OutstandingSequences>,
 }
 
-/// The id for a proposal, and the ticket with which its outcome is confirmed.
+/// The id for a proposal, and the tracker that records when the proposal's outcome is known.
 pub(crate) struct AssignedId {
     pub(crate) id: ProposalId,
-    pub(crate) ticket: Ticket,
+    pub(crate) tracker: SequenceTracker,
 }
 
 impl OwnSession {
@@ -77,27 +78,28 @@ impl OwnSession {
             // Use half the timeout as a safety margin: the log time runs no faster than the local clock, but a
             // proposal may take a while to reach the log.
             max_idle: timeout / 2,
-            state: State::None,
-            reported: None,
+            state: OwnSessionState::NotOpen,
+            last_logged_error: None,
         }
     }
 
     /// Whether the cluster has room for a session, as far as this node knows. If not, proposals have no ids.
-    pub(crate) fn has_room(&mut self, now: Instant) -> bool {
-        if matches!(self.state, State::NoRoom { until } if until <= now) {
-            self.state = State::None;
+    pub(crate) fn cluster_has_room(&mut self, now: Instant) -> bool {
+        if matches!(self.state, OwnSessionState::SessionLimitReached { retry_at: until } if until <= now)
+        {
+            self.state = OwnSessionState::NotOpen;
         }
-        !matches!(self.state, State::NoRoom { .. })
+        !matches!(self.state, OwnSessionState::SessionLimitReached { .. })
     }
 
     /// Records that the session could not be opened. A repeated error is not logged again until a session has opened.
     pub(crate) fn record_open_failure(&mut self, error: ProposeError, now: Instant) {
         let is_full = error == ProposeError::TooManySessions;
         self.state = if is_full {
-            let until = now + SESSION_RETRY_DELAY;
-            State::NoRoom { until }
+            let retry_at = now + SESSION_RETRY_DELAY;
+            OwnSessionState::SessionLimitReached { retry_at }
         } else {
-            State::None
+            OwnSessionState::NotOpen
         };
         let is_ending = matches!(
             error,
@@ -107,7 +109,7 @@ impl OwnSession {
                     ..
                 }
         );
-        if is_ending || self.reported.as_ref() == Some(&error) {
+        if is_ending || self.last_logged_error.as_ref() == Some(&error) {
             return;
         }
         if is_full {
@@ -121,7 +123,7 @@ impl OwnSession {
                 "cannot open a session for this node's proposals, trying again: {error}"
             );
         }
-        self.reported = Some(error);
+        self.last_logged_error = Some(error);
     }
 
     /// Assigns ids for up to `count` proposals, or returns `None` if no session is open. The caller must use every id,
@@ -131,32 +133,34 @@ impl OwnSession {
         now: Instant,
         count: usize,
     ) -> Option<impl Iterator<Item = AssignedId> + use<>> {
-        let State::Open {
+        let OwnSessionState::Open {
             id,
-            next,
-            used,
+            next_sequence,
+            last_used_at,
             outstanding,
         } = &mut self.state
         else {
             return None;
         };
-        if now.saturating_duration_since(*used) > self.max_idle {
-            self.state = State::None;
+        if now.saturating_duration_since(*last_used_at) > self.max_idle {
+            self.state = OwnSessionState::NotOpen;
             return None;
         }
-        *used = now;
-        let end = *next + count as u64;
+        *last_used_at = now;
+        let end = *next_sequence + count as u64;
         let room = outstanding.lowest_pending() + MAX_OUTSTANDING;
-        let sequences = *next..end.min(room);
-        *next = sequences.end;
-        outstanding.done().extend(sequences.clone().map(|_| false));
+        let sequences = *next_sequence..end.min(room);
+        *next_sequence = sequences.end;
+        outstanding
+            .lock_done()
+            .extend(sequences.clone().map(|_| false));
         let (session, outstanding) = (*id, Arc::clone(outstanding));
         if end > room {
-            self.state = State::None;
+            self.state = OwnSessionState::NotOpen;
         }
         Some(sequences.map(move |sequence| AssignedId {
             id: ProposalId { session, sequence },
-            ticket: Ticket {
+            tracker: SequenceTracker {
                 sequence,
                 outstanding: Arc::clone(&outstanding),
             },
@@ -165,37 +169,37 @@ impl OwnSession {
 
     /// Marks the session as opening if none exists. Returns true in that case, and the caller must then open it.
     pub(crate) fn begin_opening(&mut self) -> bool {
-        let should_open = matches!(self.state, State::None);
+        let should_open = matches!(self.state, OwnSessionState::NotOpen);
         if should_open {
-            self.state = State::Opening;
+            self.state = OwnSessionState::Opening;
         }
         should_open
     }
 
-    pub(crate) fn opened(&mut self, id: SessionId, now: Instant) {
-        self.reported = None;
-        self.state = State::Open {
+    pub(crate) fn on_opened(&mut self, id: SessionId, now: Instant) {
+        self.last_logged_error = None;
+        self.state = OwnSessionState::Open {
             id,
-            next: 1,
-            used: now,
-            outstanding: Arc::new(Outstanding {
+            next_sequence: 1,
+            last_used_at: now,
+            outstanding: Arc::new(OutstandingSequences {
                 lowest_pending: AtomicU64::new(1),
-                done: Mutex::default(),
+                is_outcome_known: Mutex::default(),
             }),
         };
     }
 
     /// Stops using `session`, which the cluster has expired.
-    pub(crate) fn expired(&mut self, session: SessionId) {
-        if matches!(&self.state, State::Open { id, .. } if *id == session) {
-            self.state = State::None;
+    pub(crate) fn on_expired(&mut self, session: SessionId) {
+        if matches!(&self.state, OwnSessionState::Open { id, .. } if *id == session) {
+            self.state = OwnSessionState::NotOpen;
         }
     }
 }
 
-impl Outstanding {
-    fn done(&self) -> MutexGuard<'_, VecDeque<bool>> {
-        raft_net::lock(&self.done)
+impl OutstandingSequences {
+    fn lock_done(&self) -> MutexGuard<'_, VecDeque<bool>> {
+        raft_net::lock(&self.is_outcome_known)
     }
 
     pub(crate) fn lowest_pending(&self) -> u64 {
@@ -203,15 +207,15 @@ impl Outstanding {
     }
 }
 
-impl Ticket {
+impl SequenceTracker {
     /// The lowest outstanding sequence number of the session.
     pub(crate) fn lowest_pending(&self) -> u64 {
         self.outstanding.lowest_pending()
     }
 
     /// Records that the outcome is known, so that the cluster may forget it.
-    pub(crate) fn done(self) {
-        let mut done = self.outstanding.done();
+    pub(crate) fn mark_done(self) {
+        let mut done = self.outstanding.lock_done();
         let mut lowest_pending = self.outstanding.lowest_pending();
         let at = usize::try_from(self.sequence - lowest_pending).unwrap_or(usize::MAX);
         if let Some(done) = done.get_mut(at) {
@@ -231,10 +235,10 @@ impl Ticket {
 mod tests {
     use super::*;
 
-    fn open() -> OwnSession {
+    fn opened_session() -> OwnSession {
         let mut own = OwnSession::new(Duration::from_secs(100));
         assert!(own.begin_opening() && !own.begin_opening());
-        own.opened(SessionId(7), Instant::now());
+        own.on_opened(SessionId(7), Instant::now());
         own
     }
 
@@ -244,7 +248,7 @@ mod tests {
 
     #[test]
     fn many_proposals_get_ids_at_once_if_there_is_room() {
-        let mut own = open();
+        let mut own = opened_session();
         let now = Instant::now();
         let few = own.next_ids(now, 3).unwrap();
         let few: Vec<_> = few.map(|named| named.id.sequence).collect();
@@ -258,61 +262,65 @@ mod tests {
 
     #[test]
     fn lowest_pending_advances_only_past_known_outcomes() {
-        let mut own = open();
+        let mut own = opened_session();
         let now = Instant::now();
         let mut next_ids: Vec<_> = (0..4).map(|_| next_id(&mut own, now).unwrap()).collect();
         let sequences: Vec<_> = next_ids.iter().map(|named| named.id.sequence).collect();
         assert_eq!(sequences, [1, 2, 3, 4]);
-        let last = next_ids.pop().unwrap().ticket;
-        let third = next_ids.pop().unwrap().ticket;
-        let second = next_ids.pop().unwrap().ticket;
-        second.done();
+        let last = next_ids.pop().unwrap().tracker;
+        let third = next_ids.pop().unwrap().tracker;
+        let second = next_ids.pop().unwrap().tracker;
+        second.mark_done();
         assert_eq!(last.lowest_pending(), 1);
-        next_ids.pop().unwrap().ticket.done();
+        next_ids.pop().unwrap().tracker.mark_done();
         assert_eq!(last.lowest_pending(), 3);
         drop(third);
         assert_eq!(last.lowest_pending(), 3);
-        last.done();
-        assert_eq!(next_id(&mut own, now).unwrap().ticket.lowest_pending(), 3);
+        last.mark_done();
+        assert_eq!(next_id(&mut own, now).unwrap().tracker.lowest_pending(), 3);
     }
 
     #[test]
     fn a_new_session_is_requested_after_a_pause() {
         let (mut own, now) = (OwnSession::new(Duration::from_secs(100)), Instant::now());
-        assert!(own.has_room(now) && own.begin_opening());
+        assert!(own.cluster_has_room(now) && own.begin_opening());
         own.record_open_failure(ProposeError::Busy, now);
-        assert!(own.has_room(now) && own.begin_opening());
+        assert!(own.cluster_has_room(now) && own.begin_opening());
         own.record_open_failure(ProposeError::TooManySessions, now);
         let later = now + SESSION_RETRY_DELAY / 2;
-        assert!(!own.has_room(later) && !own.begin_opening() && own.next_ids(later, 1).is_none());
-        assert!(own.has_room(now + SESSION_RETRY_DELAY) && own.begin_opening());
-        own.opened(SessionId(7), now + SESSION_RETRY_DELAY);
         assert!(
-            own.has_room(now + SESSION_RETRY_DELAY)
+            !own.cluster_has_room(later)
+                && !own.begin_opening()
+                && own.next_ids(later, 1).is_none()
+        );
+        assert!(own.cluster_has_room(now + SESSION_RETRY_DELAY) && own.begin_opening());
+        own.on_opened(SessionId(7), now + SESSION_RETRY_DELAY);
+        assert!(
+            own.cluster_has_room(now + SESSION_RETRY_DELAY)
                 && next_id(&mut own, now + SESSION_RETRY_DELAY).is_some()
         );
     }
 
     #[test]
     fn a_session_is_replaced_when_full_idle_or_expired() {
-        let mut own = open();
+        let mut own = opened_session();
         let now = Instant::now();
         let unknown = next_id(&mut own, now).unwrap();
         drop(unknown);
         for _ in 1..MAX_OUTSTANDING {
-            next_id(&mut own, now).unwrap().ticket.done();
+            next_id(&mut own, now).unwrap().tracker.mark_done();
         }
         assert!(next_id(&mut own, now).is_none());
         assert!(own.begin_opening());
 
-        let mut own = open();
+        let mut own = opened_session();
         let late = now + Duration::from_secs(60);
         assert!(next_id(&mut own, late).is_none() && own.begin_opening());
 
-        let mut own = open();
-        own.expired(SessionId(6));
+        let mut own = opened_session();
+        own.on_expired(SessionId(6));
         assert!(next_id(&mut own, now).is_some());
-        own.expired(SessionId(7));
+        own.on_expired(SessionId(7));
         assert!(next_id(&mut own, now).is_none());
     }
 }

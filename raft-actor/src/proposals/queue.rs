@@ -5,7 +5,7 @@
 //! Invariants:
 //! - Each proposal holds a permit, so the [`Budget`] limits the queue. Once the budget is full, callers receive `Busy`.
 //! - While the queue is not empty, a [`ProposalsQueued`] is on its way to the node, unless the queue is shorter than
-//!   the node [has requested](ProposalQueue::notify_at). In that case, the node checks the queue without a message.
+//!   the node [has requested](ProposalQueue::notify_at_len). In that case, the node checks the queue without a message.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use actix::dev::OneshotSender;
 use crate::ledger::Request;
 use crate::message::IdSource;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
-use crate::proposals::batch::slots;
+use crate::proposals::batch::replies;
 use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
@@ -31,29 +31,29 @@ pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
-/// The queue has reached the length at which the node must be notified. At most one of these messages is in the node's
-/// mailbox.
+/// Notifies the node that the proposal queue has reached the requested length. At most one of these messages is in the
+/// node's mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct ProposalsQueued;
 
-/// See the [module](self).
+/// The queue of local proposals, from which the node takes them in batches. See the [module documentation](self).
 pub(crate) struct ProposalQueue {
     max_command_bytes: usize,
-    timeout: Duration,
+    default_timeout: Duration,
     session_timeout: Duration,
     budget: Arc<Budget>,
     queued: RefCell<Vec<Proposal>>,
     /// When the first queued proposal arrived. All queued proposals share this time, because reading the clock costs as
     /// much as all other work of queueing a proposal.
-    since: Cell<Instant>,
+    batch_started_at: Cell<Instant>,
     /// The length of the last batch, used to estimate the length of the next batch.
-    last_len: Cell<usize>,
-    is_notified: Cell<bool>,
+    last_batch_len: Cell<usize>,
+    is_notification_pending: Cell<bool>,
     /// The queue length at which the node is notified.
-    notify_at: Cell<usize>,
+    notify_at_len: Cell<usize>,
     /// Whether too many committed entries wait to be applied.
-    lagging: Cell<bool>,
+    is_apply_lagging: Cell<bool>,
     admission: RefCell<AdmissionState>,
 }
 
@@ -74,13 +74,13 @@ pub struct QueuedReply(Result<(Rc<ProposalQueue>, Propose, Permit), ProposeError
 
 impl QueuedReply {
     /// Queues the proposal. Its outcome will be sent to `caller`.
-    pub(crate) fn of(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
+    pub(crate) fn enqueue(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
         match self.0 {
             Ok((queue, message, permit)) => {
-                let answer = Reply::to(caller, node_ended);
-                queue.push(queue.proposal(message, ReplyTo::Propose(answer), permit));
+                let answer = Reply::for_caller(caller, node_ended);
+                queue.push(queue.new_proposal(message, ReplyTo::Propose(answer), permit));
             }
-            Err(error) => Reply::to(caller, node_ended).give(Err(error)),
+            Err(error) => Reply::for_caller(caller, node_ended).send(Err(error)),
         }
     }
 }
@@ -89,19 +89,19 @@ impl ProposalQueue {
     pub(crate) fn new(config: &crate::Config, registry: &metrics::Registry, now: Instant) -> Self {
         Self {
             max_command_bytes: config.max_command_bytes,
-            timeout: config.propose_timeout,
+            default_timeout: config.propose_timeout,
             session_timeout: config.session_timeout,
             budget: Budget::with_metrics(
                 config.max_pending_proposals,
                 config.max_pending_proposal_bytes,
-                Some(metrics::Proposals::new(registry)),
+                Some(metrics::ProposalMetrics::new(registry)),
             ),
             queued: RefCell::default(),
-            since: Cell::new(now),
-            last_len: Cell::new(0),
-            is_notified: Cell::new(false),
-            notify_at: Cell::new(1),
-            lagging: Cell::new(false),
+            batch_started_at: Cell::new(now),
+            last_batch_len: Cell::new(0),
+            is_notification_pending: Cell::new(false),
+            notify_at_len: Cell::new(1),
+            is_apply_lagging: Cell::new(false),
             admission: RefCell::new(AdmissionState::Open),
         }
     }
@@ -112,12 +112,12 @@ impl ProposalQueue {
         message: Propose,
         now: impl FnOnce() -> Instant,
     ) -> (QueuedReply, bool) {
-        match self.admit(&message) {
+        match self.check_and_reserve(&message) {
             Ok(permit) => {
                 self.note_batch_start(now);
                 let queue = Rc::clone(self);
                 let reply = QueuedReply(Ok((queue, message, permit)));
-                // The proposal is queued right after this call, so it is already included in the length.
+                // Add 1 to the queue length, because the proposal is queued right after this call.
                 (reply, self.must_notify(self.len() + 1))
             }
             Err(error) => {
@@ -139,7 +139,7 @@ impl ProposalQueue {
                 Err(error.clone())
             };
             (
-                DeferredReply::now(messages.iter().map(refuse).collect()),
+                DeferredReply::ready(messages.iter().map(refuse).collect()),
                 false,
             )
         };
@@ -152,10 +152,10 @@ impl ProposalQueue {
         }
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(Vec::new);
-        let slots = slots(messages.len(), answer);
+        let slots = replies(messages.len(), answer);
         for (message, place) in messages.into_iter().zip(slots) {
-            match self.admit(&message) {
-                Ok(permit) => self.push(self.proposal(message, ReplyTo::Batch(place), permit)),
+            match self.check_and_reserve(&message) {
+                Ok(permit) => self.push(self.new_proposal(message, ReplyTo::Batch(place), permit)),
                 Err(error) => {
                     self.budget.record_refusal(&error);
                     place.fill(Err(error));
@@ -171,8 +171,8 @@ impl ProposalQueue {
         now: impl FnOnce() -> Instant,
     ) -> Queued<Result<SessionId, ProposeError>> {
         let timeout = message.timeout.unwrap_or(self.session_timeout);
-        let request = Request::Open {
-            timeout_ms: session_ms(timeout),
+        let request = Request::OpenSession {
+            timeout_ms: clamped_session_timeout_ms(timeout),
         };
         self.queue_request(request, ReplyTo::Open, now)
     }
@@ -206,41 +206,41 @@ impl ProposalQueue {
         to: impl FnOnce(Reply<Result<R, ProposeError>>) -> ReplyTo,
         now: impl FnOnce() -> Instant,
     ) -> Queued<Result<R, ProposeError>> {
-        let permit = match self.permit(request.encoded_len()) {
+        let permit = match self.reserve_permit(request.encoded_len()) {
             Ok(permit) => permit,
             Err(error) => return self.refuse(error),
         };
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(node_ended);
-        let waiter = self.waiter(self.since.get(), to(answer), None, permit);
+        let waiter = self.new_waiter(self.batch_started_at.get(), to(answer), None, permit);
         self.push(Proposal::new(request, waiter));
         (reply, self.must_notify(self.len()))
     }
 
     fn refuse<R>(&self, error: ProposeError) -> Queued<Result<R, ProposeError>> {
         self.budget.record_refusal(&error);
-        (DeferredReply::now(Err(error)), false)
+        (DeferredReply::ready(Err(error)), false)
     }
 
     /// Creates the proposal that opens the node's own session. The queue's limits do not apply to it.
     pub(crate) fn own_session_proposal(&self, to: ReplyTo, now: Instant) -> Option<Proposal> {
-        let request = Request::Open {
-            timeout_ms: session_ms(self.session_timeout),
+        let request = Request::OpenSession {
+            timeout_ms: clamped_session_timeout_ms(self.session_timeout),
         };
-        let permit = Budget::new(1, usize::MAX).take(0)?;
-        let waiter = self.waiter(now, to, None, permit);
+        let permit = Budget::new(1, usize::MAX).try_reserve(0)?;
+        let waiter = self.new_waiter(now, to, None, permit);
         Some(Proposal::new(request, waiter))
     }
 
     /// Checks a proposal, and reserves room for it.
-    fn admit(&self, message: &Propose) -> Result<Permit, ProposeError> {
+    fn check_and_reserve(&self, message: &Propose) -> Result<Permit, ProposeError> {
         let (len, max) = (message.command.len(), self.max_command_bytes);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
         match message.id_source {
             IdSource::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
-            _ => self.permit(len),
+            _ => self.reserve_permit(len),
         }
     }
 
@@ -248,37 +248,37 @@ impl ProposalQueue {
         match &*self.admission.borrow() {
             AdmissionState::ShuttingDown => Err(ProposeError::ShuttingDown),
             AdmissionState::Failed(failure) => Err(ProposeError::Failed(failure.clone())),
-            AdmissionState::Open if self.lagging.get() => Err(ProposeError::Busy),
+            AdmissionState::Open if self.is_apply_lagging.get() => Err(ProposeError::Busy),
             AdmissionState::Open => Ok(()),
         }
     }
 
-    fn permit(&self, bytes: usize) -> Result<Permit, ProposeError> {
+    fn reserve_permit(&self, bytes: usize) -> Result<Permit, ProposeError> {
         self.check_accepting()?;
-        self.budget.take(bytes).ok_or(ProposeError::Busy)
+        self.budget.try_reserve(bytes).ok_or(ProposeError::Busy)
     }
 
     /// Reads the clock for the first proposal of a batch. Later proposals in the batch reuse that time.
     fn note_batch_start(&self, now: impl FnOnce() -> Instant) {
         if self.queued.borrow().is_empty() {
-            self.since.set(now());
+            self.batch_started_at.set(now());
         }
     }
 
-    fn waiter(
+    fn new_waiter(
         &self,
         since: Instant,
         to: ReplyTo,
         timeout: Option<Duration>,
         permit: Permit,
     ) -> Waiter {
-        let deadline = since + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT);
+        let deadline = since + timeout.unwrap_or(self.default_timeout).min(MAX_TIMEOUT);
         let mut waiter = Waiter::new(to, since, deadline, permit);
         waiter.timeout_starts_after_formation = timeout.is_none();
         waiter
     }
 
-    fn proposal(&self, message: Propose, to: ReplyTo, permit: Permit) -> Proposal {
+    fn new_proposal(&self, message: Propose, to: ReplyTo, permit: Permit) -> Proposal {
         let Propose {
             command,
             nested_encoding,
@@ -291,38 +291,40 @@ impl ProposalQueue {
                 lowest_pending: done_below,
                 command,
             },
-            IdSource::Node | IdSource::Nothing => Request::Plain { command },
+            IdSource::OwnSession | IdSource::NoId => Request::Plain { command },
         };
-        let mut proposal =
-            Proposal::new(request, self.waiter(self.since.get(), to, timeout, permit));
+        let mut proposal = Proposal::new(
+            request,
+            self.new_waiter(self.batch_started_at.get(), to, timeout, permit),
+        );
         (proposal.needs_id, proposal.nested_encoding) =
-            (id_source == IdSource::Node, nested_encoding);
+            (id_source == IdSource::OwnSession, nested_encoding);
         proposal
     }
 
     fn push(&self, proposal: Proposal) {
         let mut queued = self.queued.borrow_mut();
         if queued.capacity() == 0 {
-            queued.reserve(self.last_len.get().max(4));
+            queued.reserve(self.last_batch_len.get().max(4));
         }
         queued.push(proposal);
     }
 
     /// Whether the node must be notified at this queue length. Returns true only once for each notification.
     fn must_notify(&self, queued_len: usize) -> bool {
-        queued_len >= self.notify_at.get() && !self.is_notified.replace(true)
+        queued_len >= self.notify_at_len.get() && !self.is_notification_pending.replace(true)
     }
 
     /// Delays notifying the node until the queue holds `count` proposals. The setting lasts until a batch is taken.
-    pub(crate) fn notify_at(&self, count: usize) {
-        self.notify_at.set(count);
+    pub(crate) fn notify_at_len(&self, count: usize) {
+        self.notify_at_len.set(count);
     }
 
     pub(crate) fn len(&self) -> usize {
         self.queued.borrow().len()
     }
 
-    /// Accepts proposals again, after [`shut`](Self::shut).
+    /// Accepts proposals again, after [`close`](Self::close).
     pub(crate) fn reopen(&self) {
         let mut admission = self.admission.borrow_mut();
         if matches!(*admission, AdmissionState::ShuttingDown) {
@@ -331,16 +333,16 @@ impl ProposalQueue {
     }
 
     /// Records that the node has received the pending notification, so that another one can be sent.
-    pub(crate) fn notification_received(&self) {
-        self.is_notified.set(false);
+    pub(crate) fn on_notification_received(&self) {
+        self.is_notification_pending.set(false);
     }
 
     /// Removes and returns all queued proposals.
-    pub(crate) fn take(&self) -> Vec<Proposal> {
-        self.notify_at.set(1);
+    pub(crate) fn take_all(&self) -> Vec<Proposal> {
+        self.notify_at_len.set(1);
         let queued = self.queued.take();
         if !queued.is_empty() {
-            self.last_len.set(queued.len());
+            self.last_batch_len.set(queued.len());
         }
         queued
     }
@@ -357,7 +359,7 @@ impl ProposalQueue {
 
     /// Sets whether too many committed entries wait to be applied. If so, proposals are refused.
     pub(crate) fn set_lagging(&self, lagging: bool) {
-        self.lagging.set(lagging);
+        self.is_apply_lagging.set(lagging);
     }
 
     /// Whether proposals are accepted, which is the case unless the node is shutting down or has failed.
@@ -366,7 +368,7 @@ impl ProposalQueue {
     }
 
     /// Refuses proposals from now on, because the node is being shut down.
-    pub(crate) fn shut(&self) {
+    pub(crate) fn close(&self) {
         let mut admission = self.admission.borrow_mut();
         if matches!(*admission, AdmissionState::Open) {
             *admission = AdmissionState::ShuttingDown;
@@ -390,7 +392,7 @@ impl ProposalQueue {
     }
 }
 
-fn session_ms(timeout: Duration) -> u64 {
+fn clamped_session_timeout_ms(timeout: Duration) -> u64 {
     let timeout = timeout.clamp(MIN_SESSION_TIMEOUT, MAX_SESSION_TIMEOUT);
     u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
 }

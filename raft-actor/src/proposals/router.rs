@@ -28,9 +28,9 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Request;
 use crate::proposals::own_session::OwnSession;
-use crate::proposals::rhythm::BatchPacer;
+use crate::proposals::pacing::BatchPacer;
 use crate::proposals::{Budget, PeerReply, Proposal, ReplyTo};
-use crate::view::{Lifecycle, NotSent};
+use crate::view::{Lifecycle, SendFailure};
 use crate::{ProposeError, UnknownCause};
 
 /// The maximum number of proposals or answers in one frame.
@@ -54,22 +54,22 @@ pub(crate) struct ProposalRouter {
     /// For each peer, the budget for the proposals that it has forwarded to this node.
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for each peer's budget: the number of proposals, and their total size in bytes.
-    peer_budget: (usize, usize),
-    answers: AnswerSender,
-    /// Proposals that peers have forwarded in this turn.
+    peer_budget_limits: (usize, usize),
+    answer_sender: AnswerSender,
+    /// The proposals that peers have forwarded during the current event.
     pub(super) from_peers: Vec<Proposal>,
     /// Proposals that are waiting for an id from the node's session, or for the library version to become known.
-    without_id: VecDeque<Proposal>,
+    awaiting_id: VecDeque<Proposal>,
     /// Proposals that are waiting for a leader to be known, or for the leader to accept more proposals.
     waiting: VecDeque<Proposal>,
     /// Forwarded proposals, by their request numbers.
-    forwarded: HashMap<u64, InFlight>,
+    forwarded: HashMap<u64, ForwardedProposal>,
     forwarded_bytes: usize,
     /// A node that is currently refusing proposals, and the time at which to try it again. This can be the local node,
     /// during a leadership transfer.
     backoff: Option<(NodeId, Instant)>,
     last_request: u64,
-    pub(crate) rhythm: BatchPacer,
+    pub(crate) pacer: BatchPacer,
     /// Whether the timer that releases held-back proposals is running
     /// ([`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer)).
     pub(crate) is_hold_timer_set: bool,
@@ -78,7 +78,7 @@ pub(crate) struct ProposalRouter {
 }
 
 /// A forwarded proposal that `leader` has not answered yet.
-struct InFlight {
+struct ForwardedProposal {
     leader: NodeId,
     proposal: Proposal,
 }
@@ -89,21 +89,21 @@ impl ProposalRouter {
     pub(crate) fn new(config: &crate::Config, starts: u64) -> Self {
         Self {
             max_command_bytes: config.max_command_bytes,
-            answers: AnswerSender::default(),
+            answer_sender: AnswerSender::default(),
             own_session: OwnSession::new(config.session_timeout),
-            peer_budget: (
+            peer_budget_limits: (
                 config.max_pending_proposals,
                 config.max_pending_proposal_bytes,
             ),
             peer_budgets: BTreeMap::new(),
             from_peers: Vec::new(),
-            without_id: VecDeque::new(),
+            awaiting_id: VecDeque::new(),
             waiting: VecDeque::new(),
             forwarded: HashMap::new(),
             forwarded_bytes: 0,
             backoff: None,
             last_request: starts << REQUEST_COUNTER_BITS,
-            rhythm: BatchPacer::new(),
+            pacer: BatchPacer::new(),
             is_hold_timer_set: false,
             next_deadline: None,
         }
@@ -111,7 +111,7 @@ impl ProposalRouter {
 
     /// Creates the budget for the proposals that `peer` forwards.
     pub(crate) fn add_peer(&mut self, peer: NodeId) {
-        let (count, bytes) = self.peer_budget;
+        let (count, bytes) = self.peer_budget_limits;
         let budget = || Budget::new(count, bytes);
         self.peer_budgets.entry(peer).or_insert_with(budget);
     }
@@ -133,10 +133,11 @@ impl ProposalRouter {
     /// Keeps a proposal until the node has a session.
     fn wait_for_id(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
-        self.without_id.push_back(proposal);
+        self.awaiting_id.push_back(proposal);
     }
 
-    /// Assigns ids to the proposals that need them, oldest first. Those that cannot get one wait for a new session.
+    /// Assigns ids to the proposals that need them, oldest first. Proposals that cannot get an id wait for a new
+    /// session.
     ///
     /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
     /// waits, and so do all commands queued behind it.
@@ -146,7 +147,7 @@ impl ProposalRouter {
         library: Option<u32>,
         now: Instant,
     ) {
-        move_to_front(&mut self.without_id, gathered);
+        move_to_front(&mut self.awaiting_id, gathered);
         if let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) {
             match library {
                 Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
@@ -158,7 +159,7 @@ impl ProposalRouter {
         if count == 0 {
             return;
         }
-        if !self.own_session.has_room(now) {
+        if !self.own_session.cluster_has_room(now) {
             // The cluster has no room for a session, so the proposals get no ids and are sent only once.
             for proposal in gathered {
                 proposal.needs_id = false;
@@ -181,41 +182,41 @@ impl ProposalRouter {
                 };
             }
             proposal.needs_id = false;
-            proposal.ticket = Some(named.ticket);
+            proposal.ticket = Some(named.tracker);
         }
         if is_any_left {
-            let mut remaining = std::mem::take(&mut self.without_id);
+            let mut remaining = std::mem::take(&mut self.awaiting_id);
             for proposal in gathered.extract_if(.., |proposal| proposal.needs_id) {
                 self.wait_for_id(proposal);
             }
-            self.without_id.append(&mut remaining);
+            self.awaiting_id.append(&mut remaining);
         }
     }
 
     /// Marks the node's session as opening if proposals need one. Returns true if the caller must now open the session.
     pub(crate) fn begin_opening_session(&mut self) -> bool {
-        !self.without_id.is_empty() && self.own_session.begin_opening()
+        !self.awaiting_id.is_empty() && self.own_session.begin_opening()
     }
 
     /// Builds the next frame to forward to the leader. Also returns how many waiting proposals the frame contains.
-    pub(crate) fn next_forward(&mut self) -> (usize, Frame) {
+    pub(crate) fn next_forward_frame(&mut self) -> (usize, Frame) {
         let mut bytes = 0;
         let fits = |proposal: &&Proposal| {
             let before = bytes;
-            bytes += proposal.bytes();
+            bytes += proposal.encoded_len();
             before < MAX_FRAME_BYTES
         };
         let fitting = self.waiting.iter().take(MAX_FRAME_ITEMS).take_while(fits);
         let count = fitting.count();
-        let data = encode(self.waiting.range_mut(..count), 0);
+        let data = encode_proposals(self.waiting.range_mut(..count), 0);
         let name = |(data, request)| Forwarded { request, data };
         let named = data.into_iter().zip(self.last_request + 1..).map(name);
         (count, Frame::Forward(named.collect()))
     }
 
-    /// The number of proposals that the next flush takes from the router.
+    /// The number of proposals in the router that are ready to be appended or forwarded.
     pub(crate) fn len(&self) -> usize {
-        self.from_peers.len() + self.waiting.len() + self.without_id.len()
+        self.from_peers.len() + self.waiting.len() + self.awaiting_id.len()
     }
 
     pub(crate) fn has_work(&self) -> bool {
@@ -247,10 +248,10 @@ impl ProposalRouter {
                 break;
             };
             self.last_request += 1;
-            self.forwarded_bytes += proposal.bytes();
-            proposal.copies += 1;
+            self.forwarded_bytes += proposal.encoded_len();
+            proposal.copy_count += 1;
             self.track_deadline(proposal.waiter.deadline);
-            let in_flight = InFlight { leader, proposal };
+            let in_flight = ForwardedProposal { leader, proposal };
             self.forwarded.insert(self.last_request, in_flight);
         }
     }
@@ -264,12 +265,12 @@ impl ProposalRouter {
             return None;
         }
         let proposal = in_flight.remove().proposal;
-        self.forwarded_bytes -= proposal.bytes();
+        self.forwarded_bytes -= proposal.encoded_len();
         Some(proposal)
     }
 
     /// Removes all forwarded proposals that meet `condition`, oldest first.
-    fn take_forwarded(&mut self, condition: impl Fn(&InFlight) -> bool) -> Vec<Proposal> {
+    fn take_forwarded(&mut self, condition: impl Fn(&ForwardedProposal) -> bool) -> Vec<Proposal> {
         let met = self
             .forwarded
             .extract_if(|_, in_flight| condition(in_flight));
@@ -278,12 +279,12 @@ impl ProposalRouter {
             .collect();
         met.sort_unstable_by_key(|(request, _)| *request);
         let proposals: Vec<Proposal> = met.into_iter().map(|(_, proposal)| proposal).collect();
-        self.forwarded_bytes -= proposals.iter().map(Proposal::bytes).sum::<usize>();
+        self.forwarded_bytes -= proposals.iter().map(Proposal::encoded_len).sum::<usize>();
         proposals
     }
 
     /// Handles a change of leader. Proposals that were forwarded to another node are sent again, if that is safe.
-    pub(crate) fn leader_changed(&mut self, leader: Option<NodeId>) {
+    pub(crate) fn on_leader_changed(&mut self, leader: Option<NodeId>) {
         self.backoff = None;
         let Some(leader) = leader else { return };
         self.resend_forwarded(|to| to != leader);
@@ -291,7 +292,7 @@ impl ProposalRouter {
 
     /// Requeues the proposals that were forwarded to a node for which `to` returns true, if resending them is safe.
     pub(crate) fn resend_forwarded(&mut self, to: impl Fn(NodeId) -> bool) {
-        let again = |sent: &InFlight| to(sent.leader) && sent.proposal.may_be_sent_again();
+        let again = |sent: &ForwardedProposal| to(sent.leader) && sent.proposal.may_be_sent_again();
         for proposal in self.take_forwarded(again).into_iter().rev() {
             self.waiting.push_front(proposal);
         }
@@ -299,18 +300,18 @@ impl ProposalRouter {
 
     /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
-        let waiting = self.waiting.iter_mut().chain(&mut self.without_id);
+        let waiting = self.waiting.iter_mut().chain(&mut self.awaiting_id);
         for proposal in waiting.filter(|proposal| proposal.waiter.timeout_starts_after_formation) {
             let waiter = &mut proposal.waiter;
-            let timeout = waiter.deadline.saturating_duration_since(waiter.since);
-            (waiter.since, waiter.deadline) = (now, now + timeout);
+            let timeout = waiter.deadline.saturating_duration_since(waiter.start);
+            (waiter.start, waiter.deadline) = (now, now + timeout);
         }
-        // The next call to `expire` computes the actual next deadline.
+        // This value is only a lower bound. The next call to `fail_expired` computes the actual next deadline.
         self.next_deadline = Some(now);
     }
 
     /// Fails the proposals whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Instant, is_forming: bool) {
+    pub(crate) fn fail_expired(&mut self, now: Instant, is_forming: bool) {
         if self.next_deadline.is_none_or(|due| now < due) {
             return;
         }
@@ -321,43 +322,43 @@ impl ProposalRouter {
             let waiter = &proposal.waiter;
             waiter.deadline <= now && !(is_forming && waiter.timeout_starts_after_formation)
         };
-        for queue in [&mut self.waiting, &mut self.without_id] {
+        for queue in [&mut self.waiting, &mut self.awaiting_id] {
             let (out, left): (Vec<_>, Vec<_>) = std::mem::take(queue).into_iter().partition(late);
             *queue = left.into();
             for proposal in out {
-                let waited = now.saturating_duration_since(proposal.waiter.since);
+                let waited = now.saturating_duration_since(proposal.waiter.start);
                 let error = ProposeError::NoLeader { waited };
                 proposal.refuse(error, UnknownCause::TimedOut, now);
             }
         }
-        let waiting = self.waiting.iter().chain(&self.without_id);
+        let waiting = self.waiting.iter().chain(&self.awaiting_id);
         let all = waiting.chain(self.forwarded.values().map(|sent| &sent.proposal));
         self.next_deadline = all.map(|proposal| proposal.waiter.deadline).min();
     }
 
     /// Used at shutdown: proposals that are waiting for the node's session are sent once, without an id.
     pub(crate) fn stop_waiting_for_ids(&mut self) {
-        for proposal in &mut self.without_id {
+        for proposal in &mut self.awaiting_id {
             proposal.needs_id = false;
         }
     }
 
     /// Refuses the proposals that were not sent, because the node is shutting down.
     pub(crate) fn refuse_waiting(&mut self, now: Instant) {
-        self.end_waiting(&ProposeError::ShuttingDown, now);
+        self.fail_waiting(&ProposeError::ShuttingDown, now);
     }
 
-    fn end_waiting(&mut self, error: &ProposeError, now: Instant) {
-        for proposal in self.waiting.drain(..).chain(self.without_id.drain(..)) {
+    fn fail_waiting(&mut self, error: &ProposeError, now: Instant) {
+        for proposal in self.waiting.drain(..).chain(self.awaiting_id.drain(..)) {
             proposal.refuse(error.clone(), UnknownCause::NodeEnded, now);
         }
     }
 
     /// Answers all proposals. Forwarded proposals get an unknown outcome, and the others fail with `error`.
-    pub(crate) fn end(&mut self, error: &ProposeError, now: Instant) {
+    pub(crate) fn fail_all(&mut self, error: &ProposeError, now: Instant) {
         // Peers receive no answer, because their connections to this node are about to close.
         self.from_peers.clear();
-        self.end_waiting(error, now);
+        self.fail_waiting(error, now);
         for proposal in self.take_forwarded(|_| true) {
             proposal.answer_unknown(UnknownCause::NodeEnded, now);
         }
@@ -372,14 +373,14 @@ fn move_to_front(older: &mut VecDeque<Proposal>, batch: &mut Vec<Proposal>) {
 }
 
 /// Encodes `proposals` into a single shared allocation.
-fn encode<'p>(
+fn encode_proposals<'p>(
     proposals: impl ExactSizeIterator<Item = &'p mut Proposal>,
     time_ms: u64,
 ) -> Vec<Bytes> {
     let count = proposals.len();
     let mut proposals = proposals.peekable();
     // Proposals usually have the same size as the first one. If this estimate is too low, the buffer grows.
-    let bytes = proposals.peek().map_or(0, |first| first.bytes()) * count;
+    let bytes = proposals.peek().map_or(0, |first| first.encoded_len()) * count;
     let mut envelopes = Vec::with_capacity(bytes);
     let mut ends = Vec::with_capacity(count);
     for proposal in proposals {

@@ -1,5 +1,5 @@
-//! Keeps the leadership on a node that [can serve](crate::serving), and exchanges the reports that say which nodes can
-//! serve.
+//! Keeps the leadership on a node that [can serve](crate::serving) requests, which means that it applies committed
+//! entries in time. Also exchanges the status reports from which nodes learn which peers can serve.
 //!
 //! Invariants:
 //! - A leader that cannot serve transfers the leadership only to a voter that has been ahead of it for a while. So a
@@ -19,56 +19,58 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Versions;
 use crate::membership::requests::Op;
-use crate::serving::{REPORT_INTERVAL, Report};
+use crate::serving::{REPORT_INTERVAL, StatusReport};
 use crate::view::Lifecycle;
 
-/// After this many maximum election timeouts without a leader, any leader is better than none.
+/// After this many maximum election timeouts without a leader, a voter stops ignoring the pre-votes of lagging nodes,
+/// because any leader is better than none.
 const MAX_IGNORED_ELECTIONS: u32 = 4;
 /// The request number for requests that need no answer. No other request uses this number.
-const NO_ANSWER: u64 = 0;
+const NO_ANSWER_REQUEST_NUMBER: u64 = 0;
 
-/// The timestamps that decide when to send reports and when to transfer the leadership.
-pub(crate) struct Handover {
-    /// The last report to the peers, and when it was sent.
-    sent: (Report, Instant),
+/// The timestamps that decide when this node sends status reports to its peers, and when it transfers the leadership.
+pub(crate) struct HandoverState {
+    /// The last status report that was sent to the peers, and when it was sent.
+    last_report: (StatusReport, Instant),
     /// When this node last knew a leader.
-    leader_seen: Instant,
-    /// When this leader became unable to serve, and whether that has been logged.
-    stuck: Option<(Instant, bool)>,
-    /// When another voter first became able to take over.
-    overtaken_since: Option<Instant>,
+    leader_seen_at: Instant,
+    /// When this leader became unable to serve requests, and whether that has been logged.
+    stalled_since: Option<(Instant, bool)>,
+    /// When another voter first became able to take over from this leader, which cannot serve requests.
+    successor_ready_since: Option<Instant>,
 }
 
-impl Handover {
+impl HandoverState {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            sent: (Report::default(), now),
-            leader_seen: now,
-            stuck: None,
-            overtaken_since: None,
+            last_report: (StatusReport::default(), now),
+            leader_seen_at: now,
+            stalled_since: None,
+            successor_ready_since: None,
         }
     }
 }
 
 impl<P: Ports> Group<P> {
-    /// Sends reports that are due, and moves the leadership if the leader cannot serve. Called on every tick.
-    pub(crate) fn check_serving(&mut self) {
+    /// Sends status reports to the peers when necessary, and transfers the leadership if this leader cannot serve
+    /// requests. Called on every tick.
+    pub(crate) fn report_and_check_leader(&mut self) {
         let now = self.view.now.instant;
         self.view.serving.progress = self.ports.applied();
-        self.view.update_due();
+        self.view.update_required_index();
         if self.view.leader().is_some() {
-            self.handover.leader_seen = now;
+            self.leader_handover.leader_seen_at = now;
         }
-        let (report, (last, at)) = (self.report(), self.handover.sent);
+        let (report, (last, at)) = (self.build_report(), self.leader_handover.last_report);
         let has_changed = (report.serves, report.library) != (last.serves, last.library);
         if has_changed || now >= at + REPORT_INTERVAL {
-            self.handover.sent = (report, now);
+            self.leader_handover.last_report = (report, now);
             for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
-                self.report_to(id);
+                self.send_report(id);
             }
-            self.replace_old_leader();
+            self.replace_outdated_leader();
         }
-        self.hand_over_if_stuck();
+        self.transfer_leadership_if_stalled();
         let peers = self.view.peers.keys().copied();
         let unreliable = peers.filter(|id| !self.view.is_reliable(*id)).collect();
         if let Lifecycle::Running(raft) = &mut self.view.life {
@@ -76,59 +78,60 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn report(&self) -> Report {
+    fn build_report(&self) -> StatusReport {
         let view = &self.view;
-        Report {
+        StatusReport {
             serves: view.can_serve(view.id),
-            leads: view.leading().is_some(),
+            leads: view.as_leader().is_some(),
             applied: view.serving.progress.index,
             due: view.serving.own_due,
             time: view.log_clock.read(view.now.instant),
-            library: self.library_of_new_entries().filter(|_| view.leads()),
+            library: self.encoding_version().filter(|_| view.leads()),
         }
     }
 
-    /// Sends this node's report to a peer. Learners do not need reports from other learners.
-    pub(crate) fn report_to(&mut self, id: NodeId) {
+    /// Sends this node's status report to a peer. Learners do not need reports from other learners.
+    pub(crate) fn send_report(&mut self, id: NodeId) {
         let Some(raft) = self.view.raft() else { return };
         let learns = |id| raft.configuration().learners.contains(id);
         let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
         if understands && !(learns(&id) && learns(&self.view.id)) {
-            self.send_without_answer(id, self.report().encode());
+            self.send_without_answer(id, self.build_report().encode());
         }
     }
 
     fn send_without_answer(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
-        let request = NO_ANSWER;
+        let request = NO_ANSWER_REQUEST_NUMBER;
         self.send_encoded(to, |data| Frame::Manage { request, data }, data);
     }
 
-    pub(crate) fn handle_report(&mut self, from: NodeId, report: Report) {
+    pub(crate) fn handle_report(&mut self, from: NodeId, report: StatusReport) {
         let view = &mut self.view;
         view.record_report(from, report);
         let is_member = view.peers.get(&from).is_some_and(|p| !p.is_provisional);
-        // Followers do not correct each other's log clocks while they have a leader, or the fastest clock would win.
+        // While there is a leader, followers do not adjust their log clocks to each other, because all would then
+        // follow the fastest clock.
         let is_leader = view.leader() == Some(from);
         if is_leader || view.leader().is_none() && is_member {
             // The leader may have restarted without this node knowing yet, and a restart sets its log clock back.
             let exact = is_leader && report.leads;
-            view.log_clock.correct(report.time, exact, view.now.instant);
+            view.log_clock.adjust(report.time, exact, view.now.instant);
         }
     }
 
-    fn hand_over_if_stuck(&mut self) {
-        let (view, state) = (&self.view, &mut self.handover);
+    fn transfer_leadership_if_stalled(&mut self) {
+        let (view, state) = (&self.view, &mut self.leader_handover);
         let (now, progress) = (view.now.instant, view.serving.progress);
         let is_stuck = view.leads() && !view.can_serve(view.id);
         let Some(raft) = view.raft().filter(|_| is_stuck) else {
-            (state.stuck, state.overtaken_since) = (None, None);
+            (state.stalled_since, state.successor_ready_since) = (None, None);
             return;
         };
         let (wait, index) = (view.max_lag() / 2, progress.index.next());
-        let (since, is_logged) = state.stuck.get_or_insert((now, false));
+        let (since, is_logged) = state.stalled_since.get_or_insert((now, false));
         if now >= *since + wait && !std::mem::replace(is_logged, true) {
             tracing::warn!(
-                unapplied = view.unapplied_by(view.id),
+                unapplied = view.unapplied_count(view.id),
                 "this leader cannot serve: it has not applied entry {index} in time. Its state machine is slow, blocked or \
                  too old. A voter that applies this entry first will take over"
             );
@@ -138,17 +141,17 @@ impl<P: Ports> Group<P> {
                 Some(report) => report.applied >= index,
                 None => {
                     let theirs = Versions::of(peer.abilities);
-                    progress.waits_for_program && !progress.supported.supports(theirs)
+                    progress.is_waiting_for_upgrade && !progress.supported.supports(theirs)
                 }
             })
         };
-        let Some(to) = view.successor(raft, is_ahead) else {
-            state.overtaken_since = None;
+        let Some(to) = view.best_successor(raft, is_ahead) else {
+            state.successor_ready_since = None;
             return;
         };
-        let since = *state.overtaken_since.get_or_insert(now);
-        if progress.waits_for_program || now >= since + wait {
-            state.overtaken_since = None;
+        let since = *state.successor_ready_since.get_or_insert(now);
+        if progress.is_waiting_for_upgrade || now >= since + wait {
+            state.successor_ready_since = None;
             if self
                 .step(Input::TransferLeadership { to: Some(to) })
                 .is_none()
@@ -158,16 +161,16 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether this node is eligible to lead, and could serve if it did.
+    /// Whether this node is a voter, and would be able to serve requests as the leader.
     fn would_serve_as_leader(&self) -> bool {
         let id = self.view.id;
         matches!(&self.view.life, Lifecycle::Running(raft) if raft.configuration().voters.contains(&id))
             && self.view.can_serve(id)
     }
 
-    /// Requests the leadership from a leader that runs a release too old for the cluster. A release that sends no
+    /// Requests the leadership from a leader whose release is too old for the cluster. A release that sends no status
     /// reports does not transfer the leadership on its own.
-    fn replace_old_leader(&mut self) {
+    fn replace_outdated_leader(&mut self) {
         if let Some(leader) = self.view.leader()
             && let Some(peer) = self.view.peers.get(&leader)
             && peer.connected
@@ -175,13 +178,13 @@ impl<P: Ports> Group<P> {
             && !self.view.can_serve(leader)
             && self.would_serve_as_leader()
         {
-            let to = Some(self.view.id);
-            self.send_without_answer(leader, Op::Transfer { to }.encode());
+            let target = Some(self.view.id);
+            self.send_without_answer(leader, Op::Transfer { target }.encode());
         }
     }
 
-    /// Whether to ignore a pre-vote, because its sender cannot serve and a node that can serve is able to win. That
-    /// node is either this one, or a member of a majority that does not need the sender's vote.
+    /// Whether to ignore a pre-vote, because its sender cannot serve requests and a node that can serve them is able to
+    /// win the election. That node is either this one, or a member of a majority that does not need the sender's vote.
     pub(crate) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
         let view = &self.view;
         let Some(raft) = view.raft() else {
@@ -195,7 +198,7 @@ impl<P: Ports> Group<P> {
             && raft.configuration().votes(from)
             && !view.can_serve(from)
             && self.would_serve_as_leader()
-            && view.now.instant < self.handover.leader_seen + limit
+            && view.now.instant < self.leader_handover.leader_seen_at + limit
             && (raft.last() >= vote.last || able.count() >= majority(voters.len()))
     }
 }

@@ -2,7 +2,7 @@
 //! its software supports the versions that the cluster uses.
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
-//! each other a [`Report`], from which a follower learns what is committed even if it lacks the entries.
+//! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
 //! [`handover`] acts on the result.
 //!
 //! Invariants:
@@ -25,31 +25,34 @@ use crate::ledger::{ApplyProgress, Versions};
 use crate::view::log_clock::LogTime;
 use crate::view::{GroupView, Peer};
 
-/// How often a node reports to its peers.
+/// How often a node sends a status report to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
-/// The first two bytes of a report: a version and a kind, as in the requests that use the same frame type.
+/// The first two bytes of an encoded status report: a version and a kind, as in the requests that use the same frame
+/// type.
 const REPORT_TAG: [u8; 2] = [1, 6];
-/// Each failure doubles the time that a node must serve before its priority counts again, at most this many times.
-const MAX_DOUBLINGS: u32 = 5;
-/// When a node has been reliable for this long, its earlier failures no longer count.
+/// After an interruption, a node must serve requests for some time before its leadership priority counts again. Each
+/// failure as the leader doubles that time, at most this many times.
+const MAX_BACKOFF_DOUBLINGS: u32 = 5;
+/// After a node has served requests without interruption for this long, its earlier failures as the leader no longer
+/// count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
-/// What a node tells its peers about itself. Later versions can append bytes to the encoding.
+/// The status that a node periodically sends to its peers. Later versions can append bytes to the encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct StatusReport {
     pub(crate) serves: bool,
     pub(crate) leads: bool,
     pub(crate) applied: LogIndex,
     /// Every node should have applied the log up to this index, according to the sender's commit index.
     pub(crate) due: LogIndex,
     pub(crate) time: LogTime,
-    /// The library version of new entries, if the sender leads and knows it.
+    /// The library version that applies to new log entries, if the sender is the leader and knows that version.
     pub(crate) library: Option<u32>,
 }
 
-impl Report {
+impl StatusReport {
     pub(crate) fn encode(&self) -> Result<Bytes, crate::CodecError> {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
@@ -62,13 +65,14 @@ impl Report {
     }
 }
 
-/// A peer's latest report, and the reliability history from its earlier reports.
+/// A peer's latest status report, and the reliability history from its earlier reports.
 pub(crate) struct PeerReportState {
-    pub(crate) report: Report,
-    at: Instant,
-    /// The time from which the peer counts as reliable, if it keeps serving until then. `None` until it first serves.
+    pub(crate) report: StatusReport,
+    received: Instant,
+    /// The time from which the peer counts as reliable, if it remains able to serve requests until then. `None` until
+    /// it first reports that it can serve them.
     reliable_from: Option<Instant>,
-    /// How many times the peer stopped serving while it was the leader.
+    /// How many times the peer became unable to serve requests while it was the leader.
     failures: u32,
 }
 
@@ -78,7 +82,8 @@ pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
     /// The last entry that was in the log when this process started and has not been truncated since.
     last_at_start: LogIndex,
-    /// The commit indexes that are not due yet, with the time at which this node learned each.
+    /// The commit indexes that are too recent to be required to be applied, each with the time at which this node
+    /// learned it.
     commits: VecDeque<(Instant, LogIndex)>,
     /// The index that should be applied by now, according to this node's commit index.
     pub(crate) own_due: LogIndex,
@@ -102,32 +107,33 @@ impl Serving {
 }
 
 impl<L> Peer<L> {
-    /// Whether the peer's release sends and understands reports.
+    /// Whether the peer's release sends and understands status reports.
     pub(crate) fn reports(&self) -> bool {
         self.abilities.has(Abilities::PROGRESS_REPORTS)
     }
 
-    /// The peer's latest report, or `None` if the peer now runs a release that sends no reports.
-    pub(crate) fn report(&self) -> Option<&Report> {
+    /// The peer's latest status report, or `None` if the peer now runs a release that sends no reports.
+    pub(crate) fn report(&self) -> Option<&StatusReport> {
         let reported = self.reported.as_ref().filter(|_| self.reports());
         reported.map(|reported| &reported.report)
     }
 }
 
 impl<L> GroupView<L> {
-    /// How long after its commit an entry must be applied.
+    /// The longest time that may pass between the commit of an entry and its application, if the node is to count as
+    /// ready.
     pub(crate) fn max_lag(&self) -> Duration {
         DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
     }
 
-    /// The longest gap between reports that does not count as an interruption. A leader that is silent for longer would
-    /// be replaced.
+    /// The longest gap between a peer's status reports that does not count as an interruption. A leader that is silent
+    /// for longer would be replaced.
     fn max_report_gap(&self) -> Duration {
         (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
     }
 
-    /// Updates which entries are due.
-    pub(crate) fn update_due(&mut self) {
+    /// Updates the log index up to which entries should have been applied by now.
+    pub(crate) fn update_required_index(&mut self) {
         let (now, max_lag) = (self.now.instant, self.max_lag());
         let Some(raft) = self.life.raft() else { return };
         let (serving, commit) = (&mut self.serving, raft.commit());
@@ -148,34 +154,34 @@ impl<L> GroupView<L> {
         serving.due = reported.fold(serving.own_due, Ord::max);
     }
 
-    pub(crate) fn record_report(&mut self, from: NodeId, report: Report) {
+    pub(crate) fn record_report(&mut self, from: NodeId, report: StatusReport) {
         let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.max_lag());
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
         let last = peer.reported.get_or_insert(PeerReportState {
             report,
-            at: now,
+            received: now,
             reliable_from: None,
             failures: 0,
         });
         match last.reliable_from {
             None => last.reliable_from = report.serves.then_some(now),
-            Some(from) if !report.serves || now > last.at + max_gap => {
-                if last.at > from + FAILURE_EXPIRY {
+            Some(from) if !report.serves || now > last.received + max_gap => {
+                if last.received > from + FAILURE_EXPIRY {
                     last.failures = 0;
                 }
                 last.failures += u32::from(last.report.leads && last.report.serves);
-                let doublings = last.failures.saturating_sub(1).min(MAX_DOUBLINGS);
+                let doublings = last.failures.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
                 last.reliable_from = Some(now + wait * (1 << doublings));
             }
             Some(_) => {}
         }
-        (last.report, last.at) = (report, now);
-        self.update_due();
+        (last.report, last.received) = (report, now);
+        self.update_required_index();
     }
 
-    /// Whether this node or a peer can serve.
+    /// Whether node `id` can serve requests: it applies committed entries in time, and supports the cluster's versions.
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
         let Serving { progress, due, .. } = &self.serving;
         let Some(raft) = self.raft() else {
@@ -187,24 +193,25 @@ impl<L> GroupView<L> {
                 None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
             });
         }
-        // Heartbeats have a connection of their own, and do not tell a follower about entries that it lacks.
+        // A follower also needs a recent status report from the leader. Heartbeats are not enough: they use a separate
+        // connection, and do not reveal entries that the follower lacks.
         let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
         let is_informed = leader.filter(|peer| peer.reports()).is_none_or(|peer| {
-            let at = peer.reported.as_ref().map(|reported| reported.at);
+            let at = peer.reported.as_ref().map(|reported| reported.received);
             at.is_some_and(|at| self.now.instant < at + self.max_lag())
         });
         let required = self.serving.last_at_start.max(*due);
-        is_informed && !progress.waits_for_program && progress.index >= required
+        is_informed && !progress.is_waiting_for_upgrade && progress.index >= required
     }
 
     /// Whether a peer has sent a report very recently, which shows that its process is not paused.
     pub(crate) fn has_reported(&self, id: NodeId) -> bool {
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         let reported = peer.and_then(|peer| peer.reported.as_ref());
-        reported.is_some_and(|last| self.now.instant <= last.at + self.max_report_gap())
+        reported.is_some_and(|last| self.now.instant <= last.received + self.max_report_gap())
     }
 
-    /// Whether a peer can serve, and has not been interrupted recently.
+    /// Whether a peer can serve requests, and has been able to do so without a recent interruption.
     pub(crate) fn is_reliable(&self, id: NodeId) -> bool {
         let now = self.now.instant;
         let peer = self.peers.get(&id).filter(|peer| peer.reports());
@@ -214,7 +221,7 @@ impl<L> GroupView<L> {
     }
 
     /// How many committed entries this node or a peer has not applied, as far as is known.
-    pub(crate) fn unapplied_by(&self, id: NodeId) -> u64 {
+    pub(crate) fn unapplied_count(&self, id: NodeId) -> u64 {
         let reported = || Some(self.peers.get(&id)?.report()?.applied);
         let own = (id == self.id).then_some(self.serving.progress.index);
         let commit = self.raft().map(|raft| raft.commit().max(self.serving.due));
@@ -230,9 +237,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_encoding_of_a_report_is_fixed_and_can_grow() {
+    fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         let (term, ms) = (Term(3), 4);
-        let report = Report {
+        let report = StatusReport {
             serves: true,
             leads: false,
             applied: LogIndex(9),
@@ -243,9 +250,9 @@ mod tests {
         let bytes = [1, 6, 0x96, 0xc3, 0xc2, 9, 8, 0x92, 3, 4, 2];
         assert_eq!(report.encode().unwrap(), bytes[..]);
         assert_eq!(
-            Report::decode(&[&bytes[..], b"more"].concat()),
+            StatusReport::decode(&[&bytes[..], b"more"].concat()),
             Some(report)
         );
-        assert_eq!(Report::decode(&bytes[..9]), None);
+        assert_eq!(StatusReport::decode(&bytes[..9]), None);
     }
 }

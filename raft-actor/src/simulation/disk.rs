@@ -12,9 +12,9 @@ use raft_storage::{
 use super::thread::SimThread;
 
 /// The disk of a simulated node: the real storage actor on a simulated thread.
-pub(super) struct Disk {
+pub(super) struct SimDisk {
     storage: Addr<LogStorage>,
-    results: Receiver<WriteResult>,
+    write_results: Receiver<WriteResult>,
     thread: SimThread,
 }
 
@@ -31,13 +31,13 @@ impl WriteListener for Listener {
     }
 }
 
-impl Disk {
+impl SimDisk {
     pub(super) fn new(store: Box<dyn LogStore>) -> Self {
-        let (thread, (sender, results)) = (SimThread::default(), channel());
+        let (thread, (sender, write_results)) = (SimThread::default(), channel());
         let storage = thread.start(|| LogStorage::start_on_current_thread(store, Listener(sender)));
         Self {
             storage: storage.addr,
-            results,
+            write_results,
             thread,
         }
     }
@@ -45,27 +45,27 @@ impl Disk {
     /// Writes and syncs a batch.
     pub(super) fn write(&mut self, writes: Vec<Persist>) {
         self.storage.do_send(Write(writes));
-        self.thread.run();
+        self.thread.run_until_idle();
     }
 
-    /// The next result that the storage has reported.
-    pub(super) fn result(&self) -> Option<WriteResult> {
-        self.results.try_recv().ok()
+    /// Returns the next write result that the storage actor has reported, if there is one.
+    pub(super) fn next_write_result(&self) -> Option<WriteResult> {
+        self.write_results.try_recv().ok()
     }
 
-    pub(super) fn record(&mut self, record: MetadataUpdate) -> Result<(), StorageError> {
-        self.ask(self.storage.send(record))
+    pub(super) fn write_metadata(&mut self, record: MetadataUpdate) -> Result<(), StorageError> {
+        self.run_request(self.storage.send(record))
     }
 
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
-        self.ask(self.storage.send(Close))
+        self.run_request(self.storage.send(Close))
     }
 
-    fn ask<E>(
+    fn run_request<E>(
         &mut self,
         sent: impl Future<Output = Result<Result<(), StorageError>, E>>,
     ) -> Result<(), StorageError> {
-        self.thread.run();
+        self.thread.run_until_idle();
         let answer = sent.now_or_never().and_then(Result::ok);
         answer.unwrap_or(Err(StorageError::Closed))
     }

@@ -1,5 +1,5 @@
-//! Requests between nodes that are not peers. Members run the real code. For a node without an id, short functions
-//! replace `node/join.rs`, which needs sockets and timers.
+//! Simulates requests between nodes that are not peers yet, such as join requests. Members run the real code. A joining
+//! node runs short functions in place of `node/join.rs`, which needs sockets and timers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::group::event::Event;
 use crate::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
 use crate::{Config, NodeFailure, StartError};
 
-/// A leader's check that a node that wants to join can be reached.
+/// A pending check in which the leader tests whether it can connect to a node that wants to join.
 #[derive(Debug)]
 pub struct Reach(pub(super) JoinRequest);
 
@@ -35,14 +35,14 @@ pub enum Admission {
     Joined(NodeId),
     /// The node must repeat its request at this address.
     Redirect(String),
-    /// The node must repeat its request later.
+    /// The node must repeat its join request later.
     Wait,
 }
 
 /// Encodes the join request of a node with this configuration and disk.
 #[must_use]
 pub fn join_request(config: &Config, disk: Incarnation) -> Bytes {
-    InquiryRequest::Join(JoinRequest::of(config, disk)).encode()
+    InquiryRequest::Join(JoinRequest::from_config(config, disk)).encode()
 }
 
 /// Handles the answer to [`join_request`].
@@ -61,7 +61,7 @@ pub fn join_answered(disk: &MemoryDisk, answer: &[u8]) -> Result<Admission, Star
         welcome.id(),
         welcome.configuration_to_record().unwrap_or_default(),
     );
-    record(disk, id, known, Some(welcome.cluster()))?;
+    write_membership(disk, id, known, Some(welcome.cluster()))?;
     Ok(Admission::Joined(id))
 }
 
@@ -73,11 +73,11 @@ pub fn lead(config: &Config, disk: &MemoryDisk, folder: Incarnation) -> Result<(
     let (id, mut known) = (NodeId(1), Configuration::of([NodeId(1)]));
     known
         .about
-        .insert(id, JoinRequest::of(config, folder).member());
-    record(disk, id, known, None)
+        .insert(id, JoinRequest::from_config(config, folder).member());
+    write_membership(disk, id, known, None)
 }
 
-fn record(
+fn write_membership(
     disk: &MemoryDisk,
     id: NodeId,
     known: Configuration,
@@ -108,12 +108,12 @@ impl Node {
             shown: None,
             reply,
         };
-        self.handle(now, Event::InquiryReceived(inquiry));
+        self.handle_event(now, Event::InquiryReceived(inquiry));
         answer
     }
 
-    /// Delivers the result of [`Output::Reach`](super::Output::Reach). `disk` identifies the node that answered, if
-    /// any.
+    /// Delivers the result of the connection check that [`Output::Reach`](super::Output::Reach) requested. `disk`
+    /// identifies the data folder of the node that answered, and is `None` if no node answered.
     pub fn reached(&mut self, now: Duration, Reach(request): Reach, disk: Option<Incarnation>) {
         let found = match disk == Some(request.incarnation()) {
             true => Reachability::Reached,
@@ -123,15 +123,15 @@ impl Node {
         let event = Event::ReachabilityChecked {
             request,
             certificate,
-            found,
+            reachability: found,
         };
-        self.handle(now, event);
+        self.handle_event(now, event);
     }
 
     /// Delivers the answer to [`Output::FindNodes`](super::Output::FindNodes).
     pub fn nodes_found(&mut self, now: Duration, answer: &[u8]) {
         if let Some(InquiryAnswer::Nodes(nodes)) = InquiryAnswer::decode(answer) {
-            self.handle(now, Event::NodesFound(nodes));
+            self.handle_event(now, Event::NodesFound(nodes));
         }
     }
 }

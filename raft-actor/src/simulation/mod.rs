@@ -11,8 +11,8 @@
 mod disk;
 pub mod joining;
 mod ports;
+pub(crate) mod recording;
 mod subscribers;
-pub(crate) mod tape;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -38,14 +38,14 @@ use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
 use crate::group::event::Event;
 use crate::group::observer::PublishedState;
-use crate::group::start::GroupStart;
+use crate::group::start::RecoveredGroup;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::ReadLimiter;
 use crate::view::Lifecycle;
 use crate::view::Now;
-use crate::view::members::add_listed_addresses;
+use crate::view::members::add_configured_addresses;
 use crate::{
     BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
     MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
@@ -53,10 +53,10 @@ use crate::{
     Term, TransferLeadership, VersionStatus,
 };
 
+pub use recording::Tape;
 pub use subscribers::Received;
-pub use tape::Tape;
 
-use disk::Disk;
+use disk::SimDisk;
 use joining::Reach;
 use ports::{SharedQueues, SimApplierPorts, SimPorts};
 use subscribers::Subscribers;
@@ -66,7 +66,7 @@ use subscribers::Subscribers;
 const MAX_UNAPPLIED_BYTES: usize = 2_000;
 
 thread_local! {
-    /// The simulated time that the state machine has used in the applier's current turn.
+    /// The simulated time that the state machine has used since the applier started its current piece of work.
     static TIME_SPENT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
@@ -78,11 +78,12 @@ pub fn spend(time: Duration) {
 /// Work that a node has to do. The simulation decides when it is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Work {
-    /// The group handles the next event from another part of the node.
+    /// The node's Raft group handles the next event from another component of the node, such as the disk or the
+    /// applier.
     Event,
     /// The thread that applies commands handles the next message.
     Apply,
-    /// The thread that applies commands continues with the work that it has postponed.
+    /// The thread that applies commands resumes its postponed work.
     ApplyMore,
     /// The thread that applies commands receives the entries that it has requested from the log.
     ApplyRead,
@@ -90,9 +91,9 @@ pub enum Work {
     Applied,
     /// The disk syncs all pending writes.
     Sync,
-    /// The oldest task completes: a log read, a metadata write, or a snapshot file operation.
+    /// The oldest background task completes: a log read, a metadata write, or a snapshot file operation.
     Task,
-    /// The group sends the proposals that it has held back to gather a larger batch.
+    /// The batch timer expires, and the node sends the proposals that it has delayed to form a larger batch.
     Gathered,
 }
 
@@ -110,34 +111,34 @@ impl Work {
     ];
 }
 
-/// A request of a node to the network.
+/// An action that a node asks the simulated network to perform.
 #[derive(Debug)]
 pub enum Output {
     /// The node starts to dial this peer, and keeps doing so until `HangUp`.
     Dial(NodeId),
     /// The node closes the connection to this peer permanently.
     HangUp(NodeId),
-    /// A frame for a peer.
+    /// The node sends a frame to a peer.
     Frame {
         /// The id of the receiver.
         to: NodeId,
         /// The frame to deliver, not encoded.
         frame: Frame,
     },
-    /// A snapshot for a peer.
+    /// The node sends a snapshot to a peer.
     Snapshot(Transfer),
-    /// The node checks whether a node that wants to join can be reached. [`Node::reached`] receives the result.
+    /// The leader checks whether it can connect to a node that wants to join. Pass the result to [`Node::reached`].
     Reach(Reach),
-    /// The node asks another one for the members' addresses. [`Node::nodes_found`] receives the answer.
+    /// The node asks another node for the addresses of the members. Pass the answer to [`Node::nodes_found`].
     FindNodes {
         /// The address of the node to ask.
         address: String,
-        /// The request for [`Node::inquire`].
+        /// The encoded request, to be passed to [`Node::inquire`] on the node that is asked.
         question: Bytes,
     },
     /// The node records that it is no longer a member, so it can never be started again.
     Departs,
-    /// The node has ended.
+    /// The node has stopped running.
     Ended,
 }
 
@@ -148,11 +149,11 @@ pub struct Transfer {
     pub to: NodeId,
     /// The description of the snapshot, which is sent before the content.
     pub offer: SnapshotOffer,
-    /// The content of the file.
+    /// The content of the snapshot file, split into chunks.
     pub chunks: Vec<Bytes>,
 }
 
-/// A bug that the simulation adds between the parts of a node, to show that its checks find it.
+/// A bug that the simulation can inject into a node, to prove that the simulation's checks detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A deposed leader drops the proposals that it can no longer answer.
@@ -161,7 +162,7 @@ pub enum Bug {
     SentTwice,
     /// Reads are answered as soon as the leader confirms them, without waiting for entries to be applied.
     EarlyRead,
-    /// Reads are answered although the lease on which they rely has ended.
+    /// Reads that rely on a leader lease are answered even after the lease has expired.
     LateRead,
 }
 
@@ -170,11 +171,11 @@ pub struct Node {
     group: Group<SimPorts>,
     applier: Applier<SimApplierPorts>,
     queue: Rc<ProposalQueue>,
-    reading: ReadLimiter,
-    disk: Disk,
+    read_limiter: ReadLimiter,
+    disk: SimDisk,
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
-    published: Rc<PublishedState>,
+    published_state: Rc<PublishedState>,
     abilities: Abilities,
     base: Instant,
 }
@@ -194,7 +195,7 @@ impl Node {
         (base, now): (Instant, Duration),
         cluster: u128,
     ) -> Result<Self, StartError> {
-        let now = time(base, now);
+        let now = to_clock_reading(base, now);
         let mut node = Self::start_at(config, disk, machine, now, cluster, MAX_UNAPPLIED_BYTES)?;
         node.base = base;
         node.group.handle(now, Event::Started);
@@ -218,13 +219,13 @@ impl Node {
             return Err(StartError::Departed { node: Some(id) });
         }
         if let Some(known) = &mut opened.identity.known {
-            add_listed_addresses(known, &addresses);
+            add_configured_addresses(known, &addresses);
         }
         let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
-        let reading = ReadLimiter::new(config.propose_timeout);
+        let read_limiter = ReadLimiter::new(config.propose_timeout);
         let (start, replica, store, _) =
-            GroupStart::recover(config, addresses, Some(machine), opened, cluster, now)?;
-        let shared = start.handles(store.as_ref(), unapplied_bytes, now.instant);
+            RecoveredGroup::recover(config, addresses, Some(machine), opened, cluster, now)?;
+        let shared = start.create_handles(store.as_ref(), unapplied_bytes, now.instant);
         let (reader, snapshots) = (store.reader(), store.snapshots());
         let queues = SharedQueues::new(replica.progress());
         let ports = SimPorts::new(start.local_node(None, &BTreeMap::new()), Rc::clone(&queues));
@@ -236,19 +237,19 @@ impl Node {
                 id,
                 &shared.metrics,
                 replica,
-                Arc::clone(&shared.lag),
+                Arc::clone(&shared.backlog_counters),
                 Arc::clone(&snapshots),
                 false,
                 applier_ports,
             ),
             abilities: start.abilities(),
-            group: start.group(ports, &shared, now),
+            group: start.into_group(ports, &shared, now),
             queue: shared.queue,
-            reading,
-            disk: Disk::new(store),
+            read_limiter,
+            disk: SimDisk::new(store),
             reader,
             snapshots,
-            published: shared.published,
+            published_state: shared.published_state,
             base: now.instant,
         })
     }
@@ -257,7 +258,7 @@ impl Node {
     pub fn break_with(&mut self, bug: Bug) {
         let ports = &mut self.group.ports;
         ports.queues.loses_answers.set(bug == Bug::LostAnswer);
-        ports.bug = Some(bug);
+        ports.injected_bug = Some(bug);
     }
 
     /// The id of the node.
@@ -280,23 +281,26 @@ impl Node {
             Work::Event => !ports.queues.events().is_empty(),
             Work::Applied => self.busy_until().is_some(),
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => false,
-            Work::Apply => !ports.delivery.is_empty(),
+            Work::Apply => !ports.applier_inbox.is_empty(),
             Work::ApplyRead => self.applier_ports().read.is_some(),
-            // The applier handles the waiting messages first.
-            Work::ApplyMore => self.applier_ports().has_postponed_work && ports.delivery.is_empty(),
-            Work::Sync => !ports.writes.is_empty(),
-            Work::Task => !ports.tasks.is_empty(),
-            Work::Gathered => ports.gather.is_some(),
+            // The applier resumes postponed work only after it has handled all waiting messages.
+            Work::ApplyMore => {
+                self.applier_ports().has_postponed_work && ports.applier_inbox.is_empty()
+            }
+            Work::Sync => !ports.pending_writes.is_empty(),
+            Work::Task => !ports.pending_tasks.is_empty(),
+            Work::Gathered => ports.batch_delay.is_some(),
         }
     }
 
-    /// How long the proposals that are held back must wait, or `None` if there are none.
+    /// Returns how long the node delays its queued proposals to form a larger batch, or `None` if it delays none.
     #[must_use]
     pub fn gathers_for(&self) -> Option<Duration> {
-        self.group.ports.gather
+        self.group.ports.batch_delay
     }
 
-    /// When [`Work::Applied`] is due, if the state machine is busy.
+    /// Returns the simulated time at which the state machine finishes its slow commands ([`Work::Applied`]), or `None`
+    /// if it is not busy.
     #[must_use]
     pub fn busy_until(&self) -> Option<Duration> {
         Some(self.applier_ports().busy_until? - self.base)
@@ -304,17 +308,17 @@ impl Node {
 
     /// Performs the next item of this kind of work, if there is one.
     pub fn run(&mut self, work: Work, now: Duration) {
-        let now = self.time(now);
-        self.run_at(work, now);
+        let now = self.set_time(now);
+        self.run_work_at(work, now);
     }
 
     /// Advances the timers. Call it every 10 ms, and set `sweeps` on every fifth call so that the applier checks its
     /// deadlines.
     pub fn tick(&mut self, now: Duration, sweeps: bool) {
-        let now = self.time(now);
+        let now = self.set_time(now);
         self.group.handle(now, Event::Tick);
         if sweeps {
-            self.sweep();
+            self.check_deadlines();
         }
     }
 
@@ -325,13 +329,13 @@ impl Node {
             starts,
             frames,
         };
-        self.handle(now, Event::FramesReceived(inbound));
+        self.handle_event(now, Event::FramesReceived(inbound));
     }
 
-    /// The identity and the members against which this node validates handshakes.
+    /// Returns this node's identity and its list of members, which are used to validate the handshakes of peers.
     #[must_use]
     pub fn local(&self) -> &LocalNode {
-        &self.group.ports.local
+        &self.group.ports.local_node
     }
 
     /// How many times the node has been started. The count identifies the current process.
@@ -343,23 +347,23 @@ impl Node {
     /// Delivers a change in a connection's state.
     pub fn peer_event(&mut self, now: Duration, event: PeerEvent) {
         self.track_connection(&event);
-        self.handle(now, Event::ConnectionChanged(event));
+        self.handle_event(now, Event::ConnectionChanged(event));
     }
 
     fn track_connection(&mut self, event: &PeerEvent) {
         let ports = &mut self.group.ports;
         match event {
             PeerEvent::Connected { peer, .. } => {
-                ports.connected.insert(*peer);
+                ports.connected_peers.insert(*peer);
             }
             PeerEvent::Lost { peer, .. } => {
-                ports.connected.remove(peer);
+                ports.connected_peers.remove(peer);
             }
             _ => {}
         }
     }
 
-    /// Delivers a snapshot from a peer. Returns whether the node uses it.
+    /// Delivers a snapshot from a peer. Returns whether the node accepts the snapshot.
     pub fn receive_snapshot(
         &mut self,
         now: Duration,
@@ -387,8 +391,8 @@ impl Node {
             message,
         };
         let (caller, mut answer) = oneshot::channel();
-        let answers = Reply::to(Some(caller), || false);
-        self.handle(now, Event::SnapshotArrived(arrived, answers));
+        let answers = Reply::for_caller(Some(caller), || false);
+        self.handle_event(now, Event::SnapshotArrived(arrived, answers));
         answer.try_recv().unwrap_or(false)
     }
 
@@ -399,7 +403,7 @@ impl Node {
         } else {
             Err(TransferError::Unreachable(DialError::NoAddress))
         };
-        self.handle(now, Event::SnapshotSent(SnapshotSent { to, arrived }));
+        self.handle_event(now, Event::SnapshotSent(SnapshotSent { to, arrived }));
     }
 
     /// Proposes a command.
@@ -408,7 +412,7 @@ impl Node {
         now: Duration,
         message: Propose,
     ) -> Receiver<Result<Committed, ProposeError>> {
-        let now = self.time(now).instant;
+        let now = self.set_time(now).instant;
         self.propose_at(now, message)
     }
 
@@ -419,9 +423,9 @@ impl Node {
     ) -> Receiver<Result<Committed, ProposeError>> {
         let (caller, answer) = oneshot::channel();
         let (reply, must_notify) = self.queue.propose(message, || now);
-        reply.of(Some(caller));
+        reply.enqueue(Some(caller));
         if must_notify {
-            self.group.ports.queues.push(Event::ProposalsQueued);
+            self.group.ports.queues.push_event(Event::ProposalsQueued);
         }
         answer
     }
@@ -432,8 +436,8 @@ impl Node {
         now: Duration,
         message: Read<S, R>,
     ) -> Receiver<Result<ReadValue<R>, ReadError>> {
-        let now = self.time(now);
-        self.queue_read(self.reading.read(message, now.instant))
+        let now = self.set_time(now);
+        self.queue_read(self.read_limiter.read(message, now.instant))
     }
 
     /// Asks for the outcome of a proposal.
@@ -442,11 +446,11 @@ impl Node {
         now: Duration,
         message: Resolve,
     ) -> Receiver<Result<Option<Committed>, ProposeError>> {
-        let now = self.time(now);
-        self.queue_read(self.reading.resolve(message, now.instant))
+        let now = self.set_time(now);
+        self.queue_read(self.read_limiter.resolve(message, now.instant))
     }
 
-    /// Opens a session.
+    /// Opens a client session, within which a repeated proposal is applied only once.
     pub fn open_session(
         &mut self,
         now: Duration,
@@ -466,21 +470,21 @@ impl Node {
 
     fn queue_read<R>(&mut self, (later, job): (DeferredReply<R>, Option<ReadJob>)) -> Receiver<R> {
         if let Some(job) = job {
-            self.group.read(job);
+            self.group.queue_read(job);
         }
-        receiver(later)
+        into_receiver(later)
     }
 
     fn notify_of_proposal<R>(&self, (later, must_notify): (DeferredReply<R>, bool)) -> Receiver<R> {
         if must_notify {
-            self.group.ports.queues.push(Event::ProposalsQueued);
+            self.group.ports.queues.push_event(Event::ProposalsQueued);
         }
-        receiver(later)
+        into_receiver(later)
     }
 
     /// Allows the node to switch the cluster to newer versions.
     pub fn allow_upgrade(&mut self, now: Duration) {
-        self.handle(now, Event::AllowUpgrade);
+        self.handle_event(now, Event::AllowUpgrade);
     }
 
     /// Transfers the leadership.
@@ -520,7 +524,7 @@ impl Node {
 
     /// Shuts the node down.
     pub fn shutdown(&mut self, now: Duration) -> Receiver<Result<(), NodeFailure>> {
-        self.queue.shut();
+        self.queue.close();
         self.request(now, || Ok(()), Event::Shutdown)
     }
 
@@ -533,7 +537,7 @@ impl Node {
     /// The health of the node.
     #[must_use]
     pub fn health(&self) -> Health {
-        self.published.health()
+        self.published_state.health()
     }
 
     /// The versions that the cluster uses, and those that the node supports.
@@ -565,8 +569,8 @@ impl Node {
         }
     }
 
-    fn handle(&mut self, now: Duration, event: Event) {
-        let now = self.time(now);
+    fn handle_event(&mut self, now: Duration, event: Event) {
+        let now = self.set_time(now);
         self.group.handle(now, event);
     }
 
@@ -577,8 +581,8 @@ impl Node {
         event: impl FnOnce(Reply<R>) -> Event,
     ) -> Receiver<R> {
         let (later, answer) = deferred_reply(fallback);
-        self.handle(now, event(answer));
-        receiver(later)
+        self.handle_event(now, event(answer));
+        into_receiver(later)
     }
 
     fn applier_ports(&self) -> &SimApplierPorts {
@@ -589,17 +593,17 @@ impl Node {
         self.applier.ports_mut()
     }
 
-    fn time(&mut self, now: Duration) -> Now {
-        let now = time(self.base, now);
+    fn set_time(&mut self, now: Duration) -> Now {
+        let now = to_clock_reading(self.base, now);
         self.applier_ports_mut().now = now;
         now
     }
 }
 
-/// Returns a receiver for the reply.
-fn receiver<R>(later: DeferredReply<R>) -> Receiver<R> {
+/// Converts a deferred reply into a channel receiver that the simulation can poll.
+fn into_receiver<R>(later: DeferredReply<R>) -> Receiver<R> {
     let (caller, answer) = oneshot::channel();
-    later.answer(caller);
+    later.attach_caller(caller);
     answer
 }
 
@@ -608,9 +612,9 @@ fn node_ended<T>() -> Result<T, MembershipError> {
 }
 
 /// Converts simulated time to a clock reading, for a host that was booted an hour before the simulation began.
-fn time(base: Instant, now: Duration) -> Now {
+fn to_clock_reading(base: Instant, now: Duration) -> Now {
     Now {
         instant: base + now,
-        boot: now + Duration::from_secs(3600),
+        since_boot: now + Duration::from_secs(3600),
     }
 }

@@ -13,20 +13,20 @@ use raft_storage::ReadEntries;
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT};
 use crate::NodeFailure;
-use crate::delivery::subscription::Log;
+use crate::delivery::subscription::SubscriptionLog;
 use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event::Event;
-use crate::group::ports::{AfterRecord, Ports, Task, ToDelivery, Wake, Written};
+use crate::group::ports::{AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::ledger::ApplyProgress;
 use crate::proposals::OwnSessionReply;
-use crate::view::{Link, NotSent, Now, Urgency};
+use crate::view::{Link, Now, SendFailure, Urgency};
 
-/// What the group and the applier share.
+/// The state that a simulated node's Raft group shares with its applier (the component that applies commands).
 pub(super) struct SharedQueues {
-    /// Events for the group, from the other parts of the node.
+    /// The events that the other components of the node have queued for the Raft group.
     events: Arc<Mutex<VecDeque<Event>>>,
     pub(super) outputs: RefCell<Vec<Output>>,
-    progress: Cell<ApplyProgress>,
+    apply_progress: Cell<ApplyProgress>,
     /// Whether [`Bug::LostAnswer`] is enabled.
     pub(super) loses_answers: Cell<bool>,
 }
@@ -36,7 +36,7 @@ impl SharedQueues {
         Rc::new(Self {
             events: Arc::default(),
             outputs: RefCell::default(),
-            progress: Cell::new(progress),
+            apply_progress: Cell::new(progress),
             loses_answers: Cell::new(false),
         })
     }
@@ -45,7 +45,7 @@ impl SharedQueues {
         raft_net::lock(&self.events)
     }
 
-    pub(super) fn push(&self, event: Event) {
+    pub(super) fn push_event(&self, event: Event) {
         self.events().push_back(event);
     }
 
@@ -54,7 +54,7 @@ impl SharedQueues {
     }
 }
 
-/// A connection, identified by the peer.
+/// A simulated connection, identified by the id of the peer.
 #[derive(Clone, Debug)]
 pub(crate) struct SimLink(NodeId, LocalNode);
 
@@ -69,40 +69,40 @@ impl Link for SimLink {
     }
 }
 
-/// The ports of the group.
+/// The simulated I/O of the Raft group: in-memory queues in place of the network, the disk and the applier thread.
 pub(crate) struct SimPorts {
     pub(super) queues: Rc<SharedQueues>,
-    pub(super) delivery: VecDeque<ToDelivery<SimLink>>,
-    pub(super) writes: Vec<Persist>,
-    pub(super) written: Written,
-    /// Whether the group waits for the next write.
-    pub(super) awaited: bool,
-    pub(super) tasks: VecDeque<Task>,
-    pub(super) gather: Option<Duration>,
-    pub(super) connected: BTreeSet<NodeId>,
-    pub(super) local: LocalNode,
-    /// The abilities that all peers are assumed to have during a replay, which has no handshakes.
+    pub(super) applier_inbox: VecDeque<ToDelivery<SimLink>>,
+    pub(super) pending_writes: Vec<Persist>,
+    pub(super) written: WriteResults,
+    /// Whether the Raft group has asked to be notified when the next log write completes.
+    pub(super) is_write_awaited: bool,
+    pub(super) pending_tasks: VecDeque<Task>,
+    pub(super) batch_delay: Option<Duration>,
+    pub(super) connected_peers: BTreeSet<NodeId>,
+    pub(super) local_node: LocalNode,
+    /// The features and versions that all peers are assumed to support during a replay, which has no handshakes.
     pub(super) replay_abilities: Option<Abilities>,
     /// Whether the node has stopped sending frames.
     pub(super) is_muted: bool,
-    pub(super) bug: Option<Bug>,
+    pub(super) injected_bug: Option<Bug>,
 }
 
 impl SimPorts {
-    pub(super) fn new(local: LocalNode, queues: Rc<SharedQueues>) -> Self {
+    pub(super) fn new(local_node: LocalNode, queues: Rc<SharedQueues>) -> Self {
         Self {
             queues,
-            delivery: VecDeque::new(),
-            writes: Vec::new(),
-            written: Written::default(),
-            awaited: false,
-            tasks: VecDeque::new(),
-            gather: None,
-            connected: BTreeSet::new(),
-            local,
+            applier_inbox: VecDeque::new(),
+            pending_writes: Vec::new(),
+            written: WriteResults::default(),
+            is_write_awaited: false,
+            pending_tasks: VecDeque::new(),
+            batch_delay: None,
+            connected_peers: BTreeSet::new(),
+            local_node,
             replay_abilities: None,
             is_muted: false,
-            bug: None,
+            injected_bug: None,
         }
     }
 }
@@ -112,20 +112,20 @@ impl Ports for SimPorts {
 
     fn connect(&mut self, peer: NodeId) -> SimLink {
         self.queues.output(Output::Dial(peer));
-        SimLink(peer, self.local.clone())
+        SimLink(peer, self.local_node.clone())
     }
 
     fn disconnect(&mut self, peer: NodeId, _: &SimLink) {
-        self.connected.remove(&peer);
+        self.connected_peers.remove(&peer);
         self.queues.output(Output::HangUp(peer));
     }
 
-    fn send(&mut self, to: &SimLink, frame: Frame, _: Urgency) -> Result<(), NotSent> {
+    fn send(&mut self, to: &SimLink, frame: Frame, _: Urgency) -> Result<(), SendFailure> {
         let to = to.0;
-        if !self.connected.contains(&to) {
-            return Err(NotSent::Dropped);
+        if !self.connected_peers.contains(&to) {
+            return Err(SendFailure::NotConnected);
         }
-        if self.bug == Some(Bug::SentTwice) && matches!(frame, Frame::Forward(_)) {
+        if self.injected_bug == Some(Bug::SentTwice) && matches!(frame, Frame::Forward(_)) {
             let frame = frame.clone();
             self.queues.output(Output::Frame { to, frame });
         }
@@ -134,70 +134,70 @@ impl Ports for SimPorts {
     }
 
     fn local(&self) -> &LocalNode {
-        &self.local
+        &self.local_node
     }
 
     fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
         self.replay_abilities
-            .or_else(|| self.local.abilities_of(peer))
+            .or_else(|| self.local_node.abilities_of(peer))
     }
 
-    fn witness(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
-        self.replay_abilities.is_some() || self.local.witness(peer, starts, claim)
+    fn record_disk_claim(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
+        self.replay_abilities.is_some() || self.local_node.witness(peer, starts, claim)
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
-        self.writes.extend(writes);
+        self.pending_writes.extend(writes);
     }
 
-    fn written(&mut self) -> Written {
+    fn take_written(&mut self) -> WriteResults {
         std::mem::take(&mut self.written)
     }
 
-    fn await_write(&mut self, awaited: bool) {
-        self.awaited = awaited;
+    fn set_write_wakeup(&mut self, awaited: bool) {
+        self.is_write_awaited = awaited;
         if awaited && !self.written.durable.is_empty() {
-            self.queues.push(Event::WriteCompleted);
+            self.queues.push_event(Event::WriteCompleted);
         }
     }
 
     fn deliver(&mut self, mut message: ToDelivery<SimLink>) {
-        match (self.bug, &mut message) {
+        match (self.injected_bug, &mut message) {
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
             _ => {}
         }
-        self.delivery.push_back(message);
+        self.applier_inbox.push_back(message);
     }
 
     fn applied(&self) -> ApplyProgress {
-        self.queues.progress.get()
+        self.queues.apply_progress.get()
     }
 
-    fn wake(&mut self, wake: Wake) {
-        self.queues.push(match wake {
-            Wake::Proposals => Event::ProposalsQueued,
-            Wake::Reads => Event::ReadsQueued,
+    fn wake(&mut self, wake: WakeReason) {
+        self.queues.push_event(match wake {
+            WakeReason::Proposals => Event::ProposalsQueued,
+            WakeReason::Reads => Event::ReadsQueued,
         });
     }
 
     fn set_batch_timer(&mut self, time: Option<Duration>) {
-        self.gather = time;
+        self.batch_delay = time;
     }
 
     fn start(&mut self, task: Task) {
         match task {
             Task::GetListenerStats => {}
             Task::Record {
-                then: AfterRecord::Depart,
+                then: AfterMetadataWrite::StopAsRemoved,
                 ..
             } => {
                 self.queues.output(Output::Departs);
-                self.tasks.push_back(task);
+                self.pending_tasks.push_back(task);
             }
             task => {
-                self.is_muted |= matches!(task, Task::Close);
-                self.tasks.push_back(task);
+                self.is_muted |= matches!(task, Task::CloseComponents);
+                self.pending_tasks.push_back(task);
             }
         }
     }
@@ -210,12 +210,12 @@ impl Ports for SimPorts {
         })
     }
 
-    fn stopped_part(&self) -> Option<&'static str> {
+    fn stopped_component(&self) -> Option<&'static str> {
         None
     }
 }
 
-/// The ports of the applier.
+/// The simulated I/O and clock of the applier, the component that applies committed commands.
 pub(crate) struct SimApplierPorts {
     queues: Rc<SharedQueues>,
     pub(super) subscribers: Subscribers,
@@ -223,15 +223,15 @@ pub(crate) struct SimApplierPorts {
     pub(super) read: Option<ReadEntries>,
     pub(super) has_postponed_work: bool,
     pub(super) has_pending_retry: bool,
-    /// Whether a sweep was due while the applier was busy.
-    pub(super) must_sweep: bool,
+    /// Whether the applier's periodic check of deadlines was postponed because the applier was busy.
+    pub(super) is_deadline_check_due: bool,
     /// When the state machine will finish the commands that it has received.
     pub(super) busy_until: Option<Instant>,
-    /// Effects that other threads and nodes see only once the applier is no longer busy.
-    effects: Vec<Effect>,
+    /// The applier's effects that other threads and nodes see only once the applier is no longer busy.
+    deferred_effects: Vec<DeferredEffect>,
 }
 
-enum Effect {
+enum DeferredEffect {
     Output(Output),
     Event(Event),
     Progress(ApplyProgress),
@@ -246,28 +246,29 @@ impl SimApplierPorts {
             read: None,
             has_postponed_work: false,
             has_pending_retry: false,
-            must_sweep: false,
+            is_deadline_check_due: false,
             busy_until: None,
-            effects: Vec::new(),
+            deferred_effects: Vec::new(),
         }
     }
 
-    /// Ends the applier's turn. If the commands used simulated time, the applier stays busy for that long.
-    pub(super) fn end_turn(&mut self) {
+    /// Finishes the applier's current piece of work. If the commands used simulated time, the applier stays busy for
+    /// that long.
+    pub(super) fn finish_work(&mut self) {
         match TIME_SPENT.take() {
-            Duration::ZERO => self.release(),
+            Duration::ZERO => self.end_busy_period(),
             spent => self.busy_until = Some(self.now.instant + spent),
         }
     }
 
     /// Ends the applier's busy period, and releases the effects that were held back.
-    pub(super) fn release(&mut self) {
+    pub(super) fn end_busy_period(&mut self) {
         self.busy_until = None;
-        for effect in self.effects.drain(..) {
+        for effect in self.deferred_effects.drain(..) {
             match effect {
-                Effect::Output(output) => self.queues.output(output),
-                Effect::Event(event) => self.queues.push(event),
-                Effect::Progress(progress) => self.queues.progress.set(progress),
+                DeferredEffect::Output(output) => self.queues.output(output),
+                DeferredEffect::Event(event) => self.queues.push_event(event),
+                DeferredEffect::Progress(progress) => self.queues.apply_progress.set(progress),
             }
         }
     }
@@ -281,14 +282,14 @@ impl ApplierPorts for SimApplierPorts {
     }
 
     fn boot_time(&self) -> Duration {
-        self.now.boot + TIME_SPENT.get()
+        self.now.since_boot + TIME_SPENT.get()
     }
 
-    fn send(&mut self, to: &SimLink, frame: Frame) -> Result<(), NotSent> {
+    fn send(&mut self, to: &SimLink, frame: Frame) -> Result<(), SendFailure> {
         // The network drops the frame if there is no connection.
         let to = to.0;
-        self.effects
-            .push(Effect::Output(Output::Frame { to, frame }));
+        self.deferred_effects
+            .push(DeferredEffect::Output(Output::Frame { to, frame }));
         Ok(())
     }
 
@@ -297,18 +298,19 @@ impl ApplierPorts for SimApplierPorts {
             return;
         }
         match message {
-            // A real applier takes proposals only after it has applied the commands, so the node can fail them while
-            // the applier is blocked. The simulated applier takes them immediately, so it must return them without
-            // delay.
-            FromDelivery::Returned(_) => self.queues.push(Event::FromApplier(message)),
+            // A real applier dequeues proposals only after it has applied the committed commands, so the node can fail
+            // queued proposals while the applier is blocked. The simulated applier dequeues proposals immediately, so
+            // it must return them to the node without delay.
+            FromDelivery::Returned(_) => self.queues.push_event(Event::FromApplier(message)),
             _ => self
-                .effects
-                .push(Effect::Event(Event::FromApplier(message))),
+                .deferred_effects
+                .push(DeferredEffect::Event(Event::FromApplier(message))),
         }
     }
 
     fn fail(&mut self, failure: NodeFailure) {
-        self.effects.push(Effect::Event(Event::PartFailed(failure)));
+        self.deferred_effects
+            .push(DeferredEffect::Event(Event::ComponentFailed(failure)));
     }
 
     fn read(&mut self, read: ReadEntries) {
@@ -323,12 +325,13 @@ impl ApplierPorts for SimApplierPorts {
         self.has_pending_retry = true;
     }
 
-    fn log(&self) -> &Log {
+    fn log(&self) -> &SubscriptionLog {
         &self.subscribers.log
     }
 
     fn publish(&mut self, progress: ApplyProgress) {
-        self.subscribers.progress.send_replace(progress);
-        self.effects.push(Effect::Progress(progress));
+        self.subscribers.apply_progress.send_replace(progress);
+        self.deferred_effects
+            .push(DeferredEffect::Progress(progress));
     }
 }

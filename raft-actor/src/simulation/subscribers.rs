@@ -1,4 +1,4 @@
-//! Real subscriptions, on simulated threads.
+//! Runs the library's real subscription actors on simulated threads.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,9 +12,9 @@ use tokio::sync::{Semaphore, watch};
 use super::Node;
 use super::thread::SimThread;
 use crate::delivery::Replica;
-use crate::delivery::recent::Recent;
-use crate::delivery::subscription::{Log, Subscription};
-use crate::group::start::GroupStart;
+use crate::delivery::recent::RecentEntries;
+use crate::delivery::subscription::{Subscription, SubscriptionLog};
+use crate::group::start::RecoveredGroup;
 use crate::ledger::ApplyProgress;
 use crate::{Compacted, Delivered, DeliveredBatch};
 
@@ -22,7 +22,7 @@ use crate::{Compacted, Delivered, DeliveredBatch};
 /// log.
 const MAX_RECENT_BYTES: usize = 1_000;
 
-/// What a subscriber receives.
+/// An event that a subscriber receives from a simulated node.
 #[derive(Debug)]
 pub enum Received {
     /// A committed command.
@@ -35,38 +35,38 @@ pub enum Received {
 
 /// The subscriptions of a node.
 pub(super) struct Subscribers {
-    pub(super) log: Rc<Log>,
-    pub(super) progress: watch::Sender<ApplyProgress>,
-    /// The thread of the subscriptions and their subscribers.
-    thread: SimThread,
+    pub(super) log: Rc<SubscriptionLog>,
+    pub(super) apply_progress: watch::Sender<ApplyProgress>,
+    /// The simulated thread that runs the subscription actors and their subscribers.
+    subscription_thread: SimThread,
     /// The thread that reads the log for the subscriptions.
-    reader: SimThread,
+    reader_thread: SimThread,
 }
 
 impl Subscribers {
     pub(super) fn new(
-        start: &GroupStart<super::ports::SimLink>,
+        start: &RecoveredGroup<super::ports::SimLink>,
         store: &dyn LogStore,
         replica: &Rc<RefCell<Replica>>,
     ) -> Self {
-        let reader = SimThread::default();
-        let log = Log {
-            recent: RefCell::new(Recent::new(MAX_RECENT_BYTES)),
+        let reader_thread = SimThread::default();
+        let log = SubscriptionLog {
+            recent: RefCell::new(RecentEntries::new(MAX_RECENT_BYTES)),
             replica: Rc::clone(replica),
             snapshots: store.snapshots(),
-            reads: reader.start(|| LogReads::start_on_current_thread(store.reader())),
-            begins: Cell::new((start.first, start.snapshot)),
-            last_index_at_start: start.last,
-            subscriptions: Cell::new(0),
-            shared: RefCell::default(),
-            memory: RefCell::default(),
-            log_reads: Semaphore::new(1),
+            log_reader: reader_thread.start(|| LogReads::start_on_current_thread(store.reader())),
+            log_start: Cell::new((start.first_index, start.snapshot_last)),
+            last_index_at_start: start.last_index,
+            subscription_count: Cell::new(0),
+            shared_batch: RefCell::default(),
+            batch_memory: RefCell::default(),
+            log_read_permits: Semaphore::new(1),
         };
         Self {
             log: Rc::new(log),
-            progress: watch::Sender::new(replica.borrow().progress()),
-            thread: SimThread::default(),
-            reader,
+            apply_progress: watch::Sender::new(replica.borrow().progress()),
+            subscription_thread: SimThread::default(),
+            reader_thread,
         }
     }
 }
@@ -78,7 +78,7 @@ impl Actor for Subscriber {
 }
 
 impl Subscriber {
-    fn pass_on(&self, received: Received, ctx: &mut Context<Self>) {
+    fn forward(&self, received: Received, ctx: &mut Context<Self>) {
         if self.0.send(received).is_err() {
             actix::ActorContext::stop(ctx);
         }
@@ -89,7 +89,7 @@ impl Handler<Delivered> for Subscriber {
     type Result = ();
 
     fn handle(&mut self, event: Delivered, ctx: &mut Self::Context) {
-        self.pass_on(Received::Command(event), ctx);
+        self.forward(Received::Command(event), ctx);
     }
 }
 
@@ -98,7 +98,7 @@ impl Handler<DeliveredBatch> for Subscriber {
 
     fn handle(&mut self, DeliveredBatch(events): DeliveredBatch, ctx: &mut Self::Context) {
         for event in events.iter() {
-            self.pass_on(Received::Command(event.clone()), ctx);
+            self.forward(Received::Command(event.clone()), ctx);
         }
     }
 }
@@ -107,7 +107,7 @@ impl Handler<Compacted> for Subscriber {
     type Result = ();
 
     fn handle(&mut self, compacted: Compacted, ctx: &mut Self::Context) {
-        self.pass_on(Received::Compacted(compacted), ctx);
+        self.forward(Received::Compacted(compacted), ctx);
     }
 }
 
@@ -116,9 +116,9 @@ impl Node {
     /// subscription.
     pub fn subscribe(&self, from: LogIndex, is_batched: bool) -> Receiver<Received> {
         let (subscribers, (sender, receiver)) = (&self.applier_ports().subscribers, channel());
-        subscribers.thread.start(|| {
+        subscribers.subscription_thread.start(|| {
             let to = Subscriber(sender.clone()).start();
-            let (log, progress) = (&subscribers.log, subscribers.progress.subscribe());
+            let (log, progress) = (&subscribers.log, subscribers.apply_progress.subscribe());
             let compacted = Some(to.clone().recipient());
             let to = match is_batched {
                 true => to.recipient::<DeliveredBatch>().into(),
@@ -134,18 +134,18 @@ impl Node {
         receiver
     }
 
-    /// Runs the subscriptions, unless the state machine is keeping their thread busy. If `reads` is set, their pending
-    /// log reads complete first.
+    /// Runs the subscription actors, unless the state machine is keeping their thread busy. If `reads` is set, their
+    /// pending log reads complete first.
     pub fn run_subscriptions(&mut self, reads: bool) {
         if self.group.ports.is_muted {
             return; // A node that ends stops its subscriptions before it closes its store.
         }
         let ports = self.applier_ports_mut();
         if reads {
-            ports.subscribers.reader.run();
+            ports.subscribers.reader_thread.run_until_idle();
         }
         if ports.busy_until.is_none() {
-            ports.subscribers.thread.run();
+            ports.subscribers.subscription_thread.run_until_idle();
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Lets unit tests run the group of a simulated node on a protocol state that they have prepared.
+//! Lets unit tests run a simulated node on a Raft state that the test has prepared.
 
 use std::io;
 
 use super::*;
-use crate::group::ports::{AfterRecord, Ports, Task};
+use crate::group::ports::{AfterMetadataWrite, Ports, Task};
 use crate::view::Peer;
 use crate::view::tests::{VOTERS, View};
 use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
@@ -28,8 +28,8 @@ impl StateMachine for EmptyMachine {
 }
 
 impl Node {
-    /// Creates a node with the time and the peers of `view`, and moves the protocol state of `view` into it.
-    pub(crate) fn take_protocol_of(view: &mut View) -> Self {
+    /// Creates a node with the time and the peers of `view`, and moves the Raft state of `view` into the new node.
+    pub(crate) fn from_view(view: &mut View) -> Self {
         let config =
             Config::new(view.id).peers(VOTERS.map(|id| (id, format!("127.0.0.1:700{id}"))));
         let disk = MemoryDisk::new();
@@ -42,8 +42,8 @@ impl Node {
             MAX_UNAPPLIED_BYTES,
         )
         .unwrap();
-        node.swap_protocol(view);
-        node.group.view.leads_since = view.leads_since;
+        node.swap_raft_state(view);
+        node.group.view.leader_since = view.leader_since;
         for id in view.peers.keys() {
             let peer = Peer::new(node.group.ports.connect(*id));
             node.group.view.peers.insert(*id, peer);
@@ -52,7 +52,7 @@ impl Node {
         node
     }
 
-    pub(crate) fn swap_protocol(&mut self, view: &mut View) {
+    pub(crate) fn swap_raft_state(&mut self, view: &mut View) {
         std::mem::swap(&mut self.group.view.life, &mut view.life);
     }
 
@@ -62,18 +62,22 @@ impl Node {
 
     /// Marks a peer as connected, so that frames for it appear in [`outputs`](Self::outputs).
     pub(crate) fn connect_to(&mut self, id: NodeId) {
-        self.group.ports.connected.insert(id);
+        self.group.ports.connected_peers.insert(id);
         self.group.view.peers.get_mut(&id).unwrap().connected = true;
     }
 
     /// Whether the node has started to record a configuration from which it was removed.
     pub(crate) fn is_recording_departure(&self) -> bool {
-        self.group.ports.tasks.iter().any(|task| match task {
-            Task::Record {
-                record,
-                then: AfterRecord::Depart,
-            } => record.known.as_ref().unwrap().has_departed(self.id()),
-            _ => false,
-        })
+        self.group
+            .ports
+            .pending_tasks
+            .iter()
+            .any(|task| match task {
+                Task::Record {
+                    update,
+                    then: AfterMetadataWrite::StopAsRemoved,
+                } => update.known.as_ref().unwrap().has_departed(self.id()),
+                _ => false,
+            })
     }
 }

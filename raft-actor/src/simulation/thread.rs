@@ -7,35 +7,36 @@ use std::task::{Context, Wake, Waker};
 
 use tokio::task::LocalSet;
 
-/// The tasks of one thread of a node. Their timers never fire, because the runtime is entered but does not run.
+/// The async tasks of one simulated thread. Their timers never fire, because the Tokio runtime is entered but does not
+/// run.
 #[derive(Default)]
 pub(super) struct SimThread {
     tasks: LocalSet,
-    woken: Arc<Woken>,
+    wake_flag: Arc<WakeFlag>,
 }
 
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 impl SimThread {
-    /// Calls `start`. The actors and tasks that it spawns run on this simulated thread.
+    /// Calls the closure `start`, so that the actors and tasks that the closure spawns run on this simulated thread.
     pub(super) fn start<R>(&self, start: impl FnOnce() -> R) -> R {
         let _entered = self.tasks.enter();
         start()
     }
 
     /// Runs the tasks until none of them can make progress.
-    pub(super) fn run(&mut self) {
-        let waker = Waker::from(Arc::clone(&self.woken));
+    pub(super) fn run_until_idle(&mut self) {
+        let waker = Waker::from(Arc::clone(&self.wake_flag));
         loop {
             let _ = Pin::new(&mut self.tasks).poll(&mut Context::from_waker(&waker));
-            if !self.woken.0.swap(false, Ordering::Relaxed) {
+            if !self.wake_flag.0.swap(false, Ordering::Relaxed) {
                 return;
             }
         }

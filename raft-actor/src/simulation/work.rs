@@ -15,7 +15,7 @@ use crate::snapshots::file::OutgoingSnapshot;
 use crate::view::Now;
 
 impl Node {
-    pub(crate) fn run_at(&mut self, work: Work, now: Now) {
+    pub(crate) fn run_work_at(&mut self, work: Work, now: Now) {
         match work {
             Work::Event => {
                 let event = self.group.ports.queues.events().pop_front();
@@ -24,91 +24,93 @@ impl Node {
                 }
             }
             Work::Apply | Work::ApplyMore | Work::ApplyRead if self.busy_until().is_some() => {}
-            Work::Apply => self.apply(),
+            Work::Apply => self.step_applier(),
             Work::ApplyMore => {
                 if std::mem::take(&mut self.applier_ports_mut().has_postponed_work) {
                     self.applier.resume();
-                    self.applier_ports_mut().end_turn();
+                    self.applier_ports_mut().finish_work();
                 }
             }
             Work::ApplyRead => {
                 if let Some(read) = self.applier_ports_mut().read.take() {
                     let read = self.reader.read(read.from, read.through, read.bytes_max);
-                    self.applier.entries_read(read);
-                    self.applier_ports_mut().end_turn();
+                    self.applier.on_entries_read(read);
+                    self.applier_ports_mut().finish_work();
                 }
             }
             Work::Applied => {
-                self.applier_ports_mut().release();
-                if self.applier_ports().must_sweep {
-                    self.sweep();
+                self.applier_ports_mut().end_busy_period();
+                if self.applier_ports().is_deadline_check_due {
+                    self.check_deadlines();
                 }
             }
-            Work::Sync => self.sync(now),
-            Work::Task => self.end_task(),
+            Work::Sync => self.sync_writes(now),
+            Work::Task => self.run_next_task(),
             Work::Gathered => {
-                if self.group.ports.gather.take().is_some() {
+                if self.group.ports.batch_delay.take().is_some() {
                     self.group.handle(now, Event::BatchTimerExpired);
                 }
             }
         }
     }
 
-    pub(crate) fn sweep(&mut self) {
+    pub(crate) fn check_deadlines(&mut self) {
         let is_busy = self.busy_until().is_some();
-        self.applier_ports_mut().must_sweep = is_busy;
+        self.applier_ports_mut().is_deadline_check_due = is_busy;
         if is_busy {
             return;
         }
-        self.applier.sweep();
+        self.applier.run_periodic_tasks();
         if std::mem::take(&mut self.applier_ports_mut().has_pending_retry) {
             self.applier.apply_committed();
         }
-        self.applier_ports_mut().end_turn();
+        self.applier_ports_mut().finish_work();
     }
 
-    fn apply(&mut self) {
-        let Some(message) = self.group.ports.delivery.pop_front() else {
+    fn step_applier(&mut self) {
+        let Some(message) = self.group.ports.applier_inbox.pop_front() else {
             return;
         };
         self.applier.handle(message);
-        self.applier_ports_mut().end_turn();
+        self.applier_ports_mut().finish_work();
     }
 
     /// Passes all pending writes to the storage, and sends the messages that were waiting for those writes.
-    fn sync(&mut self, now: Now) {
+    fn sync_writes(&mut self, now: Now) {
         let ports = &mut self.group.ports;
-        self.disk.write(std::mem::take(&mut ports.writes));
-        while let Some(WriteResult(result)) = self.disk.result() {
+        self.disk.write(std::mem::take(&mut ports.pending_writes));
+        while let Some(WriteResult(result)) = self.disk.next_write_result() {
             match result {
                 Ok(DurableWrites { through, messages }) => {
                     ports.written.durable.push((through, now.instant));
                     for (to, message) in messages {
-                        if !ports.is_muted && ports.connected.contains(&to) {
+                        if !ports.is_muted && ports.connected_peers.contains(&to) {
                             let frame = Frame::Raft(message.into());
                             ports.queues.output(Output::Frame { to, frame });
                         }
                     }
                 }
-                Err(error) => ports.written.failed = Some(error),
+                Err(error) => ports.written.error = Some(error),
             }
-            if ports.awaited || ports.written.failed.is_some() {
-                ports.queues.push(Event::WriteCompleted);
+            if ports.is_write_awaited || ports.written.error.is_some() {
+                ports.queues.push_event(Event::WriteCompleted);
             }
         }
     }
 
-    /// Completes the oldest task.
-    pub(crate) fn end_task(&mut self) {
-        let Some(task) = self.group.ports.tasks.pop_front() else {
+    /// Runs the oldest pending background task, such as a log read or a snapshot write, to completion.
+    pub(crate) fn run_next_task(&mut self) {
+        let Some(task) = self.group.ports.pending_tasks.pop_front() else {
             return;
         };
         let event = match task {
-            Task::Read(request, read) => {
+            Task::ReadLog(request, read) => {
                 let result = self.reader.read(read.from, read.through, read.bytes_max);
                 Event::EntriesRead(request, result)
             }
-            Task::Record { record, then } => Event::MetadataWritten(then, self.disk.record(record)),
+            Task::Record { update, then } => {
+                Event::MetadataWritten(then, self.disk.write_metadata(update))
+            }
             Task::WriteSnapshot { captured, meta } => Event::SnapshotWritten {
                 result: captured.write(self.snapshots.as_ref(), &meta),
                 meta,
@@ -125,14 +127,14 @@ impl Node {
                 let _ = self.snapshots.remove(last);
                 return;
             }
-            Task::Close => {
-                self.applier.finish();
-                self.applier_ports_mut().release();
+            Task::CloseComponents => {
+                self.applier.shut_down();
+                self.applier_ports_mut().end_busy_period();
                 let closed = self.disk.close().map_err(NodeFailure::from);
-                Event::PartsClosed(closed)
+                Event::ComponentsClosed(closed)
             }
-            Task::Stop => return self.group.ports.queues.output(Output::Ended),
-            Task::Reach { request, .. } => {
+            Task::StopActor => return self.group.ports.queues.output(Output::Ended),
+            Task::CheckReachability { request, .. } => {
                 return self
                     .group
                     .ports
@@ -144,10 +146,11 @@ impl Node {
                 let find = Output::FindNodes { address, question };
                 return self.group.ports.queues.output(find);
             }
-            // The simulation invites no nodes, and has no listener.
+            // Simulated nodes never invite other nodes to join, and have no network listener, so these tasks are
+            // ignored.
             Task::Invite { .. } | Task::GetListenerStats => return,
         };
-        self.group.ports.queues.push(event);
+        self.group.ports.queues.push_event(event);
     }
 
     fn transfer(&self, to: NodeId, message: InstallSnapshot) -> Result<Transfer, StorageError> {
@@ -155,7 +158,7 @@ impl Node {
         let count = source.info().chunks();
         let chunks = (0..count).map(|number| source.read_chunk(number));
         let chunks = chunks.collect::<Result<_, _>>()?;
-        let offer = OutgoingSnapshot(source).offer(message);
+        let offer = OutgoingSnapshot(source).to_offer(message);
         Ok(Transfer { to, offer, chunks })
     }
 }

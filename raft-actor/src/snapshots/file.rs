@@ -1,4 +1,5 @@
-//! The content of a snapshot file: the ledger, and then the data of the state machine.
+//! The content of a snapshot file: the ledger (the replicated record of sessions and proposal outcomes), and then the
+//! data of the state machine.
 //!
 //! ```text
 //! version (1 byte) │ has a state machine (1 byte) │ cluster (16 bytes) │ length of the ledger (8 bytes) │ ledger │
@@ -28,15 +29,16 @@ use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
 
-/// The version of this layout.
-const VERSION: u8 = 1;
-/// The length of the header that precedes the ledger, in bytes.
+/// The version of the snapshot file format.
+const FORMAT_VERSION: u8 = 1;
+/// The length of the fixed header at the start of a snapshot file, in bytes.
 const HEADER_LEN: usize = 26;
-/// The maximum size of a ledger that can be read. Sessions, outcomes and responses are limited to an eighth of this
-/// size. The rest is for suppressed log entries, which need 16 bytes for each run of consecutive entries.
+/// The maximum size of the ledger (the record of sessions and proposal outcomes) that is read from a snapshot.
+/// Sessions, outcomes and responses are limited to an eighth of this size. The rest is for suppressed log entries,
+/// which need 16 bytes for each run of consecutive entries.
 const MAX_LEDGER_BYTES: u64 = 1 << 30;
 
-/// The state as of one log entry, captured so that it can be written to a snapshot file.
+/// The replicated state as of one log entry, captured so that it can be written to a snapshot file.
 pub(crate) struct CapturedState {
     /// The cluster to which the state belongs, if known.
     pub(crate) cluster: Option<ClusterId>,
@@ -46,15 +48,15 @@ pub(crate) struct CapturedState {
 
 /// The captured state of the state machine.
 pub(crate) struct CapturedMachine {
-    pub(crate) state: DropOnLargeStack<SnapshotWriter>,
-    /// Checks whether the file can be read.
+    pub(crate) writer: DropOnLargeStack<SnapshotWriter>,
+    /// Checks whether the state machine can read the written snapshot back.
     pub(crate) check: SnapshotCheck,
 }
 
 impl CapturedState {
     /// The index of the last entry that the captured state includes.
-    pub(crate) fn index(&self) -> LogIndex {
-        self.ledger.applied().index
+    pub(crate) fn last_index(&self) -> LogIndex {
+        self.ledger.last_applied().index
     }
 
     /// Writes the state to a new file, and checks the file. Blocks until that is done.
@@ -67,43 +69,46 @@ impl CapturedState {
         snapshots: &dyn Snapshots,
         meta: &SnapshotMeta,
     ) -> Result<SnapshotInfo, String> {
-        let mut sink = snapshots.create(meta).map_err(text)?;
+        let mut sink = snapshots.create(meta).map_err(error_text)?;
         let library = self.ledger.versions().library;
         let ledger = self.ledger.encode();
         let cluster = self.cluster.map_or(0, |cluster| cluster.0);
-        let mut header = vec![VERSION, u8::from(self.machine.is_some())];
+        let mut header = vec![FORMAT_VERSION, u8::from(self.machine.is_some())];
         header.extend(cluster.to_be_bytes());
         header.extend((ledger.len() as u64).to_be_bytes());
-        sink.write(&header).map_err(text)?;
-        sink.write(&ledger).map_err(text)?;
+        sink.write(&header).map_err(error_text)?;
+        sink.write(&ledger).map_err(error_text)?;
         let mut read_back = None;
-        if let Some(CapturedMachine { mut state, check }) = self.machine
+        if let Some(CapturedMachine {
+            writer: mut state,
+            check,
+        }) = self.machine
             && let Some(state) = state.0.take()
         {
             let mut writer = SinkWriter {
-                to: sink.as_mut(),
-                bytes: 0,
+                sink: sink.as_mut(),
+                bytes_written: 0,
             };
-            let write = || state(&mut writer).map(|()| writer.bytes);
+            let write = || state(&mut writer).map(|()| writer.bytes_written);
             let written = stack::with_large_stack(|| {
                 codec::with_library_version(library, || write_and_check(check, write))
             });
             read_back =
                 written.map_err(|error| format!("the state machine reported an error: {error}"))?;
         }
-        let info = sink.finish().map_err(text)?;
+        let info = sink.finish().map_err(error_text)?;
         if let Some(read_back) = read_back {
             let checked = open(snapshots, meta.last).and_then(|opened| {
-                let mut machine = opened.machine.ok_or("it has no state machine")?;
+                let mut machine = opened.machine_reader.ok_or("it has no state machine")?;
                 call_catching_panic(|| {
                     codec::with_library_version(library, || read_back(&mut machine))
                 })?
                 .map_err(|error| error.to_string())
             });
             if let Err(why) = checked {
-                snapshots.remove(meta.last).map_err(text)?;
+                snapshots.remove(meta.last).map_err(error_text)?;
                 return Err(format!(
-                    "{UNREADABLE}: {why}. The log keeps its entries. Correct the code that serializes the state"
+                    "{UNREADABLE_SNAPSHOT_ERROR}: {why}. The log keeps its entries. Correct the code that serializes the state"
                 ));
             }
         }
@@ -112,21 +117,21 @@ impl CapturedState {
 }
 
 /// The error for a snapshot that was written and cannot be read.
-pub(crate) const UNREADABLE: &str = "the state machine cannot read its own snapshot";
+pub(crate) const UNREADABLE_SNAPSHOT_ERROR: &str = "the state machine cannot read its own snapshot";
 
-fn text(error: StorageError) -> String {
+fn error_text(error: StorageError) -> String {
     error.to_string()
 }
 
 struct SinkWriter<'s> {
-    to: &'s mut dyn SnapshotSink,
-    bytes: u64,
+    sink: &'s mut dyn SnapshotSink,
+    bytes_written: u64,
 }
 
 impl Write for SinkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.to.write(bytes).map_err(io::Error::other)?;
-        self.bytes += bytes.len() as u64;
+        self.sink.write(bytes).map_err(io::Error::other)?;
+        self.bytes_written += bytes.len() as u64;
         Ok(bytes.len())
     }
 
@@ -141,14 +146,16 @@ pub(crate) struct SnapshotContentReader {
     next: u64,
     chunk: Bytes,
     /// If the next chunk was partly read and then freed, the number of unread bytes at its end.
-    unread: Option<usize>,
+    unread_bytes: Option<usize>,
 }
 
 impl SnapshotContentReader {
-    /// Frees the current chunk until the next read, because a subscriber may never read.
+    /// Frees the buffered chunk, which the next read loads again. This saves memory if a subscriber never reads the
+    /// snapshot.
     fn without_cached_chunk(mut self) -> Self {
-        self.unread = Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
-        self.next -= u64::from(self.unread.is_some());
+        self.unread_bytes =
+            Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
+        self.next -= u64::from(self.unread_bytes.is_some());
         self
     }
 }
@@ -164,7 +171,7 @@ impl Read for SnapshotContentReader {
                 .read_chunk(self.next)
                 .map_err(io::Error::other)?;
             self.next += 1;
-            if let Some(unread) = self.unread.take() {
+            if let Some(unread) = self.unread_bytes.take() {
                 self.chunk.advance(self.chunk.len() - unread);
             }
         }
@@ -174,25 +181,25 @@ impl Read for SnapshotContentReader {
     }
 }
 
-/// A snapshot whose ledger has been read.
+/// A snapshot file that has been read up to the start of the state machine's data.
 pub(crate) struct OpenedSnapshot {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
-    /// The data of the state machine, if there is one.
-    pub(crate) machine: Option<SnapshotContentReader>,
+    /// A reader for the data of the state machine, if the snapshot contains any.
+    pub(crate) machine_reader: Option<SnapshotContentReader>,
 }
 
-/// Opens the snapshot whose last entry is `last`, and reads its ledger.
+/// Opens the snapshot whose last entry is `last`, and reads its ledger of sessions and proposal outcomes.
 ///
 /// # Errors
 /// Fails if the file is damaged or has an unknown format.
 pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnapshot, String> {
-    let source = snapshots.open(last).map_err(text)?;
+    let source = snapshots.open(last).map_err(error_text)?;
     let mut reading = SnapshotContentReader {
         source,
         next: 0,
         chunk: Bytes::new(),
-        unread: None,
+        unread_bytes: None,
     };
     let ledger = |reading: &mut SnapshotContentReader| -> io::Result<(Vec<u8>, bool, u128)> {
         let mut header = [0; HEADER_LEN];
@@ -200,7 +207,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         let mut header = header.as_slice();
         let (version, has_machine) = (header.get_u8(), header.get_u8());
         let (cluster, len) = (header.get_u128(), header.get_u64());
-        if version != VERSION || has_machine > 1 || len > MAX_LEDGER_BYTES {
+        if version != FORMAT_VERSION || has_machine > 1 || len > MAX_LEDGER_BYTES {
             return Err(io::Error::other(
                 "this program does not support its version",
             ));
@@ -213,14 +220,14 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
     };
     let (bytes, has_machine, cluster) = ledger(&mut reading).map_err(|error| error.to_string())?;
     let ledger = Ledger::decode(&bytes).map_err(|error| error.to_string())?;
-    if ledger.applied() != last {
-        let applied = ledger.applied();
+    if ledger.last_applied() != last {
+        let applied = ledger.last_applied();
         return Err(format!("its bookkeeping ends at another entry, {applied}"));
     }
     Ok(OpenedSnapshot {
         cluster: (cluster != 0).then_some(ClusterId(cluster)),
         ledger,
-        machine: has_machine.then(|| reading.without_cached_chunk()),
+        machine_reader: has_machine.then(|| reading.without_cached_chunk()),
     })
 }
 
@@ -228,8 +235,8 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
 pub(crate) struct OutgoingSnapshot(pub(crate) Box<dyn SnapshotSource>);
 
 impl OutgoingSnapshot {
-    /// The description that the receiver gets before the transfer.
-    pub(crate) fn offer(&self, message: raft_core::InstallSnapshot) -> SnapshotOffer {
+    /// Returns the description of the snapshot that is sent to the receiver before the transfer.
+    pub(crate) fn to_offer(&self, message: raft_core::InstallSnapshot) -> SnapshotOffer {
         let info = self.0.info();
         SnapshotOffer {
             message,
@@ -242,7 +249,7 @@ impl OutgoingSnapshot {
 
 impl ChunkSource for OutgoingSnapshot {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
-        self.0.read_chunk(number).map_err(text)
+        self.0.read_chunk(number).map_err(error_text)
     }
 }
 
@@ -256,22 +263,22 @@ pub(crate) struct IncomingSnapshots {
 }
 
 impl IncomingSnapshots {
-    pub(crate) fn filter(&self) -> MutexGuard<'_, SnapshotFilter> {
+    pub(crate) fn lock_filter(&self) -> MutexGuard<'_, SnapshotFilter> {
         raft_net::lock(&self.filter)
     }
 }
 
-/// The state of the node at the end of its last turn. The threads that receive snapshots use it to refuse snapshots
-/// that are not needed. The protocol checks the others again.
+/// A copy of the node's state after the last event that it handled. The threads that receive snapshots use the copy to
+/// refuse unneeded snapshots. Raft checks the accepted snapshots again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SnapshotFilter {
     pub(crate) term: Term,
     pub(crate) leader: Option<NodeId>,
-    pub(crate) commit: LogIndex,
+    pub(crate) commit_index: LogIndex,
     pub(crate) cluster: Option<ClusterId>,
-    /// The sender and the last entry of a snapshot that was refused because this node has committed more. At the end of
-    /// its next turn, the node checks that its log contains the same entry.
-    pub(crate) refused: Option<(NodeId, LogId)>,
+    /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its
+    /// next event, the node checks that its log contains the same entry.
+    pub(crate) refused_snapshot: Option<(NodeId, LogId)>,
 }
 
 impl SnapshotFilter {
@@ -294,7 +301,7 @@ impl SnapshotFilter {
 
     /// Refuses a snapshot that this node does not need, so that it cannot replace the file of the node's own snapshot.
     fn check_needed(&self, last: LogId) -> Result<(), String> {
-        let commit = self.commit;
+        let commit = self.commit_index;
         if last.index <= commit {
             return Err(format!(
                 "this node does not need it, because its log is committed up to entry {commit}"
@@ -306,9 +313,9 @@ impl SnapshotFilter {
 
 impl SnapshotReceiver for IncomingSnapshots {
     fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
-        let (mut filter, last) = (self.filter(), offer.message.snapshot.last);
-        if last.index <= filter.commit && offer.message.term >= filter.term {
-            filter.refused = Some((from, last));
+        let (mut filter, last) = (self.lock_filter(), offer.message.snapshot.last);
+        if last.index <= filter.commit_index && offer.message.term >= filter.term {
+            filter.refused_snapshot = Some((from, last));
         }
         filter.check_offer(from, &offer.message)?;
         drop(filter);
@@ -316,7 +323,7 @@ impl SnapshotReceiver for IncomingSnapshots {
         Ok(Box::new(IncomingFile {
             incoming: self.clone(),
             last,
-            sink: sink.map_err(text)?,
+            sink: sink.map_err(error_text)?,
         }))
     }
 }
@@ -329,21 +336,21 @@ struct IncomingFile {
 
 impl ChunkSink for IncomingFile {
     fn write(&mut self, chunk: &Bytes) -> Result<(), String> {
-        self.sink.write(chunk).map_err(text)
+        self.sink.write(chunk).map_err(error_text)
     }
 
     fn finish(self: Box<Self>) -> Result<(), String> {
         let (incoming, last) = (self.incoming, self.last);
-        let filter = incoming.filter().clone();
+        let filter = incoming.lock_filter().clone();
         filter.check_needed(last)?;
-        self.sink.finish().map_err(text)?;
+        self.sink.finish().map_err(error_text)?;
         // The snapshot will replace the whole log, so its content is checked first.
         let opened = open(incoming.snapshots.as_ref(), last);
         let checked = opened.and_then(|opened| match (opened.cluster, filter.cluster) {
             (Some(theirs), Some(ours)) if theirs != ours => {
                 Err(format!("it belongs to cluster {theirs}"))
             }
-            _ if opened.machine.is_some() != incoming.has_machine => Err(
+            _ if opened.machine_reader.is_some() != incoming.has_machine => Err(
                 "it comes from another program: only one of the two programs has a state machine"
                     .to_owned(),
             ),
@@ -364,7 +371,7 @@ mod tests {
 
     use super::*;
 
-    fn offered(term: u64, last: u64) -> InstallSnapshot {
+    fn install_message(term: u64, last: u64) -> InstallSnapshot {
         let last = LogId::new(Term(term.min(3)), LogIndex(last));
         let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
         InstallSnapshot {
@@ -376,17 +383,18 @@ mod tests {
         }
     }
 
-    /// Without this check, any peer could replace the file of this node's own snapshot.
+    /// If any peer could send a snapshot, that peer could overwrite the file of this node's own snapshot.
     #[test]
     fn only_the_leader_can_send_a_snapshot() {
         let filter = SnapshotFilter {
             term: Term(3),
             leader: Some(NodeId(2)),
-            commit: LogIndex(100),
-            refused: None,
+            commit_index: LogIndex(100),
+            refused_snapshot: None,
             cluster: None,
         };
-        let check_offer = |from, term, last| filter.check_offer(NodeId(from), &offered(term, last));
+        let check_offer =
+            |from, term, last| filter.check_offer(NodeId(from), &install_message(term, last));
         assert_eq!(check_offer(2, 3, 101), Ok(()));
         assert_eq!(check_offer(3, 4, 101), Ok(()));
         for (from, term, last, why) in [

@@ -9,10 +9,11 @@ use crate::metrics::SnapshotEvent;
 use crate::view::Link;
 
 impl<P: Ports> Group<P> {
-    /// Sends this node's snapshot to a peer. The result is later passed to the protocol.
+    /// Sends this node's snapshot to a peer. The result of the transfer is later passed to Raft.
     pub(crate) fn send_snapshot(&mut self, to: NodeId, message: InstallSnapshot) {
-        // An older release cannot read a snapshot that was taken after a version switch.
-        let is_too_old = self.is_too_old(to);
+        // An older release of the library cannot read a snapshot that was taken after the cluster switched to a newer
+        // version.
+        let is_too_old = self.is_peer_too_old(to);
         if is_too_old {
             self.disconnect_old_peer(to);
         }
@@ -37,13 +38,13 @@ impl<P: Ports> Group<P> {
         self.observer.snapshot(if arrived {
             SnapshotEvent::Sent
         } else {
-            SnapshotEvent::NotSent
+            SnapshotEvent::SendFailed
         });
         self.step(Input::SnapshotSent { to, arrived });
     }
 
-    /// Whether the state machine has yet to restore the latest snapshot. Recording a newer snapshot would delete the
-    /// file that it needs.
+    /// Whether the state machine has yet to restore the latest snapshot. Accepting a newer snapshot would delete the
+    /// file that the state machine still needs.
     fn is_restoring(&self) -> bool {
         let latest = self.view.raft().and_then(Raft::snapshot);
         latest.is_some_and(|latest| latest.last.index > self.ports.applied().index)
@@ -58,8 +59,9 @@ impl<P: Ports> Group<P> {
         } = arrived;
         let last = message.snapshot.last;
         let mut wanted = false;
-        let is_ready = self.disk_check.is_over(self.view.now.instant) && !self.is_restoring();
-        if self.ports.witness(from, starts, None) && is_ready {
+        let is_ready =
+            self.disk_loss_check.is_finished(self.view.now.instant) && !self.is_restoring();
+        if self.ports.record_disk_claim(from, starts, None) && is_ready {
             self.step(Input::SnapshotReceived { from, message });
             wanted = self.snapshots.is_recording(last);
         }

@@ -13,18 +13,18 @@ pub(crate) trait Link: Clone {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
     /// The frame is sent during this call, unless other frames are queued.
-    Now,
+    Immediate,
     /// The frame is batched with the frames that follow shortly after it.
-    Gathered,
+    Batched,
 }
 
 /// Why a frame was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotSent {
+pub(crate) enum SendFailure {
     /// There is no connection.
-    Dropped,
+    NotConnected,
     /// The queue of the connection is full.
-    Full,
+    QueueFull,
     /// The frame exceeds the length limit.
     TooLarge,
 }
@@ -45,19 +45,19 @@ pub(crate) fn send_frame(
     to: &PeerSender,
     frame: Frame,
     urgency: Urgency,
-) -> Result<(), NotSent> {
+) -> Result<(), SendFailure> {
     let frame = encoder.encode_for(to, frame).map_err(|error| {
         tracing::error!(peer = %to.peer(), "cannot encode a message: {error}");
-        NotSent::TooLarge
+        SendFailure::TooLarge
     })?;
     let sent = match urgency {
-        Urgency::Now => to.try_send_now(frame),
-        Urgency::Gathered => to.try_send(frame),
+        Urgency::Immediate => to.try_send_now(frame),
+        Urgency::Batched => to.try_send(frame),
     };
     // The connection counts dropped frames itself.
     sent.map_err(|error| match error {
-        SendError::TooLarge { .. } => NotSent::TooLarge,
-        SendError::Full { .. } => NotSent::Full,
-        SendError::NotConnected { .. } => NotSent::Dropped,
+        SendError::TooLarge { .. } => SendFailure::TooLarge,
+        SendError::Full { .. } => SendFailure::QueueFull,
+        SendError::NotConnected { .. } => SendFailure::NotConnected,
     })
 }

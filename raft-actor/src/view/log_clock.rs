@@ -1,4 +1,4 @@
-//! The clock from which a leader takes the log time of new entries.
+//! The clock from which a leader takes the log time: the cluster-wide timestamp that is stored in new entries.
 //!
 //! Every node runs its clock while it knows a leader. So the next leader continues where the last one stopped, and an
 //! idle cluster needs no writes. A node corrects its clock from the entries that it appends and the reports of its
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ledger::{ApplyProgress, MAX_TIME_MS, Request, Versions};
 
-/// A reading of the clock. Of two readings, the greater one is the more recent.
+/// A reading of the clock that timestamps log entries. Of two readings, the greater one is the more recent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LogTime {
     pub(crate) term: Term,
@@ -25,32 +25,32 @@ pub(crate) struct LogTime {
 }
 
 impl LogTime {
-    /// The log time in an entry, if it has one.
-    fn of(entry: &Entry) -> Option<Self> {
+    /// Returns the timestamp that is stored in a log entry, if the entry has one.
+    fn parse(entry: &Entry) -> Option<Self> {
         if entry.kind != EntryKind::Command {
             return None;
         }
-        let request = Request::parse(&entry.data).ok().map(|(ms, _)| ms);
-        let ms = request.or_else(|| Some(Versions::parse(&entry.data)?.0))?;
+        let request = Request::decode_borrowed(&entry.data).ok().map(|(ms, _)| ms);
+        let ms = request.or_else(|| Some(Versions::parse_switch(&entry.data)?.0))?;
         let term = entry.id.term;
         Some(Self { term, ms })
     }
 }
 
-/// The source of the log time for new entries. See the [module documentation](self).
+/// The clock that provides the timestamps of new log entries. See the [module documentation](self).
 #[derive(Debug)]
 pub(crate) struct LogClock {
     time: LogTime,
     /// The instant at which the clock showed `time`. `None` while the clock is stopped.
     since: Option<Instant>,
-    /// The index of the first entry with a log time, used to detect the truncation of that entry. It is 0 if the entry
+    /// The index of the first entry with a timestamp, used to detect the truncation of that entry. It is 0 if the entry
     /// is in a snapshot or predates this process, and `None` if there is no such entry.
     first_timed_index: Option<LogIndex>,
 }
 
 impl LogClock {
-    /// Creates a clock that shows the last log time in the log. The log ends at `last`, and `applied` says how far it
-    /// has been applied.
+    /// Creates a clock that starts at the last timestamp in the log. The log ends at `last`, and `applied` says how far
+    /// the log has been applied.
     ///
     /// # Errors
     /// Fails if the log cannot be read.
@@ -59,10 +59,10 @@ impl LogClock {
         applied: &ApplyProgress,
         last: LogIndex,
     ) -> Result<Self, StorageError> {
-        let (term, ms) = (applied.term, applied.time_ms);
+        let (term, ms) = (applied.term, applied.log_time_ms);
         let mut time = (applied.index > LogIndex::ZERO).then_some(LogTime { term, ms });
         for index in (applied.index.0 + 1..=last.0).rev().map(LogIndex) {
-            if let Some(found) = log.read(index, index, 1)?.first().and_then(LogTime::of) {
+            if let Some(found) = log.read(index, index, 1)?.first().and_then(LogTime::parse) {
                 time = Some(found);
                 break;
             }
@@ -81,21 +81,22 @@ impl LogClock {
         LogTime { ms, ..self.time }
     }
 
-    /// Whether no entry has a log time yet, so that the cluster has never had a command or a version switch.
+    /// Whether no log entry has a timestamp yet, which means that the cluster has never had a command or a version
+    /// switch.
     pub(crate) fn is_unused(&self) -> bool {
         self.first_timed_index.is_none()
     }
 
     /// Sets the clock to `time`, unless its own reading is more recent. With `exact`, the clock can also move backward
     /// within a term.
-    pub(crate) fn correct(&mut self, time: LogTime, exact: bool, now: Instant) {
+    pub(crate) fn adjust(&mut self, time: LogTime, exact: bool, now: Instant) {
         if time > self.read(now) || exact && time.term == self.time.term {
             (self.time, self.since) = (time, self.since.map(|_| now));
         }
     }
 
-    /// Tracks a log write, and returns the last log time among its entries.
-    pub(crate) fn written(&mut self, write: &Persist) -> Option<LogTime> {
+    /// Tracks a log write, and returns the last timestamp among the written entries.
+    pub(crate) fn track_write(&mut self, write: &Persist) -> Option<LogTime> {
         if write.snapshot.is_some() {
             self.first_timed_index = Some(LogIndex::ZERO);
         }
@@ -103,15 +104,20 @@ impl LogClock {
             self.first_timed_index = None;
         }
         if self.first_timed_index.is_none() {
-            let first = write.append.iter().find(|e| LogTime::of(e).is_some());
+            let first = write.append.iter().find(|e| LogTime::parse(e).is_some());
             self.first_timed_index = first.map(|entry| entry.id.index);
         }
-        write.append.iter().rev().find_map(LogTime::of)
+        write.append.iter().rev().find_map(LogTime::parse)
     }
 
     /// Starts or stops the clock, depending on whether there is a leader. If this node is the leader, `leads` is its
     /// term.
-    pub(crate) fn leader_changed(&mut self, has_leader: bool, leads: Option<Term>, now: Instant) {
+    pub(crate) fn on_leader_changed(
+        &mut self,
+        has_leader: bool,
+        leads: Option<Term>,
+        now: Instant,
+    ) {
         (self.time, self.since) = (self.read(now), has_leader.then_some(now));
         self.time.term = leads.unwrap_or(self.time.term);
     }
@@ -127,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_counts_under_a_leader_and_follows_the_latest_term() {
+    fn the_clock_runs_only_with_a_leader_and_follows_the_latest_term() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let time = |term, ms| LogTime {
@@ -139,17 +145,17 @@ mod tests {
             since: None,
             first_timed_index: None,
         };
-        clock.leader_changed(true, None, at(100));
+        clock.on_leader_changed(true, None, at(100));
         assert_eq!(clock.read(at(130)), time(1, 80));
-        clock.correct(time(1, 70), false, at(130));
+        clock.adjust(time(1, 70), false, at(130));
         assert_eq!(clock.read(at(130)), time(1, 80));
-        clock.correct(time(1, 70), true, at(130));
+        clock.adjust(time(1, 70), true, at(130));
         clock.skip(Duration::from_millis(500), at(640));
-        clock.leader_changed(false, None, at(640));
+        clock.on_leader_changed(false, None, at(640));
         assert_eq!(clock.read(at(9000)), time(1, 80));
-        clock.correct(time(2, 60), false, at(9000));
-        clock.correct(time(1, 999), true, at(9000));
-        clock.leader_changed(true, Some(Term(3)), at(9000));
+        clock.adjust(time(2, 60), false, at(9000));
+        clock.adjust(time(1, 999), true, at(9000));
+        clock.on_leader_changed(true, Some(Term(3)), at(9000));
         assert_eq!(clock.read(at(9005)), time(3, 65));
     }
 }

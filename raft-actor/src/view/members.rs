@@ -20,15 +20,15 @@ use raft_net::{KnownMember, TlsName};
 pub(crate) struct KnownMembers {
     /// The members that were recorded on disk. They are used until this node appears in the log. Empty while the
     /// cluster is forming.
-    pub(crate) known: Configuration,
-    /// The addresses that are configured on this node.
-    pub(crate) listed: BTreeMap<NodeId, String>,
+    pub(crate) recorded: Configuration,
+    /// The addresses of other nodes, as listed in this node's own settings.
+    pub(crate) configured_addresses: BTreeMap<NodeId, String>,
     /// The names that the certificates of nodes must contain, as configured on this node.
     pub(crate) tls_names: BTreeMap<NodeId, TlsName>,
     /// Whether the configuration may have changed since the last check.
-    pub(crate) changed: bool,
-    /// Which configuration was in effect at the last check.
-    pub(crate) last_checked: Option<ConfigurationStatus>,
+    pub(crate) may_have_changed: bool,
+    /// The configuration that was in effect when this node last updated its connections to the members.
+    pub(crate) last_configuration: Option<ConfigurationStatus>,
 }
 
 /// Identifies a configuration, and whether it is committed.
@@ -39,7 +39,8 @@ pub(crate) struct ConfigurationStatus {
 }
 
 impl KnownMembers {
-    /// Returns what handshakes need to know about node `id`. `bound` is the node's final description, if it has one.
+    /// Returns the data that is needed to validate a handshake with node `id`. `bound` holds the node's data folder id
+    /// and TLS name once they are final.
     fn known_member(&self, id: NodeId, bound: Option<&Member>, address: String) -> KnownMember {
         let own = |bound: &Member| TlsName::new(bound.tls_name.clone()).ok();
         let listed = || self.tls_names.get(&id).cloned();
@@ -55,20 +56,21 @@ impl KnownMembers {
     }
 
     /// The name that the certificate of `id` must contain.
-    pub(crate) fn name_of(&self, configuration: &Configuration, id: NodeId) -> TlsName {
+    pub(crate) fn tls_name_of(&self, configuration: &Configuration, id: NodeId) -> TlsName {
         let bound = configuration.about.get(&id).cloned().unwrap_or_default();
         let member = self.known_member(id, Some(&bound), String::new());
         member.tls_name.unwrap_or_else(|| TlsName::of(id))
     }
 
-    /// Returns the members to use while the log contains none: the recorded members, or else the configured ones.
-    pub(crate) fn first(&self) -> BTreeMap<NodeId, KnownMember> {
-        let mut ids = self.known.members();
+    /// Returns the members to use while the log contains no configuration: the members recorded on disk, or else the
+    /// members from the settings.
+    pub(crate) fn initial_members(&self) -> BTreeMap<NodeId, KnownMember> {
+        let mut ids = self.recorded.members();
         if ids.is_empty() {
-            ids.extend(self.listed.keys());
+            ids.extend(self.configured_addresses.keys());
         }
         let known = |id: NodeId| {
-            let about = self.known.about.get(&id).cloned().unwrap_or_default();
+            let about = self.recorded.about.get(&id).cloned().unwrap_or_default();
             (
                 id,
                 self.known_member(id, Some(&about), about.address.clone()),
@@ -90,8 +92,8 @@ impl KnownMembers {
                 let about = || from.about.get(&id).cloned().unwrap_or_default();
                 from.contains(id).then(about)
             };
-            let bound = about(committed).into_iter().chain(about(&self.known));
-            // A node's data folder never changes, so the folder id can be taken from either description.
+            let bound = about(committed).into_iter().chain(about(&self.recorded));
+            // A node's data folder never changes, so any record of the member has the same folder id.
             let bound = bound.reduce(|one, other| {
                 if one.incarnation.is_some() {
                     one
@@ -116,12 +118,12 @@ pub(crate) fn initial_configuration(
     addresses: &BTreeMap<NodeId, String>,
 ) -> Configuration {
     let mut known = Configuration::of_folders(folders);
-    add_listed_addresses(&mut known, addresses);
+    add_configured_addresses(&mut known, addresses);
     known
 }
 
-/// Adds the configured addresses where none are recorded.
-pub(crate) fn add_listed_addresses(
+/// Fills in the address from this node's settings for each member that has no recorded address.
+pub(crate) fn add_configured_addresses(
     known: &mut Configuration,
     addresses: &BTreeMap<NodeId, String>,
 ) {

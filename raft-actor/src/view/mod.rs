@@ -1,4 +1,4 @@
-//! The state of a [`Group`](super::Group) that all of its parts can read.
+//! The state of a [`Group`](super::Group) that all components of the group can read.
 
 pub(crate) mod departure;
 pub(crate) mod link;
@@ -16,14 +16,14 @@ use raft_net::Abilities;
 use tokio::sync::Semaphore;
 
 use crate::config::TICK;
-use crate::formation::Forming;
+use crate::formation::FormationState;
 use crate::serving::{PeerReportState, Serving};
-use crate::view::departure::Departure;
+use crate::view::departure::PeerExitDetector;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
 use crate::{Config, NodeFailure};
 
-pub(crate) use link::{Link, NotSent, Urgency};
+pub(crate) use link::{Link, SendFailure, Urgency};
 
 /// The time of one event. Everything that the event causes happens at this time.
 #[derive(Clone, Copy, Debug)]
@@ -32,10 +32,10 @@ pub(crate) struct Now {
     pub(crate) instant: Instant,
     /// The time since the machine booted, used for the protocol's ticks. It keeps running while the machine is
     /// suspended, because leases keep expiring.
-    pub(crate) boot: Duration,
+    pub(crate) since_boot: Duration,
 }
 
-/// The state that all parts of a group can read. `L` is the type of a connection to a peer.
+/// The state that all components of a node's Raft group can read. `L` is the type of a connection to a peer.
 pub(crate) struct GroupView<L> {
     /// The time of the event that is being handled.
     pub(crate) now: Now,
@@ -49,12 +49,12 @@ pub(crate) struct GroupView<L> {
     pub(crate) peers: BTreeMap<NodeId, Peer<L>>,
     pub(crate) known_members: KnownMembers,
     /// When this node became the leader.
-    pub(crate) leads_since: Option<Instant>,
+    pub(crate) leader_since: Option<Instant>,
     pub(crate) log_clock: LogClock,
     pub(crate) serving: Serving,
     /// Whether this process has ever known a leader.
     pub(crate) has_known_leader: bool,
-    /// Whether the first entry, which names the cluster, is being read from the log.
+    /// Whether the first log entry, which contains the cluster id, is being read from disk.
     pub(crate) is_reading_first_entry: bool,
 }
 
@@ -62,9 +62,9 @@ pub(crate) struct GroupView<L> {
 pub(crate) enum Lifecycle {
     /// The data folder is new, so the node waits until every configured peer has answered.
     Forming {
-        forming: Forming,
+        forming: FormationState,
         recovered: Recovered,
-        /// The id of the cluster, if this node becomes its first leader.
+        /// The id that the cluster gets if this node becomes its first leader.
         cluster: ClusterId,
     },
     /// The node is taking part in its cluster.
@@ -72,17 +72,17 @@ pub(crate) enum Lifecycle {
     /// The node is shutting down, and waits for earlier proposals to be committed.
     Draining {
         raft: Option<Box<Raft>>,
-        until: Instant,
+        deadline: Instant,
         /// Whether draining has finished, and the leadership is being transferred.
-        hands_over: bool,
+        in_transfer: bool,
     },
-    /// The node's parts are stopping.
+    /// The node's components, such as the storage and the applier, are stopping.
     Closing,
     /// The node has failed.
     Failed {
         why: NodeFailure,
-        since: Instant,
-        /// Whether all parts have ended.
+        failed_at: Instant,
+        /// Whether all components of the node, such as the storage and the applier, have stopped.
         is_closed: bool,
         /// Whether the callers that wait for the node to stop have been answered.
         is_reported: bool,
@@ -97,22 +97,24 @@ pub(crate) struct Peer<L> {
     pub(crate) connected: bool,
     /// Whether the peer runs the library's first release, which does not support version switches.
     pub(crate) is_first_release: bool,
-    /// What the peer supports, according to its last handshake.
+    /// The features and versions that the peer supports, according to its last handshake.
     pub(crate) abilities: Abilities,
     pub(crate) reported: Option<PeerReportState>,
     /// The evidence that the peer's process has ended.
-    pub(crate) departure: Departure,
+    pub(crate) exit_detector: PeerExitDetector,
     /// Why the peer is not connected.
     pub(crate) disconnect_reason: Option<String>,
     /// Whether the peer refuses this node permanently.
     pub(crate) refuses: bool,
     /// Whether the peer refuses this node because this node was removed from the cluster.
     pub(crate) reports_removal: bool,
-    /// Limits the peer's queued digests to [`MAX_PENDING_DIGESTS`].
-    pub(crate) digests: Arc<Semaphore>,
+    /// Limits how many of the peer's digests (hashes of applied results) wait to be compared, to
+    /// [`MAX_PENDING_DIGESTS`].
+    pub(crate) digest_permits: Arc<Semaphore>,
 }
 
-/// The maximum number of digests per peer that wait to be compared. A peer sends ten per second.
+/// The maximum number of digests (hashes of applied results) per peer that wait to be compared. A peer sends ten per
+/// second.
 pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
 
 impl Lifecycle {
@@ -132,7 +134,7 @@ impl Lifecycle {
         }
     }
 
-    /// Whether the node has failed or is closing its parts.
+    /// Whether the node has failed or is stopping its components.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self, Self::Closing | Self::Failed { .. })
     }
@@ -147,11 +149,11 @@ impl<L> Peer<L> {
             is_first_release: false,
             abilities: Abilities::default(),
             reported: None,
-            departure: Departure::default(),
+            exit_detector: PeerExitDetector::default(),
             disconnect_reason: None,
             refuses: false,
             reports_removal: false,
-            digests: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
+            digest_permits: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
         }
     }
 }
@@ -167,13 +169,13 @@ impl<L> GroupView<L> {
         self.raft().and_then(Raft::leader)
     }
 
-    /// Whether this node leads and takes part.
+    /// Whether this node is the leader and is not shutting down.
     pub(crate) fn leads(&self) -> bool {
         matches!(&self.life, Lifecycle::Running(raft) if raft.role() == Role::Leader)
     }
 
     /// Returns the Raft instance if this node is the leader, even if the node is shutting down.
-    pub(crate) fn leading(&self) -> Option<&Raft> {
+    pub(crate) fn as_leader(&self) -> Option<&Raft> {
         self.raft().filter(|raft| raft.role() == Role::Leader)
     }
 
@@ -193,7 +195,7 @@ impl<L> GroupView<L> {
 }
 
 impl<L: Link> GroupView<L> {
-    /// The addresses of a peer: first the one at which it is connected, then `others`.
+    /// Returns the addresses of a peer: first the address of the current connection, then `others`.
     pub(crate) fn peer_addresses(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
         let peer = self.peers.get(&id).filter(|peer| peer.connected);
         let reached = peer.map(|peer| peer.link.address());

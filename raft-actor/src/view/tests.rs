@@ -23,8 +23,8 @@ impl Link for () {
 }
 
 /// Creates the view of a follower that has an empty log and is not connected to the other [`VOTERS`].
-pub(crate) fn view(id: NodeId) -> View {
-    let mut core_config = Config::new(id).core(id, VOTERS);
+pub(crate) fn follower_view(id: NodeId) -> View {
+    let mut core_config = Config::new(id).to_core_config(id, VOTERS);
     core_config.seed = id.0;
     let raft = Raft::new(core_config.clone(), Recovered::default()).unwrap();
     let log = MemoryDisk::new().open(Some(id)).unwrap().store.reader();
@@ -39,13 +39,13 @@ pub(crate) fn view(id: NodeId) -> View {
         life: Lifecycle::Running(Box::new(raft)),
         peers: others.map(|id| (id, Peer::new(()))).collect(),
         known_members: KnownMembers {
-            known: Configuration::of(VOTERS),
-            listed: BTreeMap::new(),
+            recorded: Configuration::of(VOTERS),
+            configured_addresses: BTreeMap::new(),
             tls_names: BTreeMap::new(),
-            changed: false,
-            last_checked: None,
+            may_have_changed: false,
+            last_configuration: None,
         },
-        leads_since: None,
+        leader_since: None,
         log_clock: LogClock::recover(&*log, &ApplyProgress::default(), LogIndex::ZERO).unwrap(),
         serving: Serving::default(),
         has_known_leader: false,
@@ -54,8 +54,8 @@ pub(crate) fn view(id: NodeId) -> View {
     }
 }
 
-/// Runs the protocol between these nodes for several election timeouts. Messages to other nodes are lost.
-pub(crate) fn run(views: &mut [View]) {
+/// Runs Raft among the nodes in `views` for several election timeouts. Messages to other nodes are lost.
+pub(crate) fn run_protocol(views: &mut [View]) {
     let mut inputs = std::collections::VecDeque::new();
     for _ in 0..1_000 {
         inputs.extend(views.iter().map(|view| (view.id, Input::Tick)));
@@ -81,9 +81,9 @@ pub(crate) fn run(views: &mut [View]) {
 }
 
 /// Creates the views of a new cluster. The leader's view comes first.
-pub(crate) fn cluster() -> [View; 3] {
-    let mut views = VOTERS.map(view);
-    run(&mut views);
+pub(crate) fn cluster_views() -> [View; 3] {
+    let mut views = VOTERS.map(follower_view);
+    run_protocol(&mut views);
     views.sort_by_key(|view| !view.leads());
     assert!(views[0].leads());
     views

@@ -13,10 +13,10 @@ use raft_actor::{
 
 use crate::support::free_port;
 
-type Log = Arc<Mutex<Vec<(u64, String)>>>;
+type DeliveryLog = Arc<Mutex<Vec<(u64, String)>>>;
 
-/// Records the events that it receives.
-struct Collector(Log);
+/// A subscriber that records the commands that are delivered to it.
+struct Collector(DeliveryLog);
 
 impl Actor for Collector {
     type Context = Context<Self>;
@@ -49,10 +49,10 @@ struct Cluster {
 
 impl Cluster {
     fn new(size: u64) -> Self {
-        Self::at((0..size).map(|_| format!("127.0.0.1:{}", free_port())))
+        Self::with_addresses((0..size).map(|_| format!("127.0.0.1:{}", free_port())))
     }
 
-    fn at(addresses: impl Iterator<Item = String>) -> Self {
+    fn with_addresses(addresses: impl Iterator<Item = String>) -> Self {
         let peers: Vec<_> = (1..).map(NodeId).zip(addresses).collect();
         let size = peers.len();
         let disks = (0..size).map(|_| MemoryDisk::new()).collect();
@@ -68,7 +68,7 @@ impl Cluster {
         Config::new(NodeId(id))
             .peers(self.peers.clone())
             .memory(disk)
-            // The log has only the entries that a test asks for.
+            // Without automatic upgrades, the log contains no version switch that the test did not request.
             .automatic_upgrade(false)
     }
 
@@ -77,10 +77,10 @@ impl Cluster {
     }
 
     async fn start(size: u64) -> Self {
-        Self::new(size).spawned()
+        Self::new(size).spawn_all()
     }
 
-    fn spawned(mut self) -> Self {
+    fn spawn_all(mut self) -> Self {
         let size = self.peers.len() as u64;
         self.nodes = (1..=size).map(|id| self.spawn(id)).collect();
         self
@@ -90,8 +90,8 @@ impl Cluster {
         &self.nodes[id as usize - 1]
     }
 
-    async fn leader(&self) -> u64 {
-        let statuses = until("a leader that all nodes follow", async || {
+    async fn wait_for_leader(&self) -> u64 {
+        let statuses = wait_for("a leader that all nodes follow", async || {
             let mut statuses = Vec::new();
             for node in &self.nodes {
                 match node.send(GetStatus).await {
@@ -118,7 +118,7 @@ impl Cluster {
     }
 }
 
-/// The nodes end with their test, so that they take no processor time from other tests.
+/// Stops the nodes when their test ends, so that they take no CPU time from other tests.
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &self.nodes {
@@ -127,7 +127,7 @@ impl Drop for Cluster {
     }
 }
 
-async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         if let Some(found) = check().await {
@@ -142,8 +142,8 @@ async fn status(node: &Addr<RaftActor>) -> NodeStatus {
     node.send(GetStatus).await.unwrap()
 }
 
-async fn collect(node: &Addr<RaftActor>) -> Log {
-    let log = Log::default();
+async fn collect_deliveries(node: &Addr<RaftActor>) -> DeliveryLog {
+    let log = DeliveryLog::default();
     let to = Collector(Arc::clone(&log)).start();
     node.send(Subscribe::from_start(to.recipient::<Delivered>()))
         .await
@@ -152,9 +152,9 @@ async fn collect(node: &Addr<RaftActor>) -> Log {
     log
 }
 
-async fn wait_for_deliveries(log: &Log, count: usize) {
+async fn wait_for_deliveries(log: &DeliveryLog, count: usize) {
     let counted = async || (log.lock().unwrap().len() >= count).then_some(());
-    until(&format!("{count} deliveries"), counted).await;
+    wait_for(&format!("{count} deliveries"), counted).await;
 }
 
 #[actix::test]
@@ -176,7 +176,7 @@ async fn a_single_node_keeps_its_log_across_restarts() {
     cluster.node(1).send(Shutdown).await.unwrap().unwrap();
 
     cluster.nodes = vec![cluster.spawn(1)];
-    let log = collect(cluster.node(1)).await;
+    let log = collect_deliveries(cluster.node(1)).await;
     wait_for_deliveries(&log, 2).await;
     let expected = [
         (first.index.0, "one".to_owned()),
@@ -187,30 +187,31 @@ async fn a_single_node_keeps_its_log_across_restarts() {
 }
 
 #[actix::test]
-async fn nodes_with_sockets_deliver_in_one_order() {
-    assert_one_order(Cluster::start(3).await).await;
+async fn nodes_with_sockets_deliver_in_the_same_order() {
+    assert_same_delivery_order(Cluster::start(3).await).await;
 }
 
 #[actix::test]
-async fn nodes_without_sockets_deliver_in_one_order() {
-    let cluster = Cluster::at((1..=3).map(|port| format!("memory/one-order:{port}")));
-    assert_one_order(cluster.spawned()).await;
+async fn nodes_without_sockets_deliver_in_the_same_order() {
+    let cluster = Cluster::with_addresses((1..=3).map(|port| format!("memory/one-order:{port}")));
+    assert_same_delivery_order(cluster.spawn_all()).await;
 }
 
-/// When the nodes have ended, nothing of them is left on the thread, and other nodes can run there.
+/// Stopped nodes leave nothing behind on the shared thread, so other nodes can run there afterwards.
 #[actix::test]
-async fn nodes_on_one_thread_deliver_in_one_order() {
-    let mut cluster = Cluster::at((1..=3).map(|port| format!("memory/one-thread:{port}")));
+async fn nodes_on_one_thread_deliver_in_the_same_order() {
+    let mut cluster =
+        Cluster::with_addresses((1..=3).map(|port| format!("memory/one-thread:{port}")));
     let spawn = |cluster: &Cluster, id| {
         let disk = cluster.disks[id as usize - 1].clone();
         RaftActor::spawn(cluster.config(id).memory(disk).current_thread()).unwrap()
     };
     cluster.nodes = (1..=3).map(|id| spawn(&cluster, id)).collect();
     let nodes = cluster.nodes.clone();
-    assert_one_order(std::mem::replace(&mut cluster, Cluster::new(0))).await;
+    assert_same_delivery_order(std::mem::replace(&mut cluster, Cluster::new(0))).await;
     for node in nodes {
         let stopped = async || (!node.connected()).then_some(());
-        until("the end of an actor", stopped).await;
+        wait_for("the end of an actor", stopped).await;
     }
 
     let disk = MemoryDisk::new();
@@ -218,31 +219,32 @@ async fn nodes_on_one_thread_deliver_in_one_order() {
     for count in 1..=2 {
         let node = RaftActor::spawn(config().memory(disk.clone()).current_thread()).unwrap();
         let committed = node.send(Propose::new("again")).await.unwrap().unwrap();
-        let log = collect(&node).await;
+        let log = collect_deliveries(&node).await;
         wait_for_deliveries(&log, count).await;
         assert_eq!(log.lock().unwrap().last().unwrap().0, committed.index.0);
         node.send(Shutdown).await.unwrap().unwrap();
     }
 }
 
-/// The log has a thread of its own, or the node's thread syncs it. In both cases, it is complete after a restart.
+/// The log is synced either on a separate thread or on the node's thread. In both cases, the log is complete after a
+/// restart.
 #[actix::test]
-async fn a_node_on_one_thread_keeps_its_folder() {
+async fn a_single_threaded_node_keeps_its_log_across_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let config = || Config::new(NodeId(1)).peers([(NodeId(1), "memory/one-thread-disk:1")]);
     for count in 1..=4 {
         let inline = config().sync_inline(count % 2 == 0);
         let node = RaftActor::spawn(inline.data_dir(folder.path()).current_thread()).unwrap();
         node.send(Propose::new("again")).await.unwrap().unwrap();
-        wait_for_deliveries(&collect(&node).await, count).await;
+        wait_for_deliveries(&collect_deliveries(&node).await, count).await;
         node.send(Shutdown).await.unwrap().unwrap();
     }
 }
 
-async fn assert_one_order(cluster: Cluster) {
+async fn assert_same_delivery_order(cluster: Cluster) {
     let mut logs = Vec::new();
     for node in &cluster.nodes {
-        logs.push(collect(node).await);
+        logs.push(collect_deliveries(node).await);
     }
     // All nodes receive proposals at the same time, before there is a leader.
     let mut sent = Vec::new();
@@ -278,7 +280,7 @@ async fn assert_one_order(cluster: Cluster) {
 async fn batched_subscribers_receive_the_same_commands() {
     let cluster = Cluster::start(1).await;
     let subscribe = async || {
-        let log = Log::default();
+        let log = DeliveryLog::default();
         let to = Collector(Arc::clone(&log)).start();
         let subscribe = Subscribe::from_start(to.recipient::<DeliveredBatch>());
         cluster.node(1).send(subscribe).await.unwrap().unwrap();
@@ -314,7 +316,7 @@ async fn batched_subscribers_receive_the_same_commands() {
 async fn a_new_cluster_waits_for_all_listed_nodes() {
     let mut cluster = Cluster::new(3);
     cluster.nodes = [1, 2].map(|id| cluster.spawn(id)).into();
-    until("node 1 to wait for node 3 alone", async || {
+    wait_for("node 1 to wait for node 3 alone", async || {
         let Phase::Forming { waiting_for } = status(cluster.node(1)).await.phase else {
             return None;
         };
@@ -331,7 +333,7 @@ async fn a_new_cluster_waits_for_all_listed_nodes() {
     assert!(error.is_certainly_not_applied());
 
     cluster.nodes.push(cluster.spawn(3));
-    let log = collect(cluster.node(2)).await;
+    let log = collect_deliveries(cluster.node(2)).await;
     cluster
         .node(1)
         .send(Propose::new("now"))
@@ -369,16 +371,16 @@ async fn a_node_that_lost_its_disk_fails() {
 }
 
 #[actix::test]
-async fn a_leader_with_a_failing_disk_ends() {
+async fn a_leader_with_a_failing_disk_stops() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     cluster.disks[leader as usize - 1].crash();
     let outcome = cluster
         .node(leader)
         .send(Propose::new("lost or not").without_session())
         .await
         .unwrap();
-    // The node may have noticed the failure by itself.
+    // The node may have noticed the disk failure before the proposal arrived, so several outcomes are valid.
     let known = matches!(
         outcome,
         Ok(_) | Err(ProposeError::Unknown { .. } | ProposeError::Failed(_))
@@ -391,8 +393,9 @@ async fn a_leader_with_a_failing_disk_ends() {
         .unwrap()
         .unwrap_err();
     let other = (1..=3).find(|id| *id != leader).unwrap();
-    // Until this node notices that the leader is gone, it forwards proposals to it, and their outcomes are unknown.
-    until("the end of the leader to be noticed", async || {
+    // Until the follower notices that the leader is gone, it forwards proposals to the old leader, and their outcomes
+    // are unknown.
+    wait_for("the end of the leader to be noticed", async || {
         let behind = status(cluster.node(other)).await.members;
         let gone = |member: &MemberStatus| member.id == NodeId(leader) && !member.connected;
         behind.iter().any(gone).then_some(())
@@ -411,13 +414,13 @@ async fn a_leader_with_a_failing_disk_ends() {
 #[actix::test]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     let cluster = Cluster::start(3).await;
-    let stuck = cluster.leader().await;
+    let stuck = cluster.wait_for_leader().await;
     let others = (1..=3).filter(|id| *id != stuck).collect::<Vec<_>>();
     cluster.disks[stuck as usize - 1].hold();
     let since = Instant::now();
     let patient = Propose::new("at the stuck leader").timeout(Duration::from_secs(60));
     let held = cluster.node(stuck).send(patient);
-    let new = until("another leader", async || {
+    let new = wait_for("another leader", async || {
         for id in &others {
             if status(cluster.node(*id)).await.role == Role::Leader {
                 return Some(*id);
@@ -426,14 +429,14 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
         None
     })
     .await;
-    // One election timeout, which is at most a second, passes until the leader steps down, and another one until the
-    // election.
+    // The leader steps down after one election timeout (at most a second), and the election starts after a second
+    // timeout.
     assert!(
         since.elapsed() < Duration::from_secs(6),
         "{:?}",
         since.elapsed()
     );
-    // Every node accepts proposals. The one with the stuck disk forwards them, as all followers do.
+    // Every node accepts proposals. The node with the stuck disk forwards them to the new leader, as all followers do.
     for node in &cluster.nodes {
         node.send(Propose::new("goes on")).await.unwrap().unwrap();
     }
@@ -446,9 +449,10 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     cluster.disks[stuck as usize - 1].release();
     let committed = held.await.unwrap().unwrap();
     for node in &cluster.nodes {
-        let log = collect(node).await;
+        let log = collect_deliveries(node).await;
         wait_for_deliveries(&log, 4).await;
-        // Its position among the other commands varies, because its node had to find the new leader first.
+        // The position of the stuck leader's command in the log varies, because that node had to find the new leader
+        // first.
         let held = (committed.index.0, "at the stuck leader".to_owned());
         assert!(log.lock().unwrap().contains(&held));
     }
@@ -486,9 +490,9 @@ async fn proposals_above_a_limit_are_refused_at_once() {
 async fn the_largest_command_reaches_every_node() {
     let cluster = Cluster::start(3).await;
     let logs = [
-        collect(cluster.node(1)).await,
-        collect(cluster.node(2)).await,
-        collect(cluster.node(3)).await,
+        collect_deliveries(cluster.node(1)).await,
+        collect_deliveries(cluster.node(2)).await,
+        collect_deliveries(cluster.node(3)).await,
     ];
     let text = "x".repeat(1 << 20);
     for node in &cluster.nodes {
@@ -508,14 +512,14 @@ async fn the_largest_command_reaches_every_node() {
     }
 }
 
-/// Takes a second for each event.
-struct Slow;
+/// A subscriber that takes one second to handle each event.
+struct SlowSubscriber;
 
-impl Actor for Slow {
+impl Actor for SlowSubscriber {
     type Context = Context<Self>;
 }
 
-impl Handler<Delivered> for Slow {
+impl Handler<Delivered> for SlowSubscriber {
     type Result = ();
 
     fn handle(&mut self, _: Delivered, _: &mut Self::Context) {
@@ -527,14 +531,14 @@ impl Handler<Delivered> for Slow {
 async fn a_slow_subscriber_does_not_delay_others() {
     let cluster = Cluster::start(1).await;
     let elsewhere = Arbiter::new();
-    let slow = Slow::start_in_arbiter(&elsewhere.handle(), |_| Slow);
+    let slow = SlowSubscriber::start_in_arbiter(&elsewhere.handle(), |_| SlowSubscriber);
     cluster
         .node(1)
         .send(Subscribe::from_start(slow.recipient::<Delivered>()))
         .await
         .unwrap()
         .unwrap();
-    let log = collect(cluster.node(1)).await;
+    let log = collect_deliveries(cluster.node(1)).await;
     let start = Instant::now();
     for i in 0..500 {
         cluster
@@ -574,7 +578,7 @@ async fn a_shutdown_answers_callers_and_frees_address_and_disk() {
     waiting.await.unwrap().unwrap();
 
     cluster.nodes = vec![cluster.spawn(1)];
-    let log = collect(cluster.node(1)).await;
+    let log = collect_deliveries(cluster.node(1)).await;
     wait_for_deliveries(&log, 2).await;
     let error = RaftActor::spawn(cluster.config(1)).map(|_| ()).unwrap_err();
     assert!(matches!(error, StartError::Open(_)), "{error}");
@@ -584,7 +588,8 @@ async fn a_shutdown_answers_callers_and_frees_address_and_disk() {
     cluster.node(1).send(Shutdown).await.unwrap().unwrap();
 }
 
-/// While a batch is in flight, the node collects the next one. When it shuts down, it does not wait for more proposals.
+/// While a batch of proposals is in flight, the node collects the next batch. A node that shuts down does not wait for
+/// more proposals.
 #[actix::test]
 async fn collected_proposals_are_committed_before_a_shutdown() {
     let cluster = Cluster::start(1).await;
@@ -608,7 +613,7 @@ async fn collected_proposals_are_committed_before_a_shutdown() {
 }
 
 #[actix::test]
-async fn a_subscriber_from_now_receives_no_older_commands() {
+async fn subscribing_from_now_delivers_no_older_commands() {
     let cluster = Cluster::start(1).await;
     let old = cluster
         .node(1)
@@ -616,7 +621,7 @@ async fn a_subscriber_from_now_receives_no_older_commands() {
         .await
         .unwrap()
         .unwrap();
-    let log = Log::default();
+    let log = DeliveryLog::default();
     let to = Collector(Arc::clone(&log)).start();
     let subscribe = Subscribe::from_now(to.recipient::<Delivered>());
     let subscribed = cluster.node(1).send(subscribe).await.unwrap().unwrap();
@@ -637,13 +642,14 @@ async fn a_leader_survives_a_flood_of_proposals() {
     let mut cluster = Cluster::new(3);
     cluster.nodes = (1..=3)
         .map(|id| {
-            // Shorter than the flood, and longer than a busy machine delays a thread.
+            // The election timeout is shorter than the flood of proposals, but longer than a busy machine delays a
+            // thread.
             let timeout = (Duration::from_secs(4), Duration::from_secs(5));
             let config = cluster.config(id).election_timeout(timeout.0, timeout.1);
             RaftActor::spawn(config.max_pending_proposals(64, 1 << 20)).unwrap()
         })
         .collect();
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let before = status(cluster.node(leader)).await;
     let flooded = cluster.node(leader).clone();
     let flood = std::thread::spawn(move || {
@@ -709,17 +715,17 @@ async fn peers_find_a_node_at_its_new_port() {
     let before = cluster.node(1).send(Propose::new("before"));
     before.await.unwrap().unwrap();
     cluster.node(3).send(Shutdown).await.unwrap().unwrap();
-    // Only the node's own list contains the new address.
+    // Only the moved node's own list of peers contains the new address.
     let moved = format!("127.0.0.1:{}", free_port());
     let mut peers = cluster.peers.clone();
     peers[2].1.clone_from(&moved);
     cluster.nodes[2] = RaftActor::spawn(cluster.config(3).peers(peers)).unwrap();
-    let log = collect(cluster.node(3)).await;
+    let log = collect_deliveries(cluster.node(3)).await;
     let after = cluster.node(1).send(Propose::new("after"));
     after.await.unwrap().unwrap();
     wait_for_deliveries(&log, 2).await;
     for id in [1, 2] {
-        until("it to be found", async || {
+        wait_for("it to be found", async || {
             let member = status(cluster.node(id)).await.members.remove(2);
             (member.connected && member.address == moved).then_some(())
         })
@@ -742,12 +748,12 @@ async fn nodes_with_different_peer_lists_form_no_cluster() {
     assert_eq!(waiting_for[0].0, NodeId(1));
 }
 
-/// The leader's disk is slow, and the follower that forwards a proposal restarts meanwhile. The answer to this proposal
-/// must not count for a new one.
+/// The leader's disk is slow, and the follower that forwarded a proposal restarts meanwhile. The late answer must not
+/// be mistaken for the answer to a new proposal.
 #[actix::test]
 async fn answers_to_proposals_before_a_restart_are_ignored() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let forwarder = (1..=3).find(|id| *id != leader).unwrap();
     let third = 6 - leader - forwarder;
     cluster.node(third).send(Shutdown).await.unwrap().unwrap();
@@ -776,9 +782,9 @@ async fn answers_to_proposals_before_a_restart_are_ignored() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.disks[leader as usize - 1].release();
     let outcome = new.await.unwrap();
-    let log = collect(cluster.node(leader)).await;
+    let log = collect_deliveries(cluster.node(leader)).await;
     if let Ok(committed) = outcome {
-        until("the new command", async || {
+        wait_for("the new command", async || {
             let log = log.lock().unwrap();
             log.iter()
                 .any(|(index, text)| *index == committed.index.0 && text == "after the restart")
@@ -796,16 +802,17 @@ fn a_start_outside_an_actix_system_is_refused() {
 }
 
 impl Cluster {
-    /// Shuts down node `id`, removes the entries from `from` on from its disk, which no disk should do, and starts it
-    /// again.
-    async fn lose_and_spawn(&self, id: u64, from: LogIndex) -> Addr<RaftActor> {
-        // A failed node returns its failure again.
+    /// Shuts down node `id`, simulates data loss by removing the entries from index `from` on from its disk, and starts
+    /// the node again.
+    async fn restart_with_lost_entries(&self, id: u64, from: LogIndex) -> Addr<RaftActor> {
+        // The result is ignored, because shutting down a failed node returns its failure again.
         let _ = self.node(id).send(Shutdown).await.unwrap();
         self.disks[id as usize - 1].lose_from(from);
         self.spawn(id)
     }
 
-    /// Ends the leader `id` like a power loss. A shutdown would transfer the leadership to any of the other nodes.
+    /// Crashes the leader `id` as a power loss would. A clean shutdown would transfer the leadership to any of the
+    /// other nodes.
     async fn crash_leader(&self, id: u64) {
         self.disks[id as usize - 1].crash();
         let write = Propose::new("finds out").without_session();
@@ -818,7 +825,7 @@ impl Cluster {
     async fn commit_acknowledged_by(&self, id: u64, at: u64, command: &str) -> LogIndex {
         let proposed = self.node(at).send(Propose::new(command.to_owned()));
         let index = proposed.await.unwrap().unwrap().index;
-        until("the acknowledgement to be known", async || {
+        wait_for("the acknowledgement to be known", async || {
             (status(self.node(id)).await.commit >= index).then_some(())
         })
         .await;
@@ -828,7 +835,7 @@ impl Cluster {
 
     /// Waits until the leader `at` has received the acknowledgement of node `id` for the entries up to `index`.
     async fn wait_until_matched(&self, id: u64, at: u64, index: LogIndex) {
-        until("the leader to have its acknowledgement", async || {
+        wait_for("the leader to have its acknowledgement", async || {
             let members = status(self.node(at)).await.members;
             let member = members.into_iter().find(|member| member.id == NodeId(id));
             (member?.progress?.matched >= index).then_some(())
@@ -856,13 +863,13 @@ async fn wait_for_detected_loss(node: &Addr<RaftActor>) -> (NodeId, Refusal) {
 #[actix::test]
 async fn a_node_that_lost_acknowledged_entries_ends() {
     let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let victim = leader % 3 + 1;
     let index = cluster.commit_acknowledged_by(victim, leader, "kept").await;
     let before = status(cluster.node(leader)).await;
     for _ in 0..2 {
-        // Each start fails in the same way.
-        let damaged = cluster.lose_and_spawn(victim, index).await;
+        // The node fails in the same way at every start.
+        let damaged = cluster.restart_with_lost_entries(victim, index).await;
         let (witness, refusal) = wait_for_detected_loss(&damaged).await;
         assert_eq!(witness, NodeId(leader));
         let Refusal::LostAcknowledged {
@@ -891,11 +898,11 @@ async fn a_node_that_lost_acknowledged_entries_ends() {
 }
 
 #[actix::test]
-async fn a_restart_without_a_loss_is_not_refused() {
+async fn a_restart_without_data_loss_is_not_refused() {
     let mut cluster = Cluster::start(3).await;
     for round in 0..4 {
-        let leader = cluster.leader().await;
-        // A follower, then the leader.
+        let leader = cluster.wait_for_leader().await;
+        // The rounds alternate between a follower and the leader.
         let id = if round % 2 == 0 {
             leader % 3 + 1
         } else {
@@ -913,7 +920,7 @@ async fn a_restart_without_a_loss_is_not_refused() {
         }
         cluster.nodes[id as usize - 1] = cluster.spawn(id);
     }
-    cluster.leader().await;
+    cluster.wait_for_leader().await;
     for node in &cluster.nodes {
         assert_eq!(status(node).await.phase, Phase::Running);
     }
@@ -934,7 +941,7 @@ async fn truncated_entries_do_not_count_as_lost() {
             _ => spawn(&cluster, id, 6000, 7000),
         })
         .collect();
-    assert_eq!(cluster.leader().await, 1);
+    assert_eq!(cluster.wait_for_leader().await, 1);
     let kept = cluster.commit_acknowledged_by(2, 1, "kept").await;
     for id in 3..=5 {
         cluster.node(id).send(Shutdown).await.unwrap().unwrap();
@@ -948,18 +955,18 @@ async fn truncated_entries_do_not_count_as_lost() {
                 .send(Propose::new("to be truncated").without_session())
         })
         .collect();
-    until("all entries to arrive", async || {
+    wait_for("all entries to arrive", async || {
         (status(cluster.node(2)).await.last.index.0 >= kept.0 + 5).then_some(())
     })
     .await;
-    until("node 1 to step down", async || {
+    wait_for("node 1 to step down", async || {
         (status(cluster.node(1)).await.role != Role::Leader).then_some(())
     })
     .await;
     for id in 3..=5 {
         cluster.nodes[id as usize - 1] = spawn(&cluster, id, 200, 300);
     }
-    until("a leader that lacks it", async || {
+    wait_for("a leader that lacks it", async || {
         for id in 3..=5 {
             if status(cluster.node(id)).await.role == Role::Leader {
                 return Some(());
@@ -972,15 +979,15 @@ async fn truncated_entries_do_not_count_as_lost() {
     for outcome in truncated {
         assert!(outcome.await.unwrap().is_err());
     }
-    let new = cluster.leader().await;
-    until("the entries to be truncated", async || {
+    let new = cluster.wait_for_leader().await;
+    wait_for("the entries to be truncated", async || {
         (status(cluster.node(2)).await.last.index.0 < kept.0 + 5).then_some(())
     })
     .await;
     for _ in 0..2 {
         cluster.node(2).send(Shutdown).await.unwrap().unwrap();
         cluster.nodes[1] = spawn(&cluster, 2, 6000, 7000);
-        until("all to be connected with it", async || {
+        wait_for("all to be connected with it", async || {
             let members = status(cluster.node(2)).await.members;
             members.iter().all(|member| member.connected).then_some(())
         })
@@ -999,7 +1006,7 @@ async fn truncated_entries_do_not_count_as_lost() {
 async fn a_former_leader_detects_lost_entries() {
     let mut cluster = Cluster::new(3);
     let ms = Duration::from_millis;
-    // Node 3 votes, but hardly ever campaigns.
+    // Node 3 votes, but its election timeout is so long that it hardly ever campaigns.
     let timeouts = [(200, 300), (1000, 1200), (1000, 3_600_000)];
     let spawn = |cluster: &Cluster, id: u64| {
         let (min, max) = timeouts[id as usize - 1];
@@ -1008,12 +1015,12 @@ async fn a_former_leader_detects_lost_entries() {
         RaftActor::spawn(config.heartbeat_interval(ms(20))).unwrap()
     };
     cluster.nodes = (1..=3).map(|id| spawn(&cluster, id)).collect();
-    assert_eq!(cluster.leader().await, 1);
+    assert_eq!(cluster.wait_for_leader().await, 1);
     cluster.commit_acknowledged_by(2, 1, "first").await;
-    // Node 2 leads, and node 1 acknowledges to it.
+    // Node 2 becomes the leader, and node 1 acknowledges its entries.
     cluster.crash_leader(1).await;
     let leads = async |cluster: &Cluster, id: u64| {
-        until("the next leader", async || {
+        wait_for("the next leader", async || {
             (status(cluster.node(id)).await.role == Role::Leader).then_some(())
         })
         .await;
@@ -1021,7 +1028,7 @@ async fn a_former_leader_detects_lost_entries() {
     leads(&cluster, 2).await;
     cluster.nodes[0] = spawn(&cluster, 1);
     let index = cluster.commit_acknowledged_by(1, 2, "kept").await;
-    until("the leader to commit the entry", async || {
+    wait_for("the leader to commit the entry", async || {
         (status(cluster.node(2)).await.commit >= index).then_some(())
     })
     .await;
@@ -1031,7 +1038,7 @@ async fn a_former_leader_detects_lost_entries() {
     leads(&cluster, 1).await;
     cluster.disks[1].release();
     stuck.await.unwrap().unwrap();
-    cluster.leader().await;
+    cluster.wait_for_leader().await;
     cluster.crash_leader(1).await;
     cluster.disks[0].lose_from(index);
     let damaged = spawn(&cluster, 1);
@@ -1056,7 +1063,7 @@ async fn a_former_leader_detects_lost_entries() {
 #[actix::test]
 async fn a_node_votes_only_after_its_disk_check() {
     let mut cluster = Cluster::start(3).await;
-    cluster.leader().await;
+    cluster.wait_for_leader().await;
     for node in &cluster.nodes {
         node.send(Shutdown).await.unwrap().unwrap();
     }
@@ -1070,13 +1077,14 @@ async fn a_node_votes_only_after_its_disk_check() {
         .heartbeat_interval(ms(20))
         .election_timeout(ms(100), ms(200));
     cluster.nodes = vec![RaftActor::spawn(eager).unwrap(), slow];
-    // Usually node 1 is elected, because it campaigns again and again. Node 2 may be elected instead, but no earlier.
-    cluster.leader().await;
+    // Usually node 1 is elected, because it campaigns repeatedly. Node 2 may be elected instead, but must wait just as
+    // long.
+    cluster.wait_for_leader().await;
     let waited = since.elapsed();
     assert!(waited > ms(1900), "{waited:?}");
 }
 
-/// A commit needs three of five nodes, and one of those that acknowledged the entry has lost it.
+/// A commit needs three of five nodes, and one of the nodes that acknowledged the entry has lost the entry.
 #[actix::test]
 async fn lost_entries_do_not_count_towards_a_majority() {
     let mut cluster = Cluster::new(5);
@@ -1092,13 +1100,13 @@ async fn lost_entries_do_not_count_towards_a_majority() {
         RaftActor::spawn(config.election_timeout(ms(min), ms(max))).unwrap()
     };
     cluster.nodes = (1..=5).map(|id| spawn(&cluster, id)).collect();
-    assert_eq!(cluster.leader().await, 1);
+    assert_eq!(cluster.wait_for_leader().await, 1);
     let kept = cluster.commit_acknowledged_by(2, 1, "kept").await;
     for id in 3..=5 {
         cluster.node(id).send(Shutdown).await.unwrap().unwrap();
     }
     let outcome = cluster.node(1).send(Propose::new("on two of five"));
-    until("it to arrive", async || {
+    wait_for("it to arrive", async || {
         (status(cluster.node(2)).await.last.index > kept).then_some(())
     })
     .await;
@@ -1109,7 +1117,7 @@ async fn lost_entries_do_not_count_towards_a_majority() {
     assert_eq!(wait_for_detected_loss(&damaged).await.0, NodeId(1));
 
     cluster.nodes[2] = spawn(&cluster, 3);
-    until("it to arrive at the third", async || {
+    wait_for("it to arrive at the third", async || {
         (status(cluster.node(3)).await.last.index > kept).then_some(())
     })
     .await;
@@ -1121,9 +1129,10 @@ async fn lost_entries_do_not_count_towards_a_majority() {
     assert!(outcome.await.unwrap().unwrap().index > kept);
 }
 
-/// So long that a test can distinguish an election after this timeout from an earlier one.
-const LONG_TIMEOUT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(4));
-const MAX_EARLY_ELECTION: Duration = Duration::from_secs(2);
+/// An election timeout that is long enough for a test to tell an early election from one that waited for the timeout.
+const LONG_ELECTION_TIMEOUT: (Duration, Duration) =
+    (Duration::from_secs(3), Duration::from_secs(4));
+const MAX_EARLY_ELECTION_TIME: Duration = Duration::from_secs(2);
 
 impl Cluster {
     /// Starts three nodes with long election timeouts. Each of them reaches the others at the addresses that `routes`
@@ -1138,7 +1147,7 @@ impl Cluster {
             let peers: Vec<_> = cluster.peers.iter().map(route).collect();
             let config = cluster.config(id).peers(peers);
             let config = config
-                .election_timeout(LONG_TIMEOUT.0, LONG_TIMEOUT.1)
+                .election_timeout(LONG_ELECTION_TIMEOUT.0, LONG_ELECTION_TIMEOUT.1)
                 .early_campaign(early);
             RaftActor::spawn(config).unwrap()
         };
@@ -1146,9 +1155,9 @@ impl Cluster {
         cluster
     }
 
-    /// Ends the leader like a killed process. Returns its id, and when it was ended.
-    async fn lose_leader(&self) -> (NodeId, Instant) {
-        let leader = self.leader().await;
+    /// Stops the leader as if its process were killed. Returns the leader's id and the time of the kill.
+    async fn kill_leader(&self) -> (NodeId, Instant) {
+        let leader = self.wait_for_leader().await;
         // A node reconnects at once only if the connection has lasted for more than a second.
         tokio::time::sleep(Duration::from_millis(1200)).await;
         let since = Instant::now();
@@ -1157,16 +1166,16 @@ impl Cluster {
     }
 }
 
-fn direct(_: u64, _: u64, address: &str) -> String {
+fn direct_route(_: u64, _: u64, address: &str) -> String {
     address.to_owned()
 }
 
 #[actix::test]
 async fn early_campaigns_replace_a_dead_leader() {
-    let cluster = Cluster::start_with_long_timeouts(true, direct).await;
-    let (gone, since) = cluster.lose_leader().await;
+    let cluster = Cluster::start_with_long_timeouts(true, direct_route).await;
+    let (gone, since) = cluster.kill_leader().await;
     let others = || (1..=3).filter(|id| NodeId(*id) != gone);
-    until("another leader", async || {
+    wait_for("another leader", async || {
         for id in others() {
             let leader = status(cluster.node(id)).await.leader;
             leader.filter(|leader| *leader != gone)?;
@@ -1175,14 +1184,14 @@ async fn early_campaigns_replace_a_dead_leader() {
     })
     .await;
     let took = since.elapsed();
-    assert!(took < MAX_EARLY_ELECTION, "{took:?}");
+    assert!(took < MAX_EARLY_ELECTION_TIME, "{took:?}");
 }
 
 #[actix::test]
 async fn without_early_campaigns_nodes_wait_for_the_timeout() {
-    let cluster = Cluster::start_with_long_timeouts(false, direct).await;
-    let (gone, since) = cluster.lose_leader().await;
-    tokio::time::sleep(MAX_EARLY_ELECTION.saturating_sub(since.elapsed())).await;
+    let cluster = Cluster::start_with_long_timeouts(false, direct_route).await;
+    let (gone, since) = cluster.kill_leader().await;
+    tokio::time::sleep(MAX_EARLY_ELECTION_TIME.saturating_sub(since.elapsed())).await;
     for id in (1..=3).filter(|id| NodeId(*id) != gone) {
         assert_eq!(status(cluster.node(id)).await.leader, Some(gone));
     }
@@ -1190,7 +1199,7 @@ async fn without_early_campaigns_nodes_wait_for_the_timeout() {
 
 /// Forwards connections to the address `to`, and returns the address of this proxy. A message in `breaks` closes all
 /// open connections.
-fn proxy(to: String, breaks: &tokio::sync::broadcast::Sender<()>) -> String {
+fn start_proxy(to: String, breaks: &tokio::sync::broadcast::Sender<()>) -> String {
     let port = free_port();
     let breaks = breaks.clone();
     actix::spawn(async move {
@@ -1220,10 +1229,10 @@ async fn broken_connections_do_not_depose_the_leader() {
     let breaks = tokio::sync::broadcast::channel(64).0;
     let routes = |from: u64, to: u64, address: &str| match from == to {
         true => address.to_owned(),
-        false => proxy(address.to_owned(), &breaks),
+        false => start_proxy(address.to_owned(), &breaks),
     };
     let cluster = Cluster::start_with_long_timeouts(true, routes).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let before = status(cluster.node(leader)).await;
     let is_connected = |node: &NodeStatus| {
         let mut others = node.members.iter().filter(|member| member.id != node.id);
@@ -1233,7 +1242,7 @@ async fn broken_connections_do_not_depose_the_leader() {
         breaks.send(()).unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    until("the connections to be there again", async || {
+    wait_for("the connections to be there again", async || {
         for id in 1..=3 {
             is_connected(&status(cluster.node(id)).await).then_some(())?;
         }

@@ -1,4 +1,4 @@
-//! The example `first`, which is also the first program in the README, as three processes.
+//! Runs the example `first`, which is also the first program in the README, as three processes.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
@@ -7,29 +7,29 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// The ports in the example.
+/// The ports on which the three nodes of the example listen.
 const PORTS: [u16; 3] = [7001, 7002, 7003];
 
 /// A process of the example, which is killed when this value is dropped.
-struct Node {
+struct ExampleProcess {
     process: Child,
-    lines: Receiver<String>,
+    output_lines: Receiver<String>,
 }
 
-impl Drop for Node {
+impl Drop for ExampleProcess {
     fn drop(&mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 }
 
-impl Node {
+impl ExampleProcess {
     fn start(program: &Path, id: u32, folder: &Path) -> Self {
         let mut command = Command::new(program);
         command.arg(id.to_string()).current_dir(folder);
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
-        let (line, lines) = channel();
+        let (line, output_lines) = channel();
         std::thread::spawn(move || {
             for read in output.lines() {
                 let Ok(read) = read else { return };
@@ -38,14 +38,17 @@ impl Node {
                 }
             }
         });
-        Self { process, lines }
+        Self {
+            process,
+            output_lines,
+        }
     }
 
-    /// The next `count` lines about deliveries.
-    fn delivered(&self, count: usize) -> Vec<String> {
+    /// Returns the next `count` output lines that report a delivered command.
+    fn read_deliveries(&self, count: usize) -> Vec<String> {
         let mut delivered = Vec::new();
         while delivered.len() < count {
-            let line = self.lines.recv_timeout(Duration::from_secs(60));
+            let line = self.output_lines.recv_timeout(Duration::from_secs(60));
             let line = line.expect("another line within a minute");
             if !line.starts_with("committed at") {
                 delivered.push(line);
@@ -55,8 +58,8 @@ impl Node {
     }
 }
 
-/// The example, which Cargo builds together with the tests.
-fn example() -> PathBuf {
+/// Returns the path of the example's executable, which Cargo builds together with the tests.
+fn example_path() -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let folder = tests.parent().and_then(Path::parent).unwrap();
     let program = folder.join("examples/first");
@@ -69,7 +72,7 @@ fn example() -> PathBuf {
 
 #[test]
 fn three_example_processes_deliver_the_same_commands() {
-    // Another copy of this test may run on this machine.
+    // Wait until the example's ports are free, because another copy of this test may run on this machine.
     let deadline = Instant::now() + Duration::from_secs(60);
     while PORTS
         .iter()
@@ -81,8 +84,8 @@ fn three_example_processes_deliver_the_same_commands() {
         );
         std::thread::sleep(Duration::from_millis(200));
     }
-    let (program, folder) = (example(), tempfile::tempdir().unwrap());
-    let start = || [1, 2, 3].map(|id| Node::start(&program, id, folder.path()));
+    let (program, folder) = (example_path(), tempfile::tempdir().unwrap());
+    let start = || [1, 2, 3].map(|id| ExampleProcess::start(&program, id, folder.path()));
     let texts = |lines: &[String]| {
         let text = |line: &String| line.split_once(' ').unwrap().1.to_owned();
         let mut texts: Vec<_> = lines.iter().map(text).collect();
@@ -92,14 +95,14 @@ fn three_example_processes_deliver_the_same_commands() {
     let hellos = ["hello from 1", "hello from 2", "hello from 3"];
 
     let nodes = start();
-    let first = nodes.each_ref().map(|node| node.delivered(3));
+    let first = nodes.each_ref().map(|node| node.read_deliveries(3));
     assert_eq!(first[0], first[1]);
     assert_eq!(first[0], first[2]);
     assert_eq!(texts(&first[0]), hellos);
     // After a kill and a restart, each process delivers the same commands again, and then the new ones.
     drop(nodes);
     let nodes = start();
-    let second = nodes.each_ref().map(|node| node.delivered(6));
+    let second = nodes.each_ref().map(|node| node.read_deliveries(6));
     assert_eq!(second[0], second[1]);
     assert_eq!(second[0], second[2]);
     assert_eq!(second[0][..3], first[0]);

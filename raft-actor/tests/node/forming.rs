@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::hosts::{Host, free_address};
-use crate::support::{configs, send};
+use crate::support::{node_configs, spawn_send};
 use raft_actor::{
     Config, ConfigError, NodeId, OpenSession, Phase, Propose, RaftActor, ReadIndex, Shutdown,
     StartError, Watch,
@@ -11,16 +11,16 @@ use raft_actor::{
 
 #[actix::test]
 async fn timeouts_begin_when_the_cluster_has_formed() {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    let configs = configs(3);
+    const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+    let configs = node_configs(3);
     let spawn = |at: usize| {
-        let config = configs[at].0.clone().propose_timeout(TIMEOUT);
+        let config = configs[at].0.clone().propose_timeout(PROPOSE_TIMEOUT);
         RaftActor::spawn(config).unwrap()
     };
     let first = spawn(0);
-    let proposed = send(&first, Propose::new("early"));
-    let session = send(&first, OpenSession::new());
-    let read = send(&first, ReadIndex::default());
+    let proposed = spawn_send(&first, Propose::new("early"));
+    let session = spawn_send(&first, OpenSession::new());
+    let read = spawn_send(&first, ReadIndex::default());
     let mut view = first.send(Watch).await.unwrap();
     let waits_for = |phase: &Phase| match phase {
         Phase::Forming { waiting_for } => waiting_for.iter().map(|(id, _)| id.0).collect(),
@@ -29,7 +29,7 @@ async fn timeouts_begin_when_the_cluster_has_formed() {
     let waits_for_both = view.wait_for(|view| waits_for(&view.phase) == [2, 3]);
     drop(waits_for_both.await.unwrap());
 
-    tokio::time::sleep(TIMEOUT + Duration::from_secs(1)).await;
+    tokio::time::sleep(PROPOSE_TIMEOUT + Duration::from_secs(1)).await;
     let nodes = [first, spawn(1), spawn(2)];
     let committed = proposed.await.unwrap().unwrap();
     session.await.unwrap().unwrap();

@@ -1,4 +1,5 @@
-//! The handle `Raft`, for programs without actix, with the same nodes, sockets and disks as in `cluster.rs`.
+//! Tests the `Raft` handle, the API for programs without actix. The nodes, sockets and disks are the same as in
+//! `cluster.rs`.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -15,7 +16,7 @@ use raft_actor::{
 
 use crate::support::free_port;
 
-/// Adds numbers. It refuses 13, panics at 66, and stops its actix system at 99.
+/// A state machine that adds numbers. It refuses the command 13, panics on 66, and stops its actix system on 99.
 #[derive(Default)]
 struct Sum {
     sum: u64,
@@ -49,12 +50,12 @@ impl StateMachine for Sum {
 }
 
 /// The addresses and disks of the nodes of a cluster.
-struct Plan {
+struct ClusterSetup {
     peers: Vec<(NodeId, String)>,
     disks: Vec<MemoryDisk>,
 }
 
-impl Plan {
+impl ClusterSetup {
     fn new(size: u64) -> Self {
         let addresses = (0..size).map(|_| format!("127.0.0.1:{}", free_port()));
         Self {
@@ -73,14 +74,14 @@ impl Plan {
         Raft::start(self.config(id)).await.unwrap()
     }
 
-    async fn start_sum(&self, id: u64) -> Raft {
+    async fn start_with_sum(&self, id: u64) -> Raft {
         let started = Raft::start_with(self.config(id), Sum::default());
         started.await.unwrap()
     }
 }
 
 async fn three_nodes() -> Vec<Raft> {
-    let plan = Plan::new(3);
+    let plan = ClusterSetup::new(3);
     vec![
         plan.start(1).await,
         plan.start(2).await,
@@ -88,28 +89,28 @@ async fn three_nodes() -> Vec<Raft> {
     ]
 }
 
-async fn three_sums() -> (Plan, Vec<Raft>) {
-    let plan = Plan::new(3);
+async fn three_nodes_with_sum() -> (ClusterSetup, Vec<Raft>) {
+    let plan = ClusterSetup::new(3);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(plan.start_sum(id).await);
+        nodes.push(plan.start_with_sum(id).await);
     }
     (plan, nodes)
 }
 
-async fn one_node() -> (Plan, Raft) {
-    let plan = Plan::new(1);
+async fn one_node() -> (ClusterSetup, Raft) {
+    let plan = ClusterSetup::new(1);
     let raft = plan.start(1).await;
     (plan, raft)
 }
 
-/// Waits for `what`, but no longer than 20 seconds.
-async fn soon<T>(what: impl Future<Output = T>) -> T {
+/// Awaits the future `what`, and fails the test if that takes more than 20 seconds.
+async fn in_time<T>(what: impl Future<Output = T>) -> T {
     let limit = tokio::time::timeout(Duration::from_secs(20), what);
     limit.await.expect("it ends within 20 s")
 }
 
-async fn leader(nodes: &[Raft]) -> usize {
+async fn find_leader(nodes: &[Raft]) -> usize {
     let find = async {
         loop {
             for (at, node) in nodes.iter().enumerate() {
@@ -120,11 +121,11 @@ async fn leader(nodes: &[Raft]) -> usize {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon(find).await
+    in_time(find).await
 }
 
-async fn next(events: &mut Events) -> (LogIndex, String) {
-    match soon(events.recv()).await.unwrap() {
+async fn next_command(events: &mut Events) -> (LogIndex, String) {
+    match in_time(events.recv()).await.unwrap() {
         Event::Delivered(event) => {
             let text = String::from_utf8_lossy(&event.command).into_owned();
             (event.index, text)
@@ -133,23 +134,23 @@ async fn next(events: &mut Events) -> (LogIndex, String) {
     }
 }
 
-async fn take(events: &mut Events, count: usize) -> Vec<(LogIndex, String)> {
+async fn next_commands(events: &mut Events, count: usize) -> Vec<(LogIndex, String)> {
     let mut taken = Vec::new();
     for _ in 0..count {
-        taken.push(next(events).await);
+        taken.push(next_command(events).await);
     }
     taken
 }
 
 #[test]
 fn handles_can_be_used_on_any_thread() {
-    fn is_send_and_sync<T: Send + Sync + 'static>(_: &T) {}
-    fn can_be_spawned<F: Future + Send + 'static>(_: F) {}
-    fn cases(raft: Raft, events: Events, session: Session) {
-        is_send_and_sync(&raft.clone());
-        is_send_and_sync(&session.clone());
-        is_send_and_sync(&events);
-        can_be_spawned(async move {
+    fn assert_send_sync<T: Send + Sync + 'static>(_: &T) {}
+    fn assert_spawnable<F: Future + Send + 'static>(_: F) {}
+    fn assert_trait_bounds(raft: Raft, events: Events, session: Session) {
+        assert_send_sync(&raft.clone());
+        assert_send_sync(&session.clone());
+        assert_send_sync(&events);
+        assert_spawnable(async move {
             let _ = raft.read(|sum: &Sum| sum.sum).await;
             let _ = raft.propose_batch(["a"]).await;
             let _ = raft.channels(Position::Now).await;
@@ -159,11 +160,11 @@ fn handles_can_be_used_on_any_thread() {
             events.close().await;
         });
     }
-    let _ = cases;
+    let _ = assert_trait_bounds;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_deliver_in_one_order() {
+async fn three_nodes_deliver_in_the_same_order() {
     let nodes = three_nodes().await;
     let mut committed = Vec::new();
     let tasks: Vec<_> = nodes
@@ -186,51 +187,57 @@ async fn three_nodes_deliver_in_one_order() {
         })
         .collect();
     for task in tasks {
-        committed.extend(soon(task).await.unwrap());
+        committed.extend(in_time(task).await.unwrap());
     }
     committed.sort();
     for node in &nodes {
         let mut events = node.subscribe(Position::Start).await.unwrap();
-        assert_eq!(take(&mut events, 180).await, committed);
+        assert_eq!(next_commands(&mut events, 180).await, committed);
         let index = committed[100].0;
         let mut events = node.subscribe(Position::Index(index)).await.unwrap();
         assert_eq!(events.first(), index);
-        assert_eq!(next(&mut events).await, committed[100]);
+        assert_eq!(next_command(&mut events).await, committed[100]);
         // This node may learn the commit index a moment later than the proposers.
         assert!(node.read_index().await.unwrap() >= committed[179].0);
         let mut events = node.subscribe(Position::Now).await.unwrap();
         assert!(events.first() > committed[179].0);
         let late = node.propose("late").await.unwrap();
-        assert_eq!(next(&mut events).await, (late.index, "late".to_owned()));
+        assert_eq!(
+            next_command(&mut events).await,
+            (late.index, "late".to_owned())
+        );
     }
     let zero = nodes[0].subscribe(Position::Index(LogIndex(0))).await;
     assert_eq!(zero.map(drop).unwrap_err(), SubscribeError::IndexZero);
 
-    let leads = leader(&nodes).await;
+    let leads = find_leader(&nodes).await;
     let (to, other) = (NodeId(leads as u64 % 3 + 1), nodes[(leads + 1) % 3].clone());
     let next_id = NodeId((leads as u64 + 1) % 3 + 1);
     assert_ne!(to, next_id);
-    // A follower forwards the request to the leader.
-    assert_eq!(soon(other.transfer_leadership(next_id)).await, Ok(next_id));
+    // A follower forwards the request for a leadership transfer to the leader.
+    assert_eq!(
+        in_time(other.transfer_leadership(next_id)).await,
+        Ok(next_id)
+    );
     nodes[leads].propose("under another").await.unwrap();
     let mut watched = Vec::new();
     for node in &nodes {
         let mut views = node.watch().await.unwrap();
         let leads = |view: &NodeView| view.leader == Some(next_id);
-        soon(views.wait_for(leads)).await.unwrap();
+        in_time(views.wait_for(leads)).await.unwrap();
         assert!(node.health().await.unwrap().live);
         watched.push(views);
     }
     for (node, mut views) in nodes.iter().zip(watched) {
-        soon(node.shutdown()).await.unwrap();
-        soon(async { while views.changed().await.is_ok() {} }).await;
+        in_time(node.shutdown()).await.unwrap();
+        in_time(async { while views.changed().await.is_ok() {} }).await;
         assert_eq!(node.health().await, Err(NodeEnded));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_machine_can_be_read_and_restored() {
-    let plan = Plan::new(1);
+    let plan = ClusterSetup::new(1);
     let snapshots = SnapshotPolicy {
         every_entries: 0,
         every_bytes: 0,
@@ -263,20 +270,20 @@ async fn a_state_machine_can_be_read_and_restored() {
         "{refused}"
     );
 
-    let last = soon(raft.take_snapshot()).await.unwrap();
+    let last = in_time(raft.take_snapshot()).await.unwrap();
     assert_eq!(raft.apply::<Sum>(&8).await, Ok(50));
-    // Without the restart, the events would come from memory.
-    soon(raft.shutdown()).await.unwrap();
+    // Restart the node, because the subscriber would otherwise receive the compacted commands from memory.
+    in_time(raft.shutdown()).await.unwrap();
     let raft = Raft::start_with(config, Sum::default()).await.unwrap();
     let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let Ok(Event::Snapshot(mut snapshot)) = soon(events.recv()).await else {
+    let Ok(Event::Snapshot(mut snapshot)) = in_time(events.recv()).await else {
         panic!("the beginning is compacted")
     };
     assert_eq!(snapshot.last(), last);
     let mut replica = Sum::default();
     replica.restore(&mut snapshot).unwrap();
     assert_eq!((replica.sum, snapshot.read(&mut [0]).unwrap()), (42, 0));
-    let Ok(Event::Delivered(event)) = soon(events.recv()).await else {
+    let Ok(Event::Delivered(event)) = in_time(events.recv()).await else {
         panic!("the rest is in the log")
     };
     assert!(event.index > last.index);
@@ -285,36 +292,42 @@ async fn a_state_machine_can_be_read_and_restored() {
     let end = SubscriptionEnd::Compacted {
         first: last.index.next(),
     };
-    assert_eq!(soon(receiver.recv()).await, Err(end));
-    assert_eq!(soon(receiver.recv()).await, Err(end));
-    soon(raft.shutdown()).await.unwrap();
+    assert_eq!(in_time(receiver.recv()).await, Err(end));
+    assert_eq!(in_time(receiver.recv()).await, Err(end));
+    in_time(raft.shutdown()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_state_machine_compacted_commands_are_a_gap() {
-    let plan = Plan::new(1);
-    // The switch of versions would add an entry at an unknown time.
+async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
+    let plan = ClusterSetup::new(1);
+    // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
     let config = plan.config(1).retention(1).automatic_upgrade(false);
     let raft = Raft::start(config.clone()).await.unwrap();
     for text in ["one", "two"] {
         raft.propose(text).await.unwrap();
     }
-    let last = soon(raft.take_snapshot()).await.unwrap();
-    soon(raft.shutdown()).await.unwrap();
+    let last = in_time(raft.take_snapshot()).await.unwrap();
+    in_time(raft.shutdown()).await.unwrap();
     let raft = Raft::start(config).await.unwrap();
     let three = raft.propose("three").await.unwrap();
     let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let Ok(Event::Gap { from, first }) = soon(events.recv()).await else {
+    let Ok(Event::Gap { from, first }) = in_time(events.recv()).await else {
         panic!("the beginning is compacted")
     };
-    // The entry of "two" is kept.
+    // The log still contains the command "two", so the gap ends there.
     assert_eq!((from, first), (LogIndex(1), last.index));
-    assert_eq!(next(&mut events).await, (last.index, "two".to_owned()));
-    assert_eq!(next(&mut events).await, (three.index, "three".to_owned()));
+    assert_eq!(
+        next_command(&mut events).await,
+        (last.index, "two".to_owned())
+    );
+    assert_eq!(
+        next_command(&mut events).await,
+        (three.index, "three".to_owned())
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_ends_with_the_reason() {
+async fn an_event_stream_reports_why_it_ended() {
     let (_plan, raft) = one_node().await;
     raft.propose("one").await.unwrap();
     let events = raft.subscribe(Position::Start).await.unwrap();
@@ -323,28 +336,28 @@ async fn a_stream_ends_with_the_reason() {
         let _ = sender.send(());
     });
     let collecting = tokio::spawn(events.collect::<Vec<_>>());
-    // The stream ends with the node, even if there are more events. So wait for the first one.
-    soon(receiver.recv()).await.unwrap();
+    // The stream ends when the node stops, even if more events are pending. So wait for the first event.
+    in_time(receiver.recv()).await.unwrap();
     let mut failing = raft.subscribe(Position::Start).await.unwrap();
     assert!(matches!(
         failing.try_next().await,
         Ok(Some(Event::Delivered(_)))
     ));
-    soon(raft.shutdown()).await.unwrap();
-    let items = soon(collecting).await.unwrap();
+    in_time(raft.shutdown()).await.unwrap();
+    let items = in_time(collecting).await.unwrap();
     assert!(matches!(items[0], Ok(Event::Delivered(_))));
     assert_eq!(items[1].as_ref().unwrap_err(), &SubscriptionEnd::NodeEnded);
     assert_eq!(items.len(), 2);
     for _ in 0..2 {
-        let end = soon(failing.recv()).await.unwrap_err();
+        let end = in_time(failing.recv()).await.unwrap_err();
         assert_eq!(end, SubscriptionEnd::NodeEnded);
     }
     let gone = raft.subscribe(Position::Start).await;
     assert_eq!(gone.map(drop).unwrap_err(), SubscribeError::NodeEnded);
 }
 
-/// An event is handled when the reader asks for the next one after its batch. So the cursor stays before the batch that
-/// the reader is in. This test fails if batches count as handled when they arrive.
+/// An event counts as handled when the reader asks for the first event of the next batch. So the cursor stays before
+/// the batch that is being read. This test fails if batches count as handled when they arrive.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_advances_only_past_handled_events() {
     let (plan, raft) = one_node().await;
@@ -354,61 +367,62 @@ async fn a_cursor_advances_only_past_handled_events() {
     }
     let cursor = || Position::Cursor("reader".to_owned());
     let mut events = raft.subscribe(cursor()).await.unwrap();
-    let taken: Vec<_> = take(&mut events, 700).await;
+    let taken: Vec<_> = next_commands(&mut events, 700).await;
     assert_eq!(taken[699].1, "699");
-    // Long enough for a cursor that moves too early.
+    // Wait long enough that a cursor that advances too early would have advanced.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let used = raft.subscribe(cursor()).await.map(drop).unwrap_err();
     assert_eq!(used, SubscribeError::CursorInUse("reader".to_owned()));
-    soon(events.close()).await;
+    in_time(events.close()).await;
 
     let mut events = raft.subscribe(cursor()).await.unwrap();
-    let (_, again) = next(&mut events).await;
+    let (_, again) = next_command(&mut events).await;
     let again: usize = again.parse().unwrap();
     assert!((1..700).contains(&again), "delivered again from {again} on");
     assert!(again <= 512, "only the first batch was handled: {again}");
-    let rest = take(&mut events, 1999 - again).await;
+    let rest = next_commands(&mut events, 1999 - again).await;
     assert_eq!(rest.last().unwrap().1, "1999");
-    // The last event is handled when the reader asks for the next one, although there is none yet.
+    // The last event counts as handled when the reader asks for another event, even though there is none yet.
     let pending = tokio::time::timeout(Duration::from_millis(200), events.recv()).await;
     assert!(pending.is_err());
     drop(events);
-    soon(raft.shutdown()).await.unwrap();
+    in_time(raft.shutdown()).await.unwrap();
 
     let raft = plan.start(1).await;
     let mut events = raft.subscribe(cursor()).await.unwrap();
     raft.propose("new").await.unwrap();
-    assert_eq!(next(&mut events).await.1, "new");
-    soon(events.close()).await;
+    assert_eq!(next_command(&mut events).await.1, "new");
+    in_time(events.close()).await;
     raft.forget_cursor("reader").await.unwrap();
     let mut events = raft.subscribe(cursor()).await.unwrap();
-    assert_eq!(next(&mut events).await.1, "0");
+    assert_eq!(next_command(&mut events).await.1, "0");
 }
 
-/// A session has too few numbers for so many pending proposals. So the node opens another one, and keeps the order.
+/// One session has too few sequence numbers for so many pending proposals. So the node opens another session, and keeps
+/// the proposals in order.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_node_opens_several_sessions() {
-    const BATCHES: usize = 3;
-    const BATCH: usize = 30_000;
-    let plan = Plan::new(1);
+    const BATCH_COUNT: usize = 3;
+    const PROPOSALS_PER_BATCH: usize = 30_000;
+    let plan = ClusterSetup::new(1);
     let config = plan
         .config(1)
-        .max_pending_proposals(BATCHES * BATCH, 64 << 20);
+        .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
     let config = config.election_timeout(Duration::from_secs(5), Duration::from_secs(6));
     let config = config.propose_timeout(Duration::from_secs(300));
     let raft = Raft::start(config).await.unwrap();
     raft.propose("first").await.unwrap();
-    // None of them is acknowledged before all are pending.
+    // Block the disk, so that no proposal is acknowledged before all proposals are pending.
     plan.disks[0].hold();
-    let batches: Vec<_> = (0..BATCHES)
+    let batches: Vec<_> = (0..BATCH_COUNT)
         .map(|batch| {
             let raft = raft.clone();
-            let texts = (0..BATCH).map(move |i| format!("{batch}-{i}"));
+            let texts = (0..PROPOSALS_PER_BATCH).map(move |i| format!("{batch}-{i}"));
             tokio::spawn(async move { raft.propose_batch(texts).await })
         })
         .collect();
     let all_wait = async {
-        while raft.status().await.unwrap().proposals_waiting < BATCHES * BATCH {
+        while raft.status().await.unwrap().proposals_waiting < BATCH_COUNT * PROPOSALS_PER_BATCH {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -425,20 +439,24 @@ async fn a_busy_node_opens_several_sessions() {
             last = index;
         }
     }
-    assert_eq!(all.len(), BATCHES * BATCH);
+    assert_eq!(all.len(), BATCH_COUNT * PROPOSALS_PER_BATCH);
     let (first, last) = (all.first().unwrap(), all.last().unwrap());
     assert!(
         last.0 - first.0 >= all.len() as u64,
         "no other session was opened between them"
     );
     let mut events = raft.subscribe(Position::Start).await.unwrap();
-    let texts: BTreeSet<_> = take(&mut events, 1 + BATCHES * BATCH)
+    let texts: BTreeSet<_> = next_commands(&mut events, 1 + BATCH_COUNT * PROPOSALS_PER_BATCH)
         .await
         .into_iter()
         .map(|(_, text)| text)
         .collect();
-    assert_eq!(texts.len(), 1 + BATCHES * BATCH, "each once");
-    soon(raft.shutdown()).await.unwrap();
+    assert_eq!(
+        texts.len(),
+        1 + BATCH_COUNT * PROPOSALS_PER_BATCH,
+        "each once"
+    );
+    in_time(raft.shutdown()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -451,20 +469,23 @@ async fn an_unread_stream_does_not_delay_others() {
         for outcome in raft.propose_batch(texts).await {
             outcome.unwrap();
         }
-        assert_eq!(take(&mut events, 1000).await[999].1, format!("{round}-999"));
+        assert_eq!(
+            next_commands(&mut events, 1000).await[999].1,
+            format!("{round}-999")
+        );
     }
-    assert_eq!(take(&mut idle, 5000).await[4999].1, "4-999");
+    assert_eq!(next_commands(&mut idle, 5000).await[4999].1, "4-999");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_ends_with_its_last_handle() {
+async fn a_node_stops_when_its_last_handle_is_dropped() {
     let (plan, raft) = one_node().await;
     raft.propose("kept").await.unwrap();
     let events = raft.subscribe(Position::Start).await.unwrap();
     let addr = raft.addr().clone();
     drop(raft.clone());
     drop(raft);
-    // The stream keeps the node running, too.
+    // An open event stream keeps the node running, just as a handle does.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(addr.connected());
     let error = Raft::start(plan.config(1)).await.map(drop).unwrap_err();
@@ -475,10 +496,10 @@ async fn a_node_ends_with_its_last_handle() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    soon(ended).await;
+    in_time(ended).await;
     let raft = plan.start(1).await;
     let mut events = raft.subscribe(Position::Start).await.unwrap();
-    assert_eq!(next(&mut events).await.1, "kept");
+    assert_eq!(next_command(&mut events).await.1, "kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -489,10 +510,10 @@ async fn requests_after_a_shutdown_return_errors() {
         let raft = raft.clone();
         async move { raft.ended().await }
     });
-    soon(raft.shutdown()).await.unwrap();
-    soon(waiting).await.unwrap().unwrap();
-    soon(raft.shutdown()).await.unwrap();
-    soon(raft.ended()).await.unwrap();
+    in_time(raft.shutdown()).await.unwrap();
+    in_time(waiting).await.unwrap().unwrap();
+    in_time(raft.shutdown()).await.unwrap();
+    in_time(raft.ended()).await.unwrap();
     assert_eq!(raft.status().await, Err(NodeEnded));
     assert_eq!(raft.propose("no").await, Err(ProposeError::ShuttingDown));
     assert_eq!(session.propose("no").await, Err(ProposeError::ShuttingDown));
@@ -505,22 +526,22 @@ async fn requests_before_a_shutdown_are_answered() {
     let (_plan, raft) = one_node().await;
     let last = raft.propose("one").await.unwrap();
     let both = async { tokio::join!(raft.read_index(), raft.shutdown()) };
-    let (read, end) = soon(both).await;
+    let (read, end) = in_time(both).await;
     assert!(read.unwrap() >= last.index);
     end.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_node_reports_why_and_frees_its_disk() {
-    let plan = Plan::new(1);
-    let raft = plan.start_sum(1).await;
+    let plan = ClusterSetup::new(1);
+    let raft = plan.start_with_sum(1).await;
     let error = raft.apply::<Sum>(&66).await.unwrap_err();
     assert!(
         matches!(&error, CommandError::Propose(ProposeError::Unknown { .. })),
         "{error}"
     );
     for _ in 0..2 {
-        let failure = soon(raft.ended()).await.unwrap_err();
+        let failure = in_time(raft.ended()).await.unwrap_err();
         assert!(
             matches!(failure, NodeFailure::StateMachinePanicked { .. }),
             "{failure}"
@@ -528,21 +549,21 @@ async fn a_failed_node_reports_why_and_frees_its_disk() {
     }
     let phase = raft.status().await.unwrap().phase;
     assert!(matches!(phase, Phase::Failed(_)), "{phase:?}");
-    let failure = soon(raft.shutdown()).await.unwrap_err();
-    assert_eq!(failure, soon(raft.ended()).await.unwrap_err());
-    assert_eq!(failure, soon(raft.shutdown()).await.unwrap_err());
+    let failure = in_time(raft.shutdown()).await.unwrap_err();
+    assert_eq!(failure, in_time(raft.ended()).await.unwrap_err());
+    assert_eq!(failure, in_time(raft.shutdown()).await.unwrap_err());
     plan.start(1).await;
 }
 
 /// The state machine stops the actix system of the node while callers wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_calls_return_when_the_actix_system_stops() {
-    let plan = Plan::new(1);
-    let raft = plan.start_sum(1).await;
+    let plan = ClusterSetup::new(1);
+    let raft = plan.start_with_sum(1).await;
     raft.apply::<Sum>(&1).await.unwrap();
     let mut events = raft.subscribe(Position::Now).await.unwrap();
     let mut started = raft.subscribe(Position::Start).await.unwrap();
-    next(&mut started).await;
+    next_command(&mut started).await;
     let ended = tokio::spawn({
         let raft = raft.clone();
         async move { raft.ended().await }
@@ -556,7 +577,7 @@ async fn all_calls_return_when_the_actix_system_stops() {
     let session = raft.resume_session(raft_actor::SessionId(1), 1);
     let behind = tokio::spawn(async move { session.propose("behind").await });
     plan.disks[0].release();
-    let error = soon(waiting).await.unwrap();
+    let error = in_time(waiting).await.unwrap();
     assert!(
         matches!(
             &error,
@@ -567,19 +588,19 @@ async fn all_calls_return_when_the_actix_system_stops() {
         ),
         "{error:?}"
     );
-    soon(behind).await.unwrap().unwrap_err();
-    soon(ended).await.unwrap().unwrap_err();
+    in_time(behind).await.unwrap().unwrap_err();
+    in_time(ended).await.unwrap().unwrap_err();
     loop {
-        match soon(events.recv()).await {
+        match in_time(events.recv()).await {
             Ok(_) => {}
             Err(end) => break assert_eq!(end, SubscriptionEnd::NodeEnded),
         }
     }
-    while soon(started.recv()).await.is_ok() {}
-    soon(raft.shutdown()).await.unwrap_err();
-    soon(raft.read(|sum: &Sum| sum.sum)).await.unwrap_err();
+    while in_time(started.recv()).await.is_ok() {}
+    in_time(raft.shutdown()).await.unwrap_err();
+    in_time(raft.read(|sum: &Sum| sum.sum)).await.unwrap_err();
     // The address and the disk become free when the threads have ended, although there are still handles.
-    crate::support::until(
+    crate::support::wait_for(
         "the address and the disk to be free",
         async || match Raft::start_with(plan.config(1), Sum::default()).await {
             Ok(raft) => Some(raft),
@@ -590,11 +611,11 @@ async fn all_calls_return_when_the_actix_system_stops() {
     .await;
 }
 
-/// Nine clients share a session, and leaders end meanwhile. Each addition is applied once.
+/// Nine clients share a session while leaders are stopped. Each command must be applied exactly once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_repeats_proposals_when_the_leader_ends() {
-    let (plan, mut nodes) = three_sums().await;
-    let leads = leader(&nodes).await;
+    let (plan, mut nodes) = three_nodes_with_sum().await;
+    let leads = find_leader(&nodes).await;
     let at = (leads + 1) % 3;
     let session = nodes[at].open_session(OpenSession::new()).await.unwrap();
     let patient = |n: u64| Propose::of(&n).unwrap().timeout(Duration::from_secs(20));
@@ -613,12 +634,12 @@ async fn a_session_repeats_proposals_when_the_leader_ends() {
         .collect();
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let leads = leader(&nodes).await;
+        let leads = find_leader(&nodes).await;
         if leads == at {
             continue;
         }
-        soon(nodes[leads].shutdown()).await.unwrap();
-        nodes[leads] = plan.start_sum(leads as u64 + 1).await;
+        in_time(nodes[leads].shutdown()).await.unwrap();
+        nodes[leads] = plan.start_with_sum(leads as u64 + 1).await;
     }
     let mut answers = BTreeSet::new();
     for client in clients {
@@ -640,12 +661,13 @@ async fn a_session_repeats_proposals_when_the_leader_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_client_can_resume_its_session() {
-    let (_plan, nodes) = three_sums().await;
+    let (_plan, nodes) = three_nodes_with_sum().await;
     let session = nodes[0].open_session(OpenSession::new()).await.unwrap();
     assert_eq!(session.apply::<Sum>(&5).await, Ok(5));
     let kept = [session.reserve(), session.reserve(), session.reserve()];
     assert_eq!((kept, session.low()), ([2, 3, 4], 2));
-    // The middle one is applied. Then the client restarts, and has kept only the numbers and the id of its session.
+    // Only the middle one of the proposals is applied. Then the client restarts, and keeps only the sequence numbers
+    // and the id of its session.
     let second = Propose::of(&20_u64).unwrap();
     let committed_before = session.propose_as(3, second.clone()).await.unwrap();
     let (id, low) = (session.id(), session.low());
@@ -653,7 +675,7 @@ async fn a_restarted_client_can_resume_its_session() {
 
     let session = nodes[1].resume_session(id, low);
     assert_eq!(session.resolve(2).await, Ok(None));
-    // Number 2 is still outstanding after that.
+    // Repeating proposal 3 returns its first outcome, and leaves proposal 2 outstanding.
     assert_eq!(
         session.propose_as(3, second).await,
         Ok(committed_before.clone())
@@ -698,8 +720,8 @@ async fn a_restarted_client_can_resume_its_session() {
 /// The client may have sent the proposal before it restarted. A node that is too busy to find out must not answer that
 /// the command was certainly not applied.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resumed_proposal_on_a_busy_node_is_unknown() {
-    let plan = Plan::new(1);
+async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
+    let plan = ClusterSetup::new(1);
     let raft = Raft::start(plan.config(1).max_pending_proposals(1, 1 << 20))
         .await
         .unwrap();
@@ -728,19 +750,20 @@ async fn a_resumed_proposal_on_a_busy_node_is_unknown() {
         "{unknown}"
     );
     assert_eq!(resumed.outstanding(), [1]);
-    // When the other proposal is done, the resumed one succeeds by itself.
+    // Once the other proposal has completed, the resumed proposal succeeds without a retry by the caller.
     let patient = tokio::spawn(async move { resumed.propose_as(1, "x").await });
     plan.disks[0].release();
-    soon(waiting).await.unwrap().unwrap();
-    soon(patient).await.unwrap().unwrap();
+    in_time(waiting).await.unwrap().unwrap();
+    in_time(patient).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_channels_receive_all_commands_in_one_order() {
-    let plan = Plan::new(3);
+async fn all_channels_receive_all_commands_in_the_same_order() {
+    let plan = ClusterSetup::new(3);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        // Fewer proposals are allowed than the channels send, so the channels try again.
+        // The limit on pending proposals is lower than the number that the channels send, so the channels have to
+        // retry.
         let config = plan
             .config(id)
             .max_pending_proposals(16, 1 << 20)
@@ -763,7 +786,7 @@ async fn all_channels_receive_all_commands_in_one_order() {
     for receiver in &mut receivers {
         let mut order = Vec::new();
         for _ in 0..600 {
-            let delivered = soon(receiver.recv()).await.unwrap();
+            let delivered = in_time(receiver.recv()).await.unwrap();
             order.push(String::from_utf8_lossy(&delivered.command).into_owned());
         }
         orders.push(order);
@@ -783,30 +806,30 @@ async fn all_channels_receive_all_commands_in_one_order() {
     receivers.remove(0);
     kept[0].send("last").await.unwrap();
     kept.remove(0);
-    let last = soon(receivers[0].recv()).await.unwrap();
+    let last = in_time(receivers[0].recv()).await.unwrap();
     assert_eq!(&last.command[..], b"last");
-    soon(async {
+    in_time(async {
         while addr.connected() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
-    soon(nodes[0].shutdown()).await.unwrap();
+    in_time(nodes[0].shutdown()).await.unwrap();
     let ended = async { while kept[0].send("no").await.is_ok() {} };
-    soon(ended).await;
+    in_time(ended).await;
 }
 
 /// The program has no async runtime. Timers run in the actix system of the node.
 #[test]
 fn a_handle_needs_no_async_runtime() {
     futures_executor::block_on(async {
-        let plan = Plan::new(1);
+        let plan = ClusterSetup::new(1);
         let config = plan.config(1).max_pending_proposals(1, 1 << 20);
         let raft = Raft::start_with(config, Sum::default()).await.unwrap();
         let mut events = raft.subscribe(Position::Start).await.unwrap();
         let session = raft.open_session(OpenSession::new()).await.unwrap();
         assert_eq!(session.apply::<Sum>(&1).await, Ok(1));
-        // Only one proposal can be pending. The other two are busy, and are repeated.
+        // Only one proposal can be pending. The other two are rejected as busy, and the session retries them.
         let (a, b, c) = futures_util::join!(
             session.apply::<Sum>(&1),
             session.apply::<Sum>(&1),
@@ -832,7 +855,7 @@ fn a_handle_needs_no_async_runtime() {
     });
 }
 
-/// The runtime has only one thread, which the start must not block.
+/// The runtime has only one thread, and starting a node must not block that thread.
 #[tokio::test]
 async fn a_start_does_not_block_the_runtime() {
     let (plan, raft) = one_node().await;
@@ -846,7 +869,7 @@ async fn a_start_does_not_block_the_runtime() {
         .unwrap_err();
     assert!(matches!(no_folder, StartError::Config(_)), "{no_folder}");
     raft.shutdown().await.unwrap();
-    // A cancelled start does not keep the address or the disk.
+    // Cancelling the start of a node releases its address and its disk.
     let given_up = tokio::time::timeout(Duration::ZERO, Raft::start(plan.config(1)));
     drop(given_up.await);
     let again = async {
@@ -859,5 +882,5 @@ async fn a_start_does_not_block_the_runtime() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon(again).await.propose("here").await.unwrap();
+    in_time(again).await.propose("here").await.unwrap();
 }

@@ -5,39 +5,41 @@ use std::time::Duration;
 use raft_actor::{Config, NodeId, Raft};
 
 use crate::support::hosts::Host;
-use crate::support::until;
+use crate::support::wait_for;
 
-/// Timeouts with which a busy machine causes no elections.
-fn patient(host: &Host) -> Config {
+/// Returns a configuration whose timeouts are so long that a busy machine causes no elections.
+fn long_timeout_config(host: &Host) -> Config {
     let timeout = Duration::from_secs(2);
     host.config().election_timeout(timeout, timeout * 5 / 4)
 }
 
 async fn join(host: &Host, at: &[&Host]) -> Raft {
     let addresses = at.iter().map(|host| host.address.clone());
-    Raft::join(patient(host), addresses).await.unwrap()
+    Raft::join(long_timeout_config(host), addresses)
+        .await
+        .unwrap()
 }
 
 /// Starts a cluster in which all members are healthy, with the highest odd number of voters.
-async fn cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
+async fn start_cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
     let hosts = [(); N].map(|()| Host::new());
-    let mut nodes = vec![Raft::lead(patient(&hosts[0])).await.unwrap()];
+    let mut nodes = vec![Raft::lead(long_timeout_config(&hosts[0])).await.unwrap()];
     for host in &hosts[1..] {
         nodes.push(join(host, &[&hosts[0]]).await);
     }
     wait_for_voters(&nodes[0], (N - 1) | 1).await;
     for node in &nodes {
-        commit(node).await;
+        commit_command(node).await;
     }
     (hosts, nodes)
 }
 
-async fn commit(node: &Raft) {
-    until("a commit", async || node.propose("x").await.ok()).await;
+async fn commit_command(node: &Raft) {
+    wait_for("a commit", async || node.propose("x").await.ok()).await;
 }
 
 async fn wait_for_voters(node: &Raft, count: usize) {
-    until("the voters", async || {
+    wait_for("the voters", async || {
         let now = node.status().await.unwrap().configuration;
         (now.voters.len() == count && !now.is_joint()).then_some(())
     })
@@ -45,12 +47,12 @@ async fn wait_for_voters(node: &Raft, count: usize) {
 }
 
 async fn wait_for_peers(node: &Raft) {
-    until("connections to all members", async || {
+    wait_for("connections to all members", async || {
         let members = node.status().await.unwrap().members;
         members.iter().all(|member| member.connected).then_some(())
     })
     .await;
-    commit(node).await;
+    commit_command(node).await;
 }
 
 async fn shut_down(nodes: &[Raft]) {
@@ -60,8 +62,8 @@ async fn shut_down(nodes: &[Raft]) {
 }
 
 #[actix::test]
-async fn a_spare_is_promoted_after_a_transfer() {
-    let (_, nodes) = cluster::<4>().await;
+async fn a_spare_learner_is_promoted_after_a_leadership_transfer() {
+    let (_, nodes) = start_cluster::<4>().await;
     nodes[0].transfer_leadership(NodeId(2)).await.unwrap();
     let changed = nodes[0].promote(NodeId(4)).await.unwrap();
     assert_eq!(changed.catching_up, [NodeId(4)]);
@@ -70,9 +72,9 @@ async fn a_spare_is_promoted_after_a_transfer() {
 }
 
 #[actix::test]
-async fn a_new_leader_gives_the_vote_of_a_removed_node_to_a_spare() {
-    let (hosts, nodes) = cluster::<4>().await;
-    // The spare answers the new leader later than the voters do.
+async fn a_new_leader_replaces_a_removed_voter_with_a_spare_learner() {
+    let (hosts, nodes) = start_cluster::<4>().await;
+    // Block the disk of the spare learner, so that it answers the new leader later than the voters do.
     hosts[3].disk.hold();
     nodes[0].transfer_leadership(NodeId(2)).await.unwrap();
     let (changed, ()) = tokio::join!(nodes[1].remove(NodeId(3)), async {
@@ -86,53 +88,53 @@ async fn a_new_leader_gives_the_vote_of_a_removed_node_to_a_spare() {
 
 #[actix::test]
 async fn the_only_voter_can_leave_right_after_a_restart() {
-    let (hosts, nodes) = cluster::<2>().await;
+    let (hosts, nodes) = start_cluster::<2>().await;
     shut_down(&nodes).await;
-    let first = Raft::lead(patient(&hosts[0])).await.unwrap();
-    commit(&first).await;
+    let first = Raft::lead(long_timeout_config(&hosts[0])).await.unwrap();
+    commit_command(&first).await;
     let (left, second) = tokio::join!(first.leave(), async {
         first.members().await.unwrap();
         join(&hosts[1], &[&hosts[0]]).await
     });
     assert_eq!(left, Ok(()));
-    commit(&second).await;
+    commit_command(&second).await;
     shut_down(&[second]).await;
 }
 
 #[actix::test]
 async fn a_moved_node_that_starts_first_finds_the_others() {
-    let (hosts, nodes) = cluster::<3>().await;
+    let (hosts, nodes) = start_cluster::<3>().await;
     shut_down(&nodes).await;
-    let [one, two, three] = hosts.each_ref().map(Host::moved);
+    let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let nodes = [
         join(&three, &[&one]).await,
-        Raft::lead(patient(&one)).await.unwrap(),
+        Raft::lead(long_timeout_config(&one)).await.unwrap(),
         join(&two, &[&one]).await,
     ];
     wait_for_peers(&nodes[0]).await;
     shut_down(&nodes).await;
 }
 
-/// The first node has no addresses to ask, so the others must look for it although they have a leader.
+/// The first node knows no addresses to contact, so the other nodes must search for it even though they have a leader.
 #[actix::test]
 async fn a_moved_node_that_starts_last_is_found_by_the_others() {
-    let (hosts, nodes) = cluster::<3>().await;
+    let (hosts, nodes) = start_cluster::<3>().await;
     shut_down(&nodes).await;
-    let [one, two, three] = hosts.each_ref().map(Host::moved);
+    let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let mut nodes = vec![join(&two, &[&one]).await, join(&three, &[&two]).await];
-    commit(&nodes[0]).await;
-    nodes.push(Raft::lead(patient(&one)).await.unwrap());
+    commit_command(&nodes[0]).await;
+    nodes.push(Raft::lead(long_timeout_config(&one)).await.unwrap());
     wait_for_peers(&nodes[2]).await;
     shut_down(&nodes).await;
 }
 
 #[actix::test]
 async fn a_removed_member_disappears_from_the_metrics() {
-    let (_, nodes) = cluster::<4>().await;
+    let (_, nodes) = start_cluster::<4>().await;
     let wait_for_series = async |exist: bool| {
         for node in &nodes[..3] {
             let check = async || (node.metrics().contains("peer=\"4\"") == exist).then_some(());
-            until("the series of node 4", check).await;
+            wait_for("the series of node 4", check).await;
         }
     };
     wait_for_series(true).await;
@@ -142,12 +144,12 @@ async fn a_removed_member_disappears_from_the_metrics() {
     shut_down(&nodes[..3]).await;
 }
 
-/// Prometheus does not count the first value of a series as an increase.
+/// Counters must start at zero, because Prometheus does not count the first value of a series as an increase.
 #[actix::test]
 async fn counters_exist_before_their_first_event() {
-    let (_, nodes) = cluster::<3>().await;
-    // Followers send each other no messages.
-    let text = until("the series of the other follower", async || {
+    let (_, nodes) = start_cluster::<3>().await;
+    // The series for the other follower must exist, although followers send each other no messages.
+    let text = wait_for("the series of the other follower", async || {
         Some(nodes[1].metrics()).filter(|text| text.contains("peer=\"3\""))
     })
     .await;

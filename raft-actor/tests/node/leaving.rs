@@ -9,7 +9,7 @@ use raft_actor::{
     NodeFailure, NodeId, NotReady, Phase, ProposeError, Shutdown, StartError, Step, WaitForEnd,
 };
 
-use crate::support::{Cluster, add, send, status, until};
+use crate::support::{Cluster, add_command, spawn_send, status, wait_for};
 
 fn short_timeouts(config: Config) -> Config {
     let (min, max) = (Duration::from_millis(200), Duration::from_millis(400));
@@ -18,13 +18,13 @@ fn short_timeouts(config: Config) -> Config {
         .election_timeout(min, max)
 }
 
-/// So long that no node campaigns by itself.
+/// Sets election timeouts so long that no node campaigns by itself.
 fn long_timeouts(config: Config) -> Config {
     config.election_timeout(Duration::from_secs(6), Duration::from_secs(7))
 }
 
 async fn wait_until_healthy(cluster: &Cluster, at: u64) {
-    until("all members to be healthy", async || {
+    wait_for("all members to be healthy", async || {
         let members = cluster.node(at).send(GetMembers).await.unwrap().ok()?;
         members.tolerance?.why.is_empty().then_some(())
     })
@@ -32,7 +32,7 @@ async fn wait_until_healthy(cluster: &Cluster, at: u64) {
 }
 
 /// The ids of the members according to the leader. Node `at` receives the request.
-async fn members(cluster: &Cluster, at: u64) -> Vec<u64> {
+async fn member_ids(cluster: &Cluster, at: u64) -> Vec<u64> {
     let members = cluster.node(at).send(GetMembers).await.unwrap().unwrap();
     let members = members.members.iter();
     // The leader still lists a removed node until this node has received its removal.
@@ -41,8 +41,8 @@ async fn members(cluster: &Cluster, at: u64) -> Vec<u64> {
 }
 
 /// Waits until the leader no longer sends entries to `gone`, which was offline when it was removed.
-async fn wait_until_forgotten(cluster: &Cluster, leader: u64, gone: u64) {
-    until("the leader to give the node up", async || {
+async fn wait_until_replication_stops(cluster: &Cluster, leader: u64, gone: u64) {
+    wait_for("the leader to give the node up", async || {
         let seen = status(cluster.node(leader)).await;
         seen.members
             .iter()
@@ -52,9 +52,12 @@ async fn wait_until_forgotten(cluster: &Cluster, leader: u64, gone: u64) {
     .await;
 }
 
-/// The result with which the node ends, which must happen within 30 seconds.
-fn ended(cluster: &Cluster, id: u64) -> impl Future<Output = Result<(), NodeFailure>> + use<> {
-    let ended = send(cluster.node(id), WaitForEnd);
+/// Waits at most 30 seconds for the node to stop, and returns its exit result.
+fn wait_for_exit(
+    cluster: &Cluster,
+    id: u64,
+) -> impl Future<Output = Result<(), NodeFailure>> + use<> {
+    let ended = spawn_send(cluster.node(id), WaitForEnd);
     async move {
         let ended = tokio::time::timeout(Duration::from_secs(30), ended).await;
         ended.expect("it does not end").unwrap()
@@ -81,37 +84,47 @@ async fn every_node_but_the_last_voter_can_leave() {
     wait_until_healthy(&cluster, leader).await;
     let (follower, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     for n in 1..=10 {
-        let sent = cluster.node(follower).send(add(n)).await;
+        let sent = cluster.node(follower).send(add_command(n)).await;
         sent.unwrap().unwrap();
     }
-    let end = ended(&cluster, follower);
+    let end = wait_for_exit(&cluster, follower);
     leave(&cluster, follower).await.unwrap();
     assert_eq!(end.await, Ok(()));
-    until("its actor to end", async || {
+    wait_for("its actor to end", async || {
         (!cluster.node(follower).connected()).then_some(())
     })
     .await;
     assert_departed(&cluster, follower);
-    // When the node ends, the others already know that it has left.
+    // By the time the leaving node stops, the other nodes already know that it has left.
     let mut left = vec![leader, last];
     left.sort();
-    assert_eq!(members(&cluster, last).await, left);
-    cluster.node(last).send(add(1)).await.unwrap().unwrap();
+    assert_eq!(member_ids(&cluster, last).await, left);
+    cluster
+        .node(last)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
 
-    // Now the leader leaves. The last node leads after it, and cannot leave.
+    // Now the leader leaves. The last remaining node becomes the leader, and cannot leave.
     leave(&cluster, leader).await.unwrap();
     assert_departed(&cluster, leader);
-    until("the last node to lead", async || {
+    wait_for("the last node to lead", async || {
         let seen = status(cluster.node(last)).await;
         (seen.leader == Some(NodeId(last))).then_some(())
     })
     .await;
     assert_eq!(leave(&cluster, last).await, Err(MembershipError::LastVoter));
-    // The last node takes part as before.
+    // After its failed attempt to leave, the last node keeps working normally.
     assert_eq!(status(cluster.node(last)).await.phase, Phase::Running);
-    cluster.node(last).send(add(1)).await.unwrap().unwrap();
-    assert_eq!(cluster.state(last).await, (57, 12));
-    assert_eq!(members(&cluster, last).await, [last]);
+    cluster
+        .node(last)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(cluster.sum_and_count(last).await, (57, 12));
+    assert_eq!(member_ids(&cluster, last).await, [last]);
     cluster.node(last).send(Shutdown).await.unwrap().unwrap();
     let again = cluster.try_spawn(last).unwrap();
     again.send(Shutdown).await.unwrap().unwrap();
@@ -124,13 +137,23 @@ async fn a_leaving_leader_causes_no_election_timeout() {
     wait_until_healthy(&cluster, leader).await;
     let other = leader % 3 + 1;
     let began = Instant::now();
-    let left = send(cluster.node(leader), Leave::default());
+    let left = spawn_send(cluster.node(leader), Leave::default());
     while !left.is_finished() {
-        cluster.node(other).send(add(1)).await.unwrap().unwrap();
+        cluster
+            .node(other)
+            .send(add_command(1))
+            .await
+            .unwrap()
+            .unwrap();
     }
     left.await.unwrap().unwrap();
-    cluster.node(other).send(add(1)).await.unwrap().unwrap();
-    // An election timeout is six seconds.
+    cluster
+        .node(other)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
+    // The leave must finish sooner than an election timeout, which is six seconds.
     assert!(
         began.elapsed() < Duration::from_secs(5),
         "{:?}",
@@ -145,11 +168,11 @@ async fn a_leaving_node_refuses_new_proposals() {
     let leader = cluster.leader().await;
     wait_until_healthy(&cluster, leader).await;
     let (leaves, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // Without a majority, the node keeps waiting, so that its state can be examined.
+    // Without a majority, the leaving node keeps waiting, so that the test can examine its state.
     for id in [leader, other] {
         cluster.node(id).do_send(Shutdown);
     }
-    until("the others to end", async || {
+    wait_for("the others to end", async || {
         let seen = status(cluster.node(leaves)).await;
         (seen
             .members
@@ -163,18 +186,18 @@ async fn a_leaving_node_refuses_new_proposals() {
     let limit = Duration::from_secs(3);
     let timeout = Some(limit);
     let began = Instant::now();
-    let left = send(cluster.node(leaves), Leave { timeout });
-    until("the phase `Leaving`", async || {
+    let left = spawn_send(cluster.node(leaves), Leave { timeout });
+    wait_for("the phase `Leaving`", async || {
         let seen = status(cluster.node(leaves)).await;
         (seen.phase == Phase::Leaving).then_some(())
     })
     .await;
     let health = cluster.node(leaves).send(GetHealth).await.unwrap();
     assert_eq!((health.live, health.why), (true, Some(NotReady::Leaving)));
-    let refused = cluster.node(leaves).send(add(1)).await.unwrap();
+    let refused = cluster.node(leaves).send(add_command(1)).await.unwrap();
     assert_eq!(refused, Err(ProposeError::ShuttingDown));
-    // A second request waits for the same result.
-    let again = send(cluster.node(leaves), Leave::default());
+    // A second request to leave waits for the same result as the first request.
+    let again = spawn_send(cluster.node(leaves), Leave::default());
     for answer in [left, again] {
         let answer = answer.await.unwrap();
         assert!(
@@ -186,7 +209,7 @@ async fn a_leaving_node_refuses_new_proposals() {
         );
     }
     assert!(began.elapsed() < limit + Duration::from_secs(5));
-    // The node takes part as before.
+    // After its failed attempt to leave, the node keeps working normally.
     let seen = status(cluster.node(leaves)).await;
     assert_eq!(seen.phase, Phase::Running);
     let timeout = Some(Duration::ZERO);
@@ -198,8 +221,8 @@ async fn a_leaving_node_refuses_new_proposals() {
             .unwrap()
             .is_err()
     );
-    let waits = send(cluster.node(leaves), add(1));
-    let leaving = send(cluster.node(leaves), Leave::default());
+    let waits = spawn_send(cluster.node(leaves), add_command(1));
+    let leaving = spawn_send(cluster.node(leaves), Leave::default());
     cluster.node(leaves).send(Shutdown).await.unwrap().unwrap();
     assert_eq!(leaving.await.unwrap(), Err(MembershipError::NodeEnded));
     assert!(waits.await.unwrap().is_err());
@@ -212,14 +235,14 @@ async fn a_removed_node_ends_and_cannot_restart() {
     wait_until_healthy(&cluster, leader).await;
     let (gone, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let known = async |id| {
-        until("the id of the cluster", async || {
+        wait_for("the id of the cluster", async || {
             status(cluster.node(id)).await.cluster
         })
         .await
     };
     known(away).await;
     let cluster_id = Some(known(gone).await);
-    let end = ended(&cluster, gone);
+    let end = wait_for_exit(&cluster, gone);
     let remove = ChangeMembership::new().remove(NodeId(gone));
     cluster.node(leader).send(remove).await.unwrap().unwrap();
     let removed = NodeFailure::Removed {
@@ -240,10 +263,10 @@ async fn a_removed_node_ends_and_cannot_restart() {
     cluster.node(away).send(Shutdown).await.unwrap().unwrap();
     let remove = ChangeMembership::new().remove(NodeId(away)).forced();
     cluster.node(leader).send(remove).await.unwrap().unwrap();
-    wait_until_forgotten(&cluster, leader, away).await;
+    wait_until_replication_stops(&cluster, leader, away).await;
     let again = cluster.spawn(away);
     cluster.nodes[away as usize - 1] = again;
-    let end = ended(&cluster, away).await;
+    let end = wait_for_exit(&cluster, away).await;
     assert_eq!(end, Err(removed.clone()));
     cluster
         .node(away)
@@ -252,7 +275,12 @@ async fn a_removed_node_ends_and_cannot_restart() {
         .unwrap()
         .unwrap_err();
     assert_departed(&cluster, away);
-    cluster.node(leader).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(leader)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
     cluster.node(leader).send(Shutdown).await.unwrap().unwrap();
 }
 
@@ -262,11 +290,11 @@ async fn an_interrupted_leave_can_be_repeated() {
     let leader = cluster.leader().await;
     wait_until_healthy(&cluster, leader).await;
     let leaves = leader % 3 + 1;
-    // The removal is committed, and the process has ended before its disk records that.
+    // Simulate a node that stops before its disk records that its removal was committed.
     cluster.node(leaves).send(Shutdown).await.unwrap().unwrap();
     let remove = ChangeMembership::new().remove(NodeId(leaves));
     cluster.node(leader).send(remove).await.unwrap().unwrap();
-    wait_until_forgotten(&cluster, leader, leaves).await;
+    wait_until_replication_stops(&cluster, leader, leaves).await;
     let again = cluster.spawn(leaves);
     cluster.nodes[leaves as usize - 1] = again;
     // The node may learn from the others that it was removed before it receives the request.
@@ -274,14 +302,19 @@ async fn an_interrupted_leave_can_be_repeated() {
         Ok(()) | Err(MembershipError::Failed(NodeFailure::Removed { .. })) => {}
         Err(error) => panic!("{error}"),
     }
-    until("the end of the node", async || {
+    wait_for("the end of the node", async || {
         match cluster.try_spawn(leaves) {
             Err(StartError::Departed { .. }) => Some(()),
             _ => None,
         }
     })
     .await;
-    cluster.node(leader).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(leader)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 #[actix::test]
@@ -303,7 +336,7 @@ async fn a_learner_leaves_and_a_removed_leader_ends() {
         .ids()
         .find(|id| ![leader, learner].contains(id))
         .unwrap();
-    let end = ended(&cluster, leader);
+    let end = wait_for_exit(&cluster, leader);
     let remove = ChangeMembership::new().remove(NodeId(leader));
     cluster.node(other).send(remove).await.unwrap().unwrap();
     let ended = end.await.unwrap_err();
@@ -315,21 +348,26 @@ async fn a_learner_leaves_and_a_removed_leader_ends() {
         .unwrap()
         .unwrap_err();
     assert_departed(&cluster, leader);
-    cluster.node(other).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(other)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 #[actix::test]
 async fn the_steps_of_a_leave_are_in_order() {
-    static SEEN: Mutex<Vec<Step>> = Mutex::new(Vec::new());
-    fn record(step: Step) {
-        SEEN.lock().unwrap().push(step);
+    static RECORDED_STEPS: Mutex<Vec<Step>> = Mutex::new(Vec::new());
+    fn record_step(step: Step) {
+        RECORDED_STEPS.lock().unwrap().push(step);
     }
-    let cluster = Cluster::start(3, |config| short_timeouts(config).at_step(record));
+    let cluster = Cluster::start(3, |config| short_timeouts(config).at_step(record_step));
     let leader = cluster.leader().await;
     wait_until_healthy(&cluster, leader).await;
-    SEEN.lock().unwrap().clear();
+    RECORDED_STEPS.lock().unwrap().clear();
     leave(&cluster, leader).await.unwrap();
-    let seen: Vec<Step> = SEEN.lock().unwrap().clone();
+    let seen: Vec<Step> = RECORDED_STEPS.lock().unwrap().clone();
     let place = |step| {
         seen.iter()
             .position(|seen| *seen == step)
@@ -348,7 +386,7 @@ async fn the_steps_of_a_leave_are_in_order() {
     assert_eq!(distinct.len(), order.len());
 }
 
-/// The thread and the actix system of the handle end with the node.
+/// The thread and the actix system behind a `Raft` handle stop when the node stops.
 #[test]
 fn a_handle_ends_when_its_node_has_left() {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -356,7 +394,7 @@ fn a_handle_ends_when_its_node_has_left() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let configs = crate::support::configs(3);
+        let configs = crate::support::node_configs(3);
         let mut nodes = Vec::new();
         for (config, _) in &configs {
             nodes.push(
@@ -365,7 +403,7 @@ fn a_handle_ends_when_its_node_has_left() {
                     .unwrap(),
             );
         }
-        until("all members to be healthy", async || {
+        wait_for("all members to be healthy", async || {
             let members = nodes[0].members().await.ok()?;
             members.tolerance?.why.is_empty().then_some(())
         })

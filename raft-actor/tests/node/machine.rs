@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    Adder, Cluster, Collector, Command, Replacement, add, send, status, until, wait_for_deliveries,
+    Adder, Cluster, Collector, Command, CompactionEvent, add_command, spawn_send, status, wait_for,
+    wait_for_deliveries,
 };
 use actix::prelude::*;
 use raft_actor::{
@@ -13,8 +14,8 @@ use raft_actor::{
     SnapshotPolicy, Subscribe, SubscribeError, TakeSnapshot, TransferLeadership, WaitForEnd,
 };
 
-/// Snapshots only on request, and without a margin.
-fn on_request() -> SnapshotPolicy {
+/// Returns a policy that takes snapshots only on request, and keeps no log entries behind them.
+fn manual_snapshots() -> SnapshotPolicy {
     SnapshotPolicy {
         every_entries: 0,
         every_bytes: 0,
@@ -22,7 +23,7 @@ fn on_request() -> SnapshotPolicy {
     }
 }
 
-fn sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
+fn decode_sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
     let response: (u64, serde_bytes::ByteBuf) = outcome.unwrap().response_as().unwrap();
     response.0
 }
@@ -31,8 +32,8 @@ fn sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
 async fn all_nodes_return_the_same_responses_and_states() {
     let cluster = Cluster::start(3, |config| config);
     for (id, total) in cluster.ids().zip([1, 3, 6]) {
-        let outcome = cluster.node(id).send(add(id)).await.unwrap();
-        assert_eq!(sum(outcome), total);
+        let outcome = cluster.node(id).send(add_command(id)).await.unwrap();
+        assert_eq!(decode_sum(outcome), total);
         let refused = Propose::of(&Command::Refuse).unwrap();
         for (proposed, expected) in [
             (refused, "not this"),
@@ -47,7 +48,7 @@ async fn all_nodes_return_the_same_responses_and_states() {
         }
     }
     for id in cluster.ids() {
-        assert_eq!(cluster.state(id).await, (6, 3));
+        assert_eq!(cluster.sum_and_count(id).await, (6, 3));
     }
     cluster.shut_down().await;
 }
@@ -59,7 +60,7 @@ async fn long_responses_reach_callers_on_followers() {
     // Together, the responses are longer than a frame can be.
     let long = |len| {
         let proposed = Propose::of(&Command::Long(len)).unwrap();
-        send(cluster.node(follower), proposed)
+        spawn_send(cluster.node(follower), proposed)
     };
     let began = Instant::now();
     let many: Vec<_> = (0..400).map(|_| long(40_000)).collect();
@@ -75,31 +76,36 @@ async fn long_responses_reach_callers_on_followers() {
         began.elapsed() < Duration::from_secs(40),
         "answers were lost"
     );
-    assert_eq!(cluster.state(follower).await, (0, 401));
+    assert_eq!(cluster.sum_and_count(follower).await, (0, 401));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_restart_uses_the_snapshot_and_later_entries() {
-    // The switch of versions would add an entry at an unknown time.
+    // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
     let mut cluster = Cluster::start(1, |config| {
-        config.snapshots(on_request()).automatic_upgrade(false)
+        config
+            .snapshots(manual_snapshots())
+            .automatic_upgrade(false)
     });
     for n in 1..=20 {
-        cluster.node(1).send(add(n)).await.unwrap().unwrap();
+        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
     }
     let last = cluster.node(1).send(TakeSnapshot).await.unwrap().unwrap();
     let again = cluster.node(1).send(TakeSnapshot).await.unwrap();
     assert_eq!(again, Err(raft_actor::SnapshotError::NothingNew));
     for n in 21..=30 {
-        cluster.node(1).send(add(n)).await.unwrap().unwrap();
+        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
     }
     cluster.restart(1).await;
-    assert_eq!(cluster.state(1).await, (465, 30));
+    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
 
     // The log begins after the snapshot.
     let collector = Collector::default();
-    let (log, compacted) = (Arc::clone(&collector.log), Arc::clone(&collector.compacted));
+    let (log, compacted) = (
+        Arc::clone(&collector.log),
+        Arc::clone(&collector.compactions),
+    );
     let to = collector.start();
     let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
     let refused = cluster.node(1).send(from_start).await.unwrap();
@@ -109,8 +115,8 @@ async fn a_restart_uses_the_snapshot_and_later_entries() {
     let from_start = from_start.or_compacted(to.recipient());
     cluster.node(1).send(from_start).await.unwrap().unwrap();
     wait_for_deliveries(&log, 10).await;
-    let replacement = Replacement::State {
-        last: last.index.0,
+    let replacement = CompactionEvent::Snapshot {
+        last_index: last.index.0,
         sum: 210,
     };
     assert_eq!(*compacted.lock().unwrap(), [replacement]);
@@ -127,10 +133,16 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
     };
     let mut cluster = Cluster::start(3, move |config| config.snapshots(policy));
     let led = cluster.leader().await;
-    cluster.node(led).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(led)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
     let away = led % 3 + 1;
     cluster.node(away).send(Shutdown).await.unwrap().unwrap();
-    // A leader keeps the entries that a follower lacks if it has heard from this follower. The next leader has not.
+    // A leader keeps the entries that a follower lacks only if that follower has answered it. The offline follower has
+    // never answered the next leader.
     let here = (cluster.ids())
         .find(|id| *id != away && *id != led)
         .unwrap();
@@ -139,47 +151,60 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
     let transferred = cluster.node(led).send(TransferLeadership { to }).await;
     assert_eq!(transferred.unwrap(), Ok(NodeId(next)));
     for _ in 0..300 {
-        cluster.node(here).send(add(1)).await.unwrap().unwrap();
+        cluster
+            .node(here)
+            .send(add_command(1))
+            .await
+            .unwrap()
+            .unwrap();
     }
     let subscribe_from = async |index| {
         let to = Collector::default().start().recipient::<Delivered>();
         let subscribe = Subscribe::from_index(LogIndex(index), to);
         cluster.node(next).send(subscribe).await.unwrap()
     };
-    until("a compaction of what the node lacks", async || {
+    wait_for("a compaction of what the node lacks", async || {
         subscribe_from(200).await.is_err().then_some(())
     })
     .await;
     cluster.nodes[away as usize - 1] = cluster.spawn(away);
-    // This subscriber starts before the snapshot.
+    // This subscriber starts at an index that the snapshot has replaced.
     let collector = Collector::default();
-    let (log, compacted) = (Arc::clone(&collector.log), Arc::clone(&collector.compacted));
+    let (log, compacted) = (
+        Arc::clone(&collector.log),
+        Arc::clone(&collector.compactions),
+    );
     let to = collector.start();
     let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
     let from_start = from_start.or_compacted(to.recipient());
     cluster.node(away).send(from_start).await.unwrap().unwrap();
-    assert_eq!(cluster.state(away).await, (301, 301));
+    assert_eq!(cluster.sum_and_count(away).await, (301, 301));
     for _ in 0..30 {
-        cluster.node(away).send(add(1)).await.unwrap().unwrap();
+        cluster
+            .node(away)
+            .send(add_command(1))
+            .await
+            .unwrap()
+            .unwrap();
     }
     for id in cluster.ids() {
-        assert_eq!(cluster.state(id).await, (331, 331));
+        assert_eq!(cluster.sum_and_count(id).await, (331, 331));
     }
     let all = async || {
-        // Together, the last state and the commands after it contain everything.
+        // Together, the last delivered snapshot and the commands after it account for all commands.
         let replacement = compacted.lock().unwrap().last().cloned();
-        let Some(Replacement::State { last, sum }) = replacement else {
+        let Some(CompactionEvent::Snapshot { last_index, sum }) = replacement else {
             return None;
         };
         let later = log
             .lock()
             .unwrap()
             .iter()
-            .filter(|(i, _)| *i > last)
+            .filter(|(i, _)| *i > last_index)
             .count() as u64;
         (sum + later == 331).then_some(())
     };
-    until("the subscriber to see everything", all).await;
+    wait_for("the subscriber to see everything", all).await;
     let indexes: Vec<_> = log
         .lock()
         .unwrap()
@@ -206,7 +231,7 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
         let proposed = Propose::new(format!("{n}"));
         cluster.node(1).send(proposed).await.unwrap().unwrap();
     }
-    let first = until("a compaction", async || {
+    let first = wait_for("a compaction", async || {
         let to = Collector::default().start().recipient::<Delivered>();
         match cluster
             .node(1)
@@ -223,19 +248,28 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
     // After a restart, the old entries are not in memory either.
     cluster.restart(1).await;
     let collector = Collector::default();
-    let (log, compacted) = (Arc::clone(&collector.log), Arc::clone(&collector.compacted));
+    let (log, compacted) = (
+        Arc::clone(&collector.log),
+        Arc::clone(&collector.compactions),
+    );
     let to = collector.start();
     let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
     let from_start = from_start.or_compacted(to.recipient());
     cluster.node(1).send(from_start).await.unwrap().unwrap();
-    until("the last one", async || {
+    wait_for("the last one", async || {
         let last = log.lock().unwrap().last().cloned();
         last.is_some_and(|(_, command)| command == "99")
             .then_some(())
     })
     .await;
     let gaps = compacted.lock().unwrap().clone();
-    let [Replacement::Gap { from: 1, first }] = gaps[..] else {
+    let [
+        CompactionEvent::Gap {
+            from_index: 1,
+            first_available: first,
+        },
+    ] = gaps[..]
+    else {
         panic!("{gaps:?}");
     };
     assert!(log.lock().unwrap()[0].0 >= first);
@@ -257,13 +291,18 @@ async fn a_cursor_keeps_its_position_across_restarts() {
         let in_use = SubscribeError::CursorInUse("mine".to_owned());
         assert_eq!(again.await.unwrap().unwrap_err(), in_use);
         for _ in 0..10 {
-            cluster.node(1).send(add(round)).await.unwrap().unwrap();
+            cluster
+                .node(1)
+                .send(add_command(round))
+                .await
+                .unwrap()
+                .unwrap();
         }
         wait_for_deliveries(&log, 10).await;
         cluster.restart(1).await;
         all.extend(log.lock().unwrap().iter().map(|(index, _)| *index));
     }
-    // A shutdown saves the cursor. Only events whose acknowledgement was still on its way are delivered again.
+    // A shutdown saves the cursor. Only events whose acknowledgement was still in flight are delivered again.
     assert!(all.len() >= 30 && all.len() <= 35, "{all:?}");
     all.dedup();
     all.sort_unstable();
@@ -287,17 +326,27 @@ async fn a_replica_that_differs_from_the_majority_ends() {
     };
     let cluster = Cluster::start_with(3, |config| config, new_machine);
     let leader = cluster.leader().await;
-    cluster.node(leader).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(leader)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
     let faulty = cluster.follower().await;
     is_faulty[faulty as usize - 1].store(true, Ordering::SeqCst);
     let ended = cluster.node(faulty).send(WaitForEnd);
-    cluster.node(leader).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(leader)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
     let began = Instant::now();
     match ended.await.unwrap() {
         Err(NodeFailure::Diverged { .. }) => {}
         other => panic!("{other:?}"),
     }
-    // One second, and some more for a busy machine.
+    // The expected time is one second. The rest of the limit is slack for a busy machine.
     assert!(
         began.elapsed() < Duration::from_secs(3),
         "{:?}",
@@ -305,10 +354,15 @@ async fn a_replica_that_differs_from_the_majority_ends() {
     );
     let others: Vec<_> = cluster.ids().filter(|id| *id != faulty).collect();
     for id in &others {
-        cluster.node(*id).send(add(1)).await.unwrap().unwrap();
+        cluster
+            .node(*id)
+            .send(add_command(1))
+            .await
+            .unwrap()
+            .unwrap();
     }
-    assert_eq!(cluster.state(others[0]).await, (4, 4));
-    assert_eq!(cluster.state(others[1]).await, (4, 4));
+    assert_eq!(cluster.sum_and_count(others[0]).await, (4, 4));
+    assert_eq!(cluster.sum_and_count(others[1]).await, (4, 4));
     for id in others {
         cluster.node(id).send(Shutdown).await.unwrap().unwrap();
     }
@@ -317,7 +371,7 @@ async fn a_replica_that_differs_from_the_majority_ends() {
 #[actix::test]
 async fn a_panic_in_the_state_machine_ends_the_node() {
     let cluster = Cluster::start(1, |config| config);
-    cluster.node(1).send(add(1)).await.unwrap().unwrap();
+    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
     let ended = cluster.node(1).send(WaitForEnd);
     let panics = Propose::of(&Command::Panic).unwrap();
     let outcome = cluster.node(1).send(panics).await.unwrap();
@@ -331,7 +385,7 @@ async fn a_panic_in_the_state_machine_ends_the_node() {
         }
         other => panic!("{other:?}"),
     }
-    let refused = cluster.node(1).send(add(1)).await.unwrap();
+    let refused = cluster.node(1).send(add_command(1)).await.unwrap();
     assert!(
         matches!(refused, Err(ProposeError::Failed(_))),
         "{refused:?}"
@@ -339,33 +393,33 @@ async fn a_panic_in_the_state_machine_ends_the_node() {
 }
 
 #[actix::test]
-async fn a_panic_in_a_read_ends_only_the_read() {
+async fn a_panic_in_a_read_fails_only_that_read() {
     let cluster = Cluster::start(1, |config| config);
-    cluster.node(1).send(add(1)).await.unwrap().unwrap();
+    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
     let read = Read::new(|_: &Adder| -> u64 { panic!("no") });
     let answer = cluster.node(1).send(read).await.unwrap();
     assert!(
         matches!(answer, Err(raft_actor::ReadError::Panicked(_))),
         "{answer:?}"
     );
-    assert_eq!(cluster.state(1).await, (1, 1));
+    assert_eq!(cluster.sum_and_count(1).await, (1, 1));
     cluster.shut_down().await;
 }
 
 #[actix::test]
-async fn a_slow_state_machine_makes_the_leader_busy() {
+async fn a_slow_state_machine_causes_busy_errors() {
     let cluster = Cluster::start(1, |config| {
         let config = config
             .max_command_bytes(1 << 10)
             .max_unapplied_bytes(1 << 10);
         config.propose_timeout(Duration::from_secs(60))
     });
-    cluster.node(1).send(add(1)).await.unwrap().unwrap();
+    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
     let slow = || Propose::of(&Command::Sleep(2)).unwrap();
     let mut outcomes = Vec::new();
-    // In waves, because proposals that arrive together are accepted together.
+    // Send the proposals in waves, because proposals that arrive together are accepted together.
     for _ in 0..10 {
-        outcomes.extend((0..100).map(|_| send(cluster.node(1), slow())));
+        outcomes.extend((0..100).map(|_| spawn_send(cluster.node(1), slow())));
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
     let (mut applied, mut busy) = (1, 0);
@@ -377,9 +431,9 @@ async fn a_slow_state_machine_makes_the_leader_busy() {
         }
     }
     assert!(applied > 1 && busy > 0, "{applied} applied, {busy} refused");
-    assert_eq!(cluster.state(1).await.1, applied);
-    until("it to take proposals again", async || {
-        cluster.node(1).send(add(1)).await.unwrap().ok()
+    assert_eq!(cluster.sum_and_count(1).await.1, applied);
+    wait_for("it to take proposals again", async || {
+        cluster.node(1).send(add_command(1)).await.unwrap().ok()
     })
     .await;
     cluster.shut_down().await;
@@ -395,38 +449,43 @@ async fn a_persistent_state_machine_continues_from_its_file() {
         let (writes_left, calls) = (Arc::clone(&writes_left), Arc::clone(&calls));
         move |_| {
             Some(Adder {
-                file: Some(file.clone()),
+                state_file: Some(file.clone()),
                 writes_left: Some(Arc::clone(&writes_left)),
-                calls: Arc::clone(&calls),
+                apply_calls: Arc::clone(&calls),
                 ..Adder::default()
             })
         }
     };
-    let mut cluster = Cluster::start_with(1, |c| c.snapshots(on_request()), new_machine);
+    let mut cluster = Cluster::start_with(1, |c| c.snapshots(manual_snapshots()), new_machine);
     for n in 1..=20 {
-        cluster.node(1).send(add(n)).await.unwrap().unwrap();
+        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
     }
-    // The file is as new as the log: nothing is applied again.
+    // The state machine's file is up to date with the log, so no entry is applied again.
     cluster.restart(1).await;
-    assert_eq!(cluster.state(1).await, (210, 20));
+    assert_eq!(cluster.sum_and_count(1).await, (210, 20));
     assert_eq!(calls.load(Ordering::SeqCst), 20);
-    // The file is older than the log: only the missing entries are applied.
+    // The state machine's file is older than the log, so only the missing entries are applied.
     writes_left.store(0, Ordering::SeqCst);
     for n in 21..=30 {
-        cluster.node(1).send(add(n)).await.unwrap().unwrap();
+        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
     }
     cluster.restart(1).await;
-    assert_eq!(cluster.state(1).await, (465, 30));
+    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
     assert_eq!(calls.load(Ordering::SeqCst), 40);
-    // The file is older than a snapshot that has replaced the log: the snapshot is restored.
+    // The state machine's file is older than a snapshot that has replaced the log, so the snapshot is restored.
     cluster.node(1).send(TakeSnapshot).await.unwrap().unwrap();
     cluster.restart(1).await;
-    assert_eq!(cluster.state(1).await, (465, 30));
+    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
     assert_eq!(calls.load(Ordering::SeqCst), 40);
     writes_left.store(u64::MAX, Ordering::SeqCst);
-    cluster.node(1).send(add(35)).await.unwrap().unwrap();
+    cluster
+        .node(1)
+        .send(add_command(35))
+        .await
+        .unwrap()
+        .unwrap();
     cluster.restart(1).await;
-    assert_eq!(cluster.state(1).await, (500, 31));
+    assert_eq!(cluster.sum_and_count(1).await, (500, 31));
     assert_eq!(calls.load(Ordering::SeqCst), 41);
     cluster.shut_down().await;
 }
@@ -434,17 +493,17 @@ async fn a_persistent_state_machine_continues_from_its_file() {
 #[actix::test]
 async fn a_state_machine_ahead_of_the_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("state");
+    let state_file = dir.path().join("state");
     let new_machine = move |_| {
-        let file = Some(file.clone());
+        let state_file = Some(state_file.clone());
         Some(Adder {
-            file,
+            state_file,
             ..Adder::default()
         })
     };
     let cluster = Cluster::start_with(1, |config| config, new_machine);
     for n in 1..=5 {
-        cluster.node(1).send(add(n)).await.unwrap().unwrap();
+        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
     }
     let applied = status(cluster.node(1)).await.applied;
     cluster.node(1).send(Shutdown).await.unwrap().unwrap();
@@ -453,7 +512,7 @@ async fn a_state_machine_ahead_of_the_log_is_refused() {
         .peers([(NodeId(1), "127.0.0.1:1")])
         .memory(cluster.disks[0].clone());
     let machine = Adder {
-        file: Some(dir.path().join("state")),
+        state_file: Some(dir.path().join("state")),
         ..Adder::default()
     };
     let error = raft_actor::RaftActor::spawn_with(config, machine).unwrap_err();
@@ -467,7 +526,7 @@ async fn a_state_machine_ahead_of_the_log_is_refused() {
 async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let mut cluster = Cluster::start(3, |config| {
         let (min, max) = (Duration::from_secs(6), Duration::from_secs(7));
-        // So long that the leader can only change by a transfer.
+        // The election timeout is so long that the leader can only change through a leadership transfer.
         config.election_timeout(min, max)
     });
     let leader = cluster.leader().await;
@@ -476,7 +535,12 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
     let transferred = cluster.node(leader).send(transfer).await.unwrap();
     assert_eq!(transferred, Ok(to));
     assert_eq!(cluster.leader().await, to.0);
-    cluster.node(leader).send(add(1)).await.unwrap().unwrap();
+    cluster
+        .node(leader)
+        .send(add_command(1))
+        .await
+        .unwrap()
+        .unwrap();
 
     let began = Instant::now();
     cluster.restart(to.0).await;
@@ -488,7 +552,7 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
         "{:?}",
         began.elapsed()
     );
-    assert_eq!(cluster.state(to.0).await, (1, 1));
+    assert_eq!(cluster.sum_and_count(to.0).await, (1, 1));
     cluster.shut_down().await;
 }
 
@@ -496,8 +560,13 @@ async fn leadership_is_transferred_on_request_and_at_shutdown() {
 async fn a_stale_read_does_not_wait_for_a_majority() {
     let cluster = Cluster::start(3, |config| config.propose_timeout(Duration::from_secs(2)));
     let leader = cluster.leader().await;
-    cluster.node(leader).send(add(3)).await.unwrap().unwrap();
-    cluster.state(leader % 3 + 1).await;
+    cluster
+        .node(leader)
+        .send(add_command(3))
+        .await
+        .unwrap()
+        .unwrap();
+    cluster.sum_and_count(leader % 3 + 1).await;
     for id in cluster.ids().filter(|id| *id != leader % 3 + 1) {
         cluster.node(id).send(Shutdown).await.unwrap().unwrap();
     }

@@ -1,8 +1,7 @@
 //! Whole nodes in one process: real actors and sockets, and mostly disks in memory.
 //!
-//! These tests are one program, so that everything is compiled and linked once. Tests that use something of which a
-//! process has only one, like the recorder of metrics, and tests that fail if the process is busy are separate programs
-//! next to this folder.
+//! These tests are one program, so that everything is compiled and linked once. Tests that use process-wide state, such
+//! as the metrics recorder, and tests that fail if the process is busy are separate programs next to this folder.
 
 #![allow(clippy::unwrap_used)]
 

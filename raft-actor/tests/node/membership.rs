@@ -10,9 +10,9 @@ use raft_actor::{
     RaftActor, Refusal, Role, Shutdown, StartError, Step, TransferLeadership,
 };
 
-use crate::support::hosts::{Host, Node, free_address, until};
+use crate::support::hosts::{Host, Node, free_address, wait_for};
 
-/// Three voters: the node that created the cluster, and two that have joined.
+/// Starts three voters: one node creates the cluster, and two nodes join it.
 async fn three_nodes() -> ([Host; 3], [Node; 3]) {
     let hosts = [Host::new(), Host::new(), Host::new()];
     let first = hosts[0].lead().await;
@@ -61,7 +61,7 @@ async fn lead_join_and_spawn_all_restart_a_member() {
         hosts[0].lead().await,
         hosts[1].join(&[&hosts[0], &hosts[2]]).await,
         hosts[2]
-            .node(RaftActor::spawn(hosts[2].config()).unwrap())
+            .wrap_actor(RaftActor::spawn(hosts[2].config()).unwrap())
             .await,
     ];
     assert_eq!(nodes.each_ref().map(|node| node.id), ids);
@@ -74,7 +74,7 @@ async fn lead_join_and_spawn_all_restart_a_member() {
 async fn a_repeated_join_returns_the_same_id() {
     let hosts = [Host::new(), Host::new()];
     let first = hosts[0].lead().await;
-    // The cluster assigns an id, but the node does not wait for the answer.
+    // The cluster assigns an id, but the join is cancelled before the node receives the answer.
     for _ in 0..3 {
         let at = [&hosts[0]];
         let join = hosts[1].try_join(&at);
@@ -83,7 +83,7 @@ async fn a_repeated_join_returns_the_same_id() {
             actor.send(Shutdown).await.unwrap().unwrap();
         }
         // The cancelled tasks free the address a moment later.
-        until("the address to be free", async || {
+        wait_for("the address to be free", async || {
             TcpListener::bind(&hosts[1].address).ok().map(drop)
         })
         .await;
@@ -121,9 +121,9 @@ async fn a_permanent_learner_only_votes_when_promoted() {
     let host = Host::new();
     let config = host.config().learner(true);
     let actor = RaftActor::join(config, [&hosts[1].address]).await.unwrap();
-    let learner = host.node(actor).await;
+    let learner = host.wrap_actor(actor).await;
     nodes[0].commit("for the learner").await;
-    until("the learner to have it all", async || {
+    wait_for("the learner to have it all", async || {
         let (theirs, ours) = (learner.status().await, nodes[0].status().await);
         (theirs.applied == ours.applied).then_some(())
     })
@@ -143,12 +143,12 @@ async fn a_wiped_node_rejoins_and_replaces_its_old_member() {
     let [first, second, third] = nodes;
     third.stop().await;
     // `lead` does not start a second cluster at the address of a node that others try to reach.
-    let wiped = hosts[2].wiped();
+    let wiped = hosts[2].with_empty_disk();
     match RaftActor::lead(wiped.config()).await {
         Err(StartError::Join(JoinError::Expected { node, .. })) => assert_eq!(node, third.id),
         other => panic!("{other:?}"),
     }
-    // A single call is enough. The node gets another id, and its old member is removed.
+    // A single call to `join` is enough. The wiped node gets a new id, and its old id is removed from the cluster.
     let fourth = wiped.join(&[&hosts[0]]).await;
     assert_eq!(fourth.id, NodeId(4));
     first.wait_for_voters(&[&first, &second, &fourth]).await;
@@ -175,7 +175,7 @@ async fn only_a_stopped_member_can_be_replaced() {
         other => panic!("{other:?}"),
     }
     third.stop().await;
-    let fourth = host.node(replacing(third.id).await.unwrap()).await;
+    let fourth = host.wrap_actor(replacing(third.id).await.unwrap()).await;
     first.wait_for_voters(&[&first, &second, &fourth]).await;
 }
 
@@ -207,7 +207,7 @@ async fn joins_can_be_turned_off() {
     let actor = RaftActor::lead(hosts[0].config().accept_joins(false))
         .await
         .unwrap();
-    let _first = hosts[0].node(actor).await;
+    let _first = hosts[0].wrap_actor(actor).await;
     match hosts[1].try_join(&[&hosts[0]]).await {
         Err(StartError::Join(JoinError::Refused { refusal, .. })) => {
             assert_eq!(*refusal, Refusal::NoJoins);
@@ -223,7 +223,7 @@ async fn a_member_cannot_join_another_cluster() {
     let two = hosts[1].join(&[&hosts[0]]).await;
     let other = hosts[2].lead().await;
     let cluster =
-        async |of: &Node| until("the cluster to form", async || of.status().await.cluster).await;
+        async |of: &Node| wait_for("the cluster to form", async || of.status().await.cluster).await;
     let ids = (cluster(&one).await, cluster(&other).await);
     assert_ne!(ids.0, ids.1);
     two.stop().await;
@@ -231,7 +231,7 @@ async fn a_member_cannot_join_another_cluster() {
         Err(StartError::Join(JoinError::OtherCluster { ours, .. })) => assert_eq!(ours, ids.0),
         other => panic!("{other:?}"),
     }
-    // If one of the addresses belongs to its own cluster, the node finds it.
+    // If one of the given addresses belongs to the node's own cluster, the node rejoins that cluster.
     let two = hosts[1].join(&[&hosts[2], &hosts[0]]).await;
     two.commit("still here").await;
     assert_eq!(other.status().await.configuration.members().len(), 1);
@@ -242,10 +242,12 @@ async fn members_learn_the_address_of_a_moved_node() {
     let (hosts, nodes) = three_nodes().await;
     let [first, second, third] = nodes;
     third.stop().await;
-    let moved = hosts[2].moved();
-    let third = moved.node(RaftActor::spawn(moved.config()).unwrap()).await;
+    let moved = hosts[2].with_new_address();
+    let third = moved
+        .wrap_actor(RaftActor::spawn(moved.config()).unwrap())
+        .await;
     third.commit("from elsewhere").await;
-    until("all to know the new address", async || {
+    wait_for("all to know the new address", async || {
         for node in [&first, &second, &third] {
             let configuration = node.status().await.configuration;
             if configuration.about[&third.id].address != moved.address {
@@ -263,7 +265,7 @@ async fn all_nodes_can_move_at_the_same_time() {
     for node in &nodes {
         node.stop().await;
     }
-    let moved = hosts.each_ref().map(Host::moved);
+    let moved = hosts.each_ref().map(Host::with_new_address);
     let nodes = [
         moved[0].lead().await,
         moved[1].join(&[&moved[0]]).await,
@@ -280,7 +282,7 @@ async fn any_member_can_invite_a_waiting_node() {
         let host = host.clone();
         actix_rt::spawn(async move { host.join(&[]).await })
     };
-    let id = until("the invited one", async || {
+    let id = wait_for("the invited one", async || {
         let invite = Invite::new(&host.address).timeout(Duration::from_secs(5));
         nodes[2].actor.send(invite).await.unwrap().ok()
     })
@@ -318,7 +320,8 @@ async fn nodes_can_join_a_cluster_with_listed_peers() {
     let fourth = host.join(&[&hosts[2]]).await;
     assert_eq!(fourth.id, NodeId(4));
     fourth.commit("a fourth").await;
-    // The list contains the first members. Later, it only provides addresses.
+    // The configured list of peers defines the initial members. After the cluster has formed, the list only provides
+    // addresses.
     nodes[1].stop().await;
     let actor = RaftActor::spawn(config(2)).unwrap();
     nodes[1] = Node {
@@ -368,10 +371,10 @@ async fn invalid_starts_return_errors() {
         ));
         assert!(error.to_string().contains(expected), "{error}");
     }
-    // Nothing has changed, so the node can still create a cluster with the same disk.
+    // The failed starts have changed nothing, so the node can still create a cluster with the same disk.
     let node = host.lead().await;
     assert!(matches!(node.status().await.phase, Phase::Running));
-    until("it to lead", async || {
+    wait_for("it to lead", async || {
         (node.status().await.role == Role::Leader).then_some(())
     })
     .await;
@@ -383,7 +386,9 @@ async fn a_member_that_never_starts_is_removed() {
     let config = hosts[0]
         .config()
         .pending_member_timeout(Duration::from_secs(1));
-    let first = hosts[0].node(RaftActor::lead(config).await.unwrap()).await;
+    let first = hosts[0]
+        .wrap_actor(RaftActor::lead(config).await.unwrap())
+        .await;
     // The start of this node fails as soon as it has received its id.
     let at = [&hosts[0]];
     let interrupted = Host::new()
@@ -394,18 +399,18 @@ async fn a_member_that_never_starts_is_removed() {
     assert!(joining.await.unwrap_err().is_panic());
     let joining = first.status().await.configuration.joining;
     assert!(joining.into_iter().eq([NodeId(2)]));
-    until("it to be removed", async || {
+    wait_for("it to be removed", async || {
         let configuration = first.status().await.configuration;
         (configuration.members().len() == 1).then_some(())
     })
     .await;
-    // The id is not used again.
+    // The id of the node that never started is not assigned again.
     let third = hosts[1].join(&at).await;
     assert_eq!(third.id, NodeId(3));
     third.commit("in").await;
 }
 
-/// The log of a node does not contain the leader yet. The node accepts its messages nevertheless.
+/// A node accepts the leader's messages even if its own log does not list the leader as a member yet.
 #[actix::test]
 async fn a_node_follows_an_unknown_leader() {
     let (hosts, nodes) = three_nodes().await;
@@ -425,16 +430,16 @@ async fn a_node_follows_an_unknown_leader() {
         .await;
     first.stop().await;
     second.stop().await;
-    // Two of five members are left and need the vote of the third, whose log does not contain them. Its timeout is so
-    // long that it does not campaign itself.
+    // Two of five members are running. They need the vote of the third node, whose log does not list them as members.
+    // The third node's election timeout is so long that it never campaigns.
     let config = hosts[2].config();
     let slow = config.election_timeout(Duration::from_secs(10), Duration::from_secs(11));
-    let third = hosts[2].node(RaftActor::spawn(slow).unwrap()).await;
+    let third = hosts[2].wrap_actor(RaftActor::spawn(slow).unwrap()).await;
     third.commit("by those who came later").await;
     third
         .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
         .await;
-    until("a leader that its log did not contain", async || {
+    wait_for("a leader that its log did not contain", async || {
         third
             .status()
             .await
@@ -444,14 +449,14 @@ async fn a_node_follows_an_unknown_leader() {
     .await;
 }
 
-/// After a start, the only voter does not know yet that the removal is committed. The removed node does not know of it
-/// either, and connects.
+/// After a restart, the only voter does not know yet that the removal of another node is committed. The removed node
+/// does not know of its removal either, and connects.
 #[actix::test]
 async fn the_only_voter_ignores_a_removed_node() {
     let hosts = [Host::new(), Host::new()];
     let first = hosts[0].lead().await;
     let learner = RaftActor::join(hosts[1].config().learner(true), [hosts[0].address.clone()]);
-    let second = hosts[1].node(learner.await.unwrap()).await;
+    let second = hosts[1].wrap_actor(learner.await.unwrap()).await;
     second.stop().await;
     let change = ChangeMembership::new().remove(second.id);
     first.actor.send(change).await.unwrap().unwrap();
@@ -462,7 +467,7 @@ async fn the_only_voter_ignores_a_removed_node() {
     drop(second);
 }
 
-/// No member that the node knows is the leader, and the leader does not know the node's new address.
+/// The moved node does not know the current leader as a member, and the leader does not know the node's new address.
 #[actix::test]
 async fn a_moved_node_finds_a_newer_leader() {
     let (hosts, nodes) = three_nodes().await;
@@ -480,14 +485,16 @@ async fn a_moved_node_finds_a_newer_leader() {
     let lead = TransferLeadership {
         to: Some(fourth.id),
     };
-    until("the fourth to lead", async || {
+    wait_for("the fourth to lead", async || {
         fourth.actor.send(lead).await.unwrap().ok();
         (fourth.status().await.role == Role::Leader).then_some(())
     })
     .await;
-    let moved = hosts[2].moved();
-    let third = moved.node(RaftActor::spawn(moved.config()).unwrap()).await;
-    // The node begins to search after five seconds.
+    let moved = hosts[2].with_new_address();
+    let third = moved
+        .wrap_actor(RaftActor::spawn(moved.config()).unwrap())
+        .await;
+    // The timeout is long, because the node only starts to search for the leader after five seconds.
     let propose = Propose::new("found").timeout(Duration::from_secs(30));
     third.actor.send(propose).await.unwrap().unwrap();
     third.wait_for_voters(&[&first, &third, &fourth]).await;

@@ -23,13 +23,15 @@ enum Expr {
     Text(String),
 }
 
-fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(d: D) -> Result<Option<T>, D::Error> {
+fn deserialize_some<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    d: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(d).map(Some)
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Patch {
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, deserialize_with = "deserialize_some")]
     name: Option<Option<String>>,
 }
 
@@ -39,13 +41,13 @@ enum Tagged {
     Patch(Patch),
 }
 
-/// The conjunction of all commands.
+/// A state machine whose state is the logical AND of all commands.
 #[derive(Default)]
-struct All(Expr);
+struct Conjunction(Expr);
 
-impl StateMachine for All {
+impl StateMachine for Conjunction {
     type Command = Expr;
-    /// The command.
+    /// The response echoes the command.
     type Response = Expr;
 
     fn apply(&mut self, _: EntryContext, command: Expr) -> Result<Expr, ApplyError> {
@@ -62,18 +64,19 @@ impl StateMachine for All {
         Ok(())
     }
 
-    /// The automatic check depends on what other tests have restored.
+    /// Disables the snapshot check, because the automatic check depends on what other tests in this process have
+    /// restored.
     fn snapshot_check(&self) -> SnapshotCheck {
         SnapshotCheck::none()
     }
 }
 
-/// A node with the newest version of the library, or with version 0.
-async fn start(upgrade: bool) -> (Raft, Config) {
+/// Starts a node that uses the newest library version if `upgrade` is set, and version 0 otherwise.
+async fn start_node(upgrade: bool) -> (Raft, Config) {
     let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
     let config = config.memory(MemoryDisk::new()).automatic_upgrade(upgrade);
     let config = config.propose_timeout(Duration::from_secs(300));
-    let raft = Raft::start_with(config.clone(), All::default());
+    let raft = Raft::start_with(config.clone(), Conjunction::default());
     let raft = raft.await.unwrap();
     for _ in 0..3000 {
         if !upgrade || raft.versions().await.unwrap().library >= 2 {
@@ -84,35 +87,38 @@ async fn start(upgrade: bool) -> (Raft, Config) {
     panic!("the cluster has not switched to library version 2");
 }
 
-/// Checks that a restart does not change the state.
-async fn restart(raft: Raft, config: &Config) -> Raft {
+/// Restarts the node, and checks that its state has not changed.
+async fn restart_and_check(raft: Raft, config: &Config) -> Raft {
     let state = async |raft: &Raft| {
-        let read = raft.read(|all: &All| format!("{:?}", all.0));
+        let read = raft.read(|all: &Conjunction| format!("{:?}", all.0));
         read.await.unwrap().value
     };
     let before = state(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = Raft::start_with(config.clone(), All::default());
+    let raft = Raft::start_with(config.clone(), Conjunction::default());
     let raft = raft.await.unwrap();
     assert!(state(&raft).await == before);
     raft
 }
 
-fn nots(count: usize) -> Expr {
+fn nested_nots(count: usize) -> Expr {
     (0..count).fold(Expr::True, |inner, _| Expr::Not(inner.into()))
 }
 
-fn raw_nots(count: usize) -> Propose {
+fn encoded_nested_nots(count: usize) -> Propose {
     Propose::new([&b"\x81\xa3Not".repeat(count)[..], b"\xa4True"].concat())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_beyond_the_nesting_limit_is_not_proposed() {
-    let (raft, config) = start(true).await;
-    assert!(raft.apply::<All>(&nots(998)).await.unwrap() == nots(998));
+    let (raft, config) = start_node(true).await;
+    assert!(raft.apply::<Conjunction>(&nested_nots(998)).await.unwrap() == nested_nots(998));
     raft.take_snapshot().await.unwrap();
-    let raft = restart(raft, &config).await;
-    let error = raft.apply::<All>(&nots(1001)).await.unwrap_err();
+    let raft = restart_and_check(raft, &config).await;
+    let error = raft
+        .apply::<Conjunction>(&nested_nots(1001))
+        .await
+        .unwrap_err();
     let CommandError::Codec(CodecError::Encode(why)) = error else {
         panic!("{error}");
     };
@@ -123,49 +129,61 @@ async fn a_command_beyond_the_nesting_limit_is_not_proposed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deep_raw_commands_keep_their_outcome_in_each_version() {
     for upgrade in [false, true] {
-        let (raft, config) = start(upgrade).await;
+        let (raft, config) = start_node(upgrade).await;
         let limit = if upgrade { 1000 } else { 65_536 };
-        raft.propose(raw_nots(limit)).await.unwrap();
+        raft.propose(encoded_nested_nots(limit)).await.unwrap();
         for count in [limit + 1, 200_000] {
-            let error = raft.propose(raw_nots(count)).await.unwrap_err();
+            let error = raft.propose(encoded_nested_nots(count)).await.unwrap_err();
             assert!(matches!(error, ProposeError::Refused { .. }), "{error}");
         }
-        // The state is deeper than the command in it.
+        // The snapshot fails, because the state is nested more deeply than the command that it contains.
         let error = raft.take_snapshot().await.unwrap_err().to_string();
         assert!(error.contains("more than 1000 levels"), "{error}");
         assert_eq!(raft.status().await.unwrap().log_start, LogIndex::ZERO);
-        restart(raft, &config).await.shutdown().await.unwrap();
+        restart_and_check(raft, &config)
+            .await
+            .shutdown()
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_patch_arrives_as_it_was_sent_or_is_refused() {
-    let (raft, config) = start(true).await;
+    let (raft, config) = start_node(true).await;
     let cleared = Expr::Patch(Patch { name: Some(None) });
-    assert_eq!(raft.apply::<All>(&cleared).await.unwrap(), cleared);
+    assert_eq!(raft.apply::<Conjunction>(&cleared).await.unwrap(), cleared);
     let committed = raft.propose(Propose::of(&cleared).unwrap()).await.unwrap();
     assert_eq!(committed.response_as(), Ok(cleared));
-    // The field is not skipped, so it would arrive as `Some(None)`.
+    // The `None` field is serialized instead of skipped, so it would be decoded as `Some(None)`.
     let unchanged = Expr::Patch(Patch { name: None });
     let session = raft.open_session(OpenSession::new()).await.unwrap();
-    let error = session.apply::<All>(&unchanged).await.unwrap_err();
+    let error = session.apply::<Conjunction>(&unchanged).await.unwrap_err();
     assert!(error.to_string().contains("skip_serializing_if"), "{error}");
-    assert_eq!(raft.apply::<All>(&unchanged).await, Err(error));
-    let raft = restart(raft, &config).await;
+    assert_eq!(raft.apply::<Conjunction>(&unchanged).await, Err(error));
+    let raft = restart_and_check(raft, &config).await;
     raft.take_snapshot().await.unwrap();
-    restart(raft, &config).await.shutdown().await.unwrap();
+    restart_and_check(raft, &config)
+        .await
+        .shutdown()
+        .await
+        .unwrap();
 }
 
-/// The start of such a snapshot is no longer in memory when the patch turns out to need another attempt.
+/// Decoding the tagged patch needs a second attempt. By then, the start of a long snapshot is no longer in memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_snapshot_that_ends_with_a_tagged_patch_is_restored() {
-    let (raft, config) = start(true).await;
+    let (raft, config) = start_node(true).await;
     let text = Expr::Text("x".repeat(1_000_000));
     for _ in 0..18 {
-        raft.apply::<All>(&text).await.unwrap();
+        raft.apply::<Conjunction>(&text).await.unwrap();
     }
     let patch = Expr::Tagged(Tagged::Patch(Patch { name: Some(None) }));
     raft.propose(Propose::of(&patch).unwrap()).await.unwrap();
     raft.take_snapshot().await.unwrap();
-    restart(raft, &config).await.shutdown().await.unwrap();
+    restart_and_check(raft, &config)
+        .await
+        .shutdown()
+        .await
+        .unwrap();
 }

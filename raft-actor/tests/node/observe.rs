@@ -11,8 +11,8 @@ use raft_actor::{
 };
 use tokio::sync::{Semaphore, watch};
 
-use crate::support::lines::Lines;
-use crate::support::{configs, spawn, until};
+use crate::support::lines::CapturedLogs;
+use crate::support::{node_configs, spawn_nodes, wait_for};
 
 /// Waits for a view that meets `condition`, for at most 20 seconds.
 async fn wait_for_view(
@@ -30,7 +30,7 @@ async fn wait_for_view(
     found.unwrap().clone()
 }
 
-async fn watch(node: &Addr<RaftActor>) -> watch::Receiver<NodeView> {
+async fn watch_view(node: &Addr<RaftActor>) -> watch::Receiver<NodeView> {
     node.send(Watch).await.unwrap()
 }
 
@@ -38,15 +38,15 @@ async fn health(node: &Addr<RaftActor>) -> Health {
     node.send(GetHealth).await.unwrap()
 }
 
-fn all_but(id: u64) -> BTreeSet<NodeId> {
+fn all_nodes_except(id: u64) -> BTreeSet<NodeId> {
     (1..=3).filter(|other| *other != id).map(NodeId).collect()
 }
 
 #[actix::test]
 async fn a_watcher_sees_leaders_connections_and_shutdowns() {
-    let configs = configs(3);
-    let mut nodes = spawn(&configs[..2]);
-    let mut views = watch(&nodes[0]).await;
+    let configs = node_configs(3);
+    let mut nodes = spawn_nodes(&configs[..2]);
+    let mut views = watch_view(&nodes[0]).await;
     let forming = wait_for_view(&mut views, "the missing node", |view| {
         matches!(&view.phase, Phase::Forming { waiting_for } if waiting_for.len() == 1)
             && view.connected.len() == 1
@@ -64,11 +64,16 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     );
     assert!(waiting.live && !waiting.ready);
 
-    nodes.extend(spawn(&configs[2..]));
-    let mut all = vec![views, watch(&nodes[1]).await, watch(&nodes[2]).await];
+    nodes.extend(spawn_nodes(&configs[2..]));
+    let mut all = vec![
+        views,
+        watch_view(&nodes[1]).await,
+        watch_view(&nodes[2]).await,
+    ];
     let mut leaders = BTreeSet::new();
     for (id, views) in (1..).zip(&mut all) {
-        let settled = |view: &NodeView| view.leader.is_some() && view.connected == all_but(id);
+        let settled =
+            |view: &NodeView| view.leader.is_some() && view.connected == all_nodes_except(id);
         let view = wait_for_view(views, "a leader and all connections", settled).await;
         assert_eq!(view.phase, Phase::Running);
         assert_eq!(view.configuration.voters, (1..=3).map(NodeId).collect());
@@ -78,7 +83,7 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     let leader = leaders.pop_last().unwrap();
     assert!(leaders.is_empty(), "{leaders:?} and {leader}");
     for node in &nodes {
-        until("all to be ready", async || {
+        wait_for("all to be ready", async || {
             let health = health(node).await;
             (health
                 == Health {
@@ -110,17 +115,17 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     }
 }
 
-/// Handles one view for each permit.
-struct Slow {
-    seen: Arc<Mutex<Vec<NodeView>>>,
+/// A watcher that handles one view for each semaphore permit that the test grants.
+struct SlowWatcher {
+    received_views: Arc<Mutex<Vec<NodeView>>>,
     permits: Arc<Semaphore>,
 }
 
-impl Actor for Slow {
+impl Actor for SlowWatcher {
     type Context = Context<Self>;
 }
 
-impl Handler<StatusChanged> for Slow {
+impl Handler<StatusChanged> for SlowWatcher {
     type Result = ResponseFuture<()>;
 
     fn handle(
@@ -128,7 +133,7 @@ impl Handler<StatusChanged> for Slow {
         StatusChanged(view): StatusChanged,
         _: &mut Self::Context,
     ) -> Self::Result {
-        self.seen.lock().unwrap().push(view);
+        self.received_views.lock().unwrap().push(view);
         let permits = Arc::clone(&self.permits);
         Box::pin(async move { permits.acquire().await.unwrap().forget() })
     }
@@ -136,23 +141,23 @@ impl Handler<StatusChanged> for Slow {
 
 #[actix::test]
 async fn a_slow_watcher_receives_only_the_newest_view() {
-    let configs = configs(3);
-    let mut nodes = spawn(&configs[..1]);
+    let configs = node_configs(3);
+    let mut nodes = spawn_nodes(&configs[..1]);
     let (seen, permits) = (Arc::default(), Arc::new(Semaphore::new(0)));
-    let slow = Slow {
-        seen: Arc::clone(&seen),
+    let slow = SlowWatcher {
+        received_views: Arc::clone(&seen),
         permits: Arc::clone(&permits),
     }
     .start();
     nodes[0].send(WatchStatus(slow.recipient())).await.unwrap();
-    until("the first view", async || {
+    wait_for("the first view", async || {
         (!seen.lock().unwrap().is_empty()).then_some(())
     })
     .await;
-    nodes.extend(spawn(&configs[1..]));
-    // Meanwhile, nodes connect, the cluster forms, and a leader is elected.
-    let mut views = watch(&nodes[0]).await;
-    let settled = |view: &NodeView| view.leader.is_some() && view.connected == all_but(1);
+    nodes.extend(spawn_nodes(&configs[1..]));
+    // While the watcher is blocked, the nodes connect, the cluster forms, and a leader is elected.
+    let mut views = watch_view(&nodes[0]).await;
+    let settled = |view: &NodeView| view.leader.is_some() && view.connected == all_nodes_except(1);
     let newest = wait_for_view(&mut views, "a leader", settled).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(
@@ -161,7 +166,7 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
         "nothing is sent before the last is handled"
     );
     permits.add_permits(1);
-    until("the second view", async || {
+    wait_for("the second view", async || {
         (seen.lock().unwrap().len() >= 2).then_some(())
     })
     .await;
@@ -174,9 +179,9 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
 
 #[actix::test]
 async fn a_failed_node_is_neither_live_nor_ready() {
-    let configs = configs(1);
-    let nodes = spawn(&configs);
-    let mut views = watch(&nodes[0]).await;
+    let configs = node_configs(1);
+    let nodes = spawn_nodes(&configs);
+    let mut views = watch_view(&nodes[0]).await;
     wait_for_view(&mut views, "a leader", |view| view.leader.is_some()).await;
     configs[0].1.fail_write(1);
     nodes[0]
@@ -199,10 +204,10 @@ async fn a_failed_node_is_neither_live_nor_ready() {
 
 #[actix::test]
 async fn the_status_contains_the_progress_of_all_members() {
-    let configs = configs(3);
-    let nodes = spawn(&configs);
+    let configs = node_configs(3);
+    let nodes = spawn_nodes(&configs);
     let committed = nodes[0].send(Propose::new("x")).await.unwrap().unwrap();
-    let settled = until("all to have it", async || {
+    let settled = wait_for("all to have it", async || {
         let mut statuses = Vec::new();
         for node in &nodes {
             statuses.push(node.send(GetStatus).await.unwrap());
@@ -245,13 +250,13 @@ async fn the_status_contains_the_progress_of_all_members() {
 
 #[actix::test]
 async fn log_lines_have_the_span_of_their_node() {
-    let (lines, _guard) = Lines::collect("warn,raft_actor=info");
-    let mut config = configs(1).remove(0).0;
+    let (lines, _guard) = CapturedLogs::capture("warn,raft_actor=info");
+    let mut config = node_configs(1).remove(0).0;
     config = config.election_timeout(Duration::from_millis(110), Duration::from_millis(130));
     let node = RaftActor::spawn(config.current_thread()).unwrap();
     node.send(Propose::new("x")).await.unwrap().unwrap();
     node.send(Shutdown).await.unwrap().unwrap();
-    let log = lines.all();
+    let log = lines.lines();
     let last = log
         .iter()
         .find(|line| line.contains("shutting down"))

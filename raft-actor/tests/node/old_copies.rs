@@ -1,5 +1,5 @@
-//! The first node of a cluster starts with an old copy of its folder, from before others joined. According to this log,
-//! it needs no other node to lead.
+//! Tests in which the first node of a cluster starts from an old copy of its data folder, made before other nodes
+//! joined. According to that old log, the node can become the leader on its own.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,15 +11,15 @@ use raft_actor::{
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::hosts::{Host, Node, free_address, until};
+use crate::support::hosts::{Host, Node, free_address, wait_for};
 
-/// The first node of a cluster. Its folder is `current`, and `old` is a copy of it.
-struct First {
+/// The first node of a cluster. Its data folder is named `current`, and the folder `old` is an earlier copy.
+struct FirstNode {
     dir: tempfile::TempDir,
     host: Host,
 }
 
-impl First {
+impl FirstNode {
     fn new() -> Self {
         Self {
             dir: tempfile::tempdir().unwrap(),
@@ -27,17 +27,17 @@ impl First {
         }
     }
 
-    /// The first node after it has led alone. Its folder was copied at that time.
-    async fn alone() -> Self {
+    /// Runs the first node as the only member of its cluster, and copies its data folder at that point.
+    async fn with_old_copy() -> Self {
         let first = Self::new();
-        let node = first.lead("current").await;
+        let node = first.lead_from_folder("current").await;
         node.commit("alone").await;
         node.stop().await;
-        first.copy();
+        first.copy_data_folder();
         first
     }
 
-    fn copy(&self) {
+    fn copy_data_folder(&self) {
         let copied = Command::new("cp")
             .arg("-r")
             .args(["current", "old"].map(|name| self.folder(name)))
@@ -53,21 +53,23 @@ impl First {
         self.host.config().data_dir(self.folder(folder))
     }
 
-    async fn lead(&self, folder: &str) -> Node {
+    async fn lead_from_folder(&self, folder: &str) -> Node {
         self.start(self.config(folder)).await
     }
 
     async fn start(&self, config: Config) -> Node {
-        self.host.node(RaftActor::lead(config).await.unwrap()).await
+        self.host
+            .wrap_actor(RaftActor::lead(config).await.unwrap())
+            .await
     }
 }
 
-/// The old copy ends at every start, whatever the other nodes remember of it.
+/// A node that starts from the old copy of its data folder always stops, whatever the other nodes remember about it.
 #[actix::test]
-async fn an_old_copy_ends_before_it_leads() {
-    let first = First::alone().await;
+async fn a_node_with_an_old_folder_stops_before_it_leads() {
+    let first = FirstNode::with_old_copy().await;
     let hosts = [Host::new(), Host::new()];
-    let one = first.lead("current").await;
+    let one = first.lead_from_folder("current").await;
     let second = hosts[0].join(&[&first.host]).await;
     let third = hosts[1].join(&[&first.host]).await;
     one.wait_for_voters(&[&one, &second, &third]).await;
@@ -86,9 +88,9 @@ async fn an_old_copy_ends_before_it_leads() {
     drop(second);
 }
 
-/// Starts the old copy, which must end without committing anything.
-async fn assert_old_copy_ends(first: &First) {
-    let old = first.start(slow(first.config("old"))).await;
+/// Starts the node from the old copy of its data folder, and checks that it stops without committing anything.
+async fn assert_old_copy_ends(first: &FirstNode) {
+    let old = first.start(long_timeouts(first.config("old"))).await;
     let propose = Propose::new("by the old copy").timeout(Duration::from_secs(30));
     old.actor.send(propose).await.unwrap().unwrap_err();
     wait_for_old_copy_failure(&old).await;
@@ -96,7 +98,7 @@ async fn assert_old_copy_ends(first: &First) {
 }
 
 async fn wait_for_old_copy_failure(old: &Node) {
-    let failure = until("the end of the old copy", async || {
+    let failure = wait_for("the end of the old copy", async || {
         match old.status().await.phase {
             Phase::Failed(failure) => Some(failure),
             _ => None,
@@ -106,13 +108,13 @@ async fn wait_for_old_copy_failure(old: &Node) {
     assert!(matches!(failure, NodeFailure::OldCopy { .. }), "{failure}");
 }
 
-/// At first, the others cannot reach the old copy, so it leads and commits commands. It ends as soon as one of them
-/// reaches it.
+/// At first, the other nodes cannot reach the node with the old data folder, so it leads and commits commands. It stops
+/// as soon as another node connects.
 #[actix::test]
-async fn a_leading_old_copy_ends_once_others_connect() {
-    let first = First::alone().await;
+async fn a_leader_with_an_old_folder_stops_once_others_connect() {
+    let first = FirstNode::with_old_copy().await;
     let hosts = [Host::new(), Host::new()];
-    let one = first.lead("current").await;
+    let one = first.lead_from_folder("current").await;
     let second = hosts[0].join(&[&first.host]).await;
     let third = hosts[1].join(&[&first.host]).await;
     one.wait_for_voters(&[&one, &second, &third]).await;
@@ -141,14 +143,14 @@ async fn a_leading_old_copy_ends_once_others_connect() {
     second.commit("and on").await;
 }
 
-/// Such a node leads alone after 5.5 seconds, or after 8.5 seconds if it has a learner. So the others can reach it
-/// before that, even on a busy machine.
-fn slow(config: Config) -> Config {
+/// Sets timeouts with which the only voter elects itself after 5.5 seconds, or after 8.5 seconds if it has a learner.
+/// So the other nodes can reach it before that, even on a busy machine.
+fn long_timeouts(config: Config) -> Config {
     config.election_timeout(Duration::from_millis(2500), Duration::from_secs(3))
 }
 
-/// Such a node campaigns before a `slow` one with a learner leads alone.
-fn slower(config: Config) -> Config {
+/// Sets timeouts with which a node campaigns before a node with `long_timeouts` and a learner elects itself.
+fn longer_timeouts(config: Config) -> Config {
     config.election_timeout(Duration::from_millis(5500), Duration::from_secs(6))
 }
 
@@ -162,31 +164,32 @@ async fn assert_follows(old: &Node, leader: &Node) {
     assert_eq!(status.role, Role::Leader);
 }
 
-/// In the log of the copy, the second node is a learner.
+/// In the log of the old data folder, the second node is a learner.
 #[actix::test]
-async fn an_old_copy_waits_for_its_learner() {
-    let first = First::new();
+async fn a_node_with_an_old_folder_waits_for_its_learner() {
+    let first = FirstNode::new();
     let hosts = [Host::new(), Host::new()];
-    let one = first.lead("current").await;
+    let one = first.lead_from_folder("current").await;
     let learner = hosts[0].config().learner(true);
     let learner = RaftActor::join(learner, [first.host.address.clone()]);
-    let second = hosts[0].node(learner.await.unwrap()).await;
+    let second = hosts[0].wrap_actor(learner.await.unwrap()).await;
     one.commit("with a learner").await;
     one.stop().await;
-    first.copy();
-    let one = first.lead("current").await;
+    first.copy_data_folder();
+    let one = first.lead_from_folder("current").await;
     let promote = ChangeMembership::new().promote(second.id);
     one.actor.send(promote).await.unwrap().unwrap();
     let third = hosts[1].join(&[&first.host]).await;
     second.wait_for_voters(&[&one, &second, &third]).await;
     third.stop().await;
     second.commit("as three").await;
-    // The leadership is not transferred, so the second node is in the term in which the copy would lead.
+    // The leadership is not transferred, so the second node stays in the term in which the node with the old folder
+    // would lead.
     second.stop().await;
     one.stop().await;
-    let second = RaftActor::spawn(slower(hosts[0].config())).unwrap();
-    let second = hosts[0].node(second).await;
-    let old = first.start(slow(first.config("old"))).await;
+    let second = RaftActor::spawn(longer_timeouts(hosts[0].config())).unwrap();
+    let second = hosts[0].wrap_actor(second).await;
+    let old = first.start(long_timeouts(first.config("old"))).await;
     assert_follows(&old, &second).await;
 }
 
@@ -205,7 +208,7 @@ async fn the_only_voter_leads_despite_a_demoted_node() {
     one.commit("alone").await;
     one.stop().await;
     let second = RaftActor::spawn(hosts[1].config()).unwrap();
-    let second = hosts[1].node(second).await;
+    let second = hosts[1].wrap_actor(second).await;
     let one = hosts[0].lead().await;
     one.commit("alone again").await;
     second.commit("and asked by the other").await;

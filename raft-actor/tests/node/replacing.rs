@@ -2,16 +2,16 @@
 
 use raft_actor::{NodeId, Raft};
 
-use crate::support::hosts::{Host, Node, until};
+use crate::support::hosts::{Host, Node, wait_for};
 
 /// Starts three nodes, calls `prepare` with the leader and node 2, and replaces node 2 with the returned host.
-async fn replace_after(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
+async fn prepare_and_replace(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
     let hosts = [Host::new(), Host::new(), Host::new()];
     let first = Raft::lead(hosts[0].config()).await.unwrap();
     let old = hosts[1].join(&[&hosts[0]]).await;
     let third = hosts[2].join(&[&hosts[0]]).await;
     let wait_for_voters = async |ids: [u64; 3]| {
-        until("the voters", async || {
+        wait_for("the voters", async || {
             let now = third.status().await.configuration;
             let ids = ids.map(NodeId).into();
             (now.voters == ids && now.members() == ids && !now.is_joint()).then_some(())
@@ -31,15 +31,15 @@ async fn replace_after(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
 
 #[actix::test]
 async fn a_healthy_member_is_replaced() {
-    replace_after(async |_, _, _| Host::new()).await;
+    prepare_and_replace(async |_, _, _| Host::new()).await;
 }
 
 #[actix::test]
 async fn a_member_whose_disk_hangs_is_replaced() {
-    replace_after(async |first, host, _| {
+    prepare_and_replace(async |first, host, _| {
         host.disk.hold();
         first.propose("by the other two").await.unwrap();
-        until("an unhealthy voter", async || {
+        wait_for("an unhealthy voter", async || {
             let tolerance = first.members().await.unwrap().tolerance?;
             tolerance.is_reduced().then_some(())
         })
@@ -51,18 +51,18 @@ async fn a_member_whose_disk_hangs_is_replaced() {
 
 #[actix::test]
 async fn a_member_that_has_just_stopped_is_replaced_at_its_address() {
-    replace_after(async |_, host, old| {
+    prepare_and_replace(async |_, host, old| {
         old.stop().await;
-        host.wiped()
+        host.with_empty_disk()
     })
     .await;
 }
 
 #[actix::test]
 async fn a_silent_member_is_replaced() {
-    replace_after(async |first, _, old| {
+    prepare_and_replace(async |first, _, old| {
         old.stop().await;
-        until("a silent voter", async || {
+        wait_for("a silent voter", async || {
             let member = first.members().await.unwrap().members.remove(1);
             (!member.progress?.active).then_some(())
         })

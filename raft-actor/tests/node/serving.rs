@@ -1,4 +1,5 @@
-//! Nodes that run but cannot serve, because they are blocked, far behind or too old; and what a new leader continues.
+//! Tests nodes that run but cannot serve requests, because they are blocked, far behind or too old. Also tests what a
+//! new leader takes over from its predecessor.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use serde_bytes::ByteBuf;
 use tokio::time::sleep;
 
 use crate::support::proxy::Proxy;
-use crate::support::{free_port, until};
+use crate::support::{free_port, wait_for};
 
-/// Snapshots only on request, and nothing of the log is kept behind them.
-const NO_MARGIN: SnapshotPolicy = SnapshotPolicy {
+/// A policy that takes snapshots only on request, and keeps no log entries behind them.
+const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
     every_entries: 0,
     every_bytes: 0,
     margin_entries: 0,
@@ -26,27 +27,27 @@ const NO_MARGIN: SnapshotPolicy = SnapshotPolicy {
 
 /// What a test can change about the state machine of one node.
 #[derive(Default)]
-struct Controls {
+struct MachineControls {
     is_blocked: AtomicBool,
-    /// How many commands have begun.
-    calls: AtomicU64,
+    /// The number of commands that the state machine has started to apply.
+    apply_calls: AtomicU64,
 }
 
-struct Machine {
-    controls: Arc<Controls>,
-    supported: u32,
+struct BlockableMachine {
+    controls: Arc<MachineControls>,
+    supported_version: u32,
     version: u32,
 }
 
-/// The version, the log time, and the command as it has arrived.
+/// The state machine's version, the timestamp of the log entry, and the command as the state machine received it.
 type Response = (u32, u64, Option<Option<u8>>);
 
-impl StateMachine for Machine {
+impl StateMachine for BlockableMachine {
     type Command = Option<Option<u8>>;
     type Response = Response;
 
     fn apply(&mut self, at: EntryContext, command: Self::Command) -> Result<Response, ApplyError> {
-        self.controls.calls.fetch_add(1, SeqCst);
+        self.controls.apply_calls.fetch_add(1, SeqCst);
         let deadline = Instant::now() + Duration::from_secs(120);
         while self.controls.is_blocked.load(SeqCst) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(5));
@@ -54,7 +55,7 @@ impl StateMachine for Machine {
         Ok((self.version, at.log_time_ms, command))
     }
 
-    /// Takes a minute to send at the lowest rate.
+    /// Writes a 4 MiB snapshot, which takes a minute to send at the lowest transfer rate.
     fn snapshot(&self) -> SnapshotWriter {
         write_snapshot(ByteBuf::from(vec![7; 4 << 20]))
     }
@@ -64,7 +65,7 @@ impl StateMachine for Machine {
     }
 
     fn supported_version(&self) -> u32 {
-        self.supported
+        self.supported_version
     }
 
     fn version_changed(&mut self, _: u32, to: u32) {
@@ -72,27 +73,27 @@ impl StateMachine for Machine {
     }
 }
 
-/// Nodes are numbered from 0 here, so node `n` has the id `n + 1`.
+/// A test cluster. Its nodes are numbered from 0, so node `n` has the id `n + 1`.
 struct Cluster {
     configs: Vec<Config>,
-    controls: Vec<Arc<Controls>>,
+    controls: Vec<Arc<MachineControls>>,
     nodes: Vec<Raft>,
 }
 
-fn id(n: usize) -> NodeId {
+fn node_id(n: usize) -> NodeId {
     NodeId(n as u64 + 1)
 }
 
 impl Cluster {
     async fn start(size: usize, tweak: impl Fn(Config) -> Config) -> Self {
-        let address = |n| (id(n), format!("127.0.0.1:{}", free_port()));
+        let address = |n| (node_id(n), format!("127.0.0.1:{}", free_port()));
         let peers: Vec<_> = (0..size).map(address).collect();
-        let config = |n| Config::new(id(n)).peers(peers.clone());
+        let config = |n| Config::new(node_id(n)).peers(peers.clone());
         let config = |n| tweak(config(n).memory(MemoryDisk::new()));
-        Self::with((0..size).map(config).collect()).await
+        Self::from_configs((0..size).map(config).collect()).await
     }
 
-    async fn with(configs: Vec<Config>) -> Self {
+    async fn from_configs(configs: Vec<Config>) -> Self {
         let size = configs.len();
         let mut cluster = Self {
             configs,
@@ -105,10 +106,10 @@ impl Cluster {
         cluster
     }
 
-    async fn spawn(&self, n: usize, supported: u32) -> Raft {
-        let machine = Machine {
+    async fn spawn(&self, n: usize, supported_version: u32) -> Raft {
+        let machine = BlockableMachine {
             controls: Arc::clone(&self.controls[n]),
-            supported,
+            supported_version,
             version: 0,
         };
         let started = Raft::start_with(self.configs[n].clone(), machine);
@@ -119,30 +120,33 @@ impl Cluster {
         self.nodes[n].shutdown().await.unwrap();
     }
 
-    async fn apply(&self, n: usize) -> Response {
-        self.nodes[n].apply::<Machine>(&Some(None)).await.unwrap()
+    async fn apply_on(&self, n: usize) -> Response {
+        self.nodes[n]
+            .apply::<BlockableMachine>(&Some(None))
+            .await
+            .unwrap()
     }
 
     /// Applies a command, and returns the leader when all nodes are healthy.
-    async fn settle(&self) -> usize {
-        self.apply(0).await;
-        let leader = until("healthy nodes", async || {
+    async fn wait_until_healthy(&self) -> usize {
+        self.apply_on(0).await;
+        let leader = wait_for("healthy nodes", async || {
             let members = self.nodes[0].members().await.ok()?;
             let all = members.members.iter().all(|m| m.healthy == Some(true));
             all.then_some(members.leader)
         });
         let leader = leader.await;
         for node in &self.nodes {
-            node.read(|_: &Machine| ()).await.unwrap();
+            node.read(|_: &BlockableMachine| ()).await.unwrap();
         }
         leader.0 as usize - 1
     }
 
-    fn block(&self, n: usize, is_blocked: bool) {
+    fn set_blocked(&self, n: usize, is_blocked: bool) {
         self.controls[n].is_blocked.store(is_blocked, SeqCst);
     }
 
-    async fn leader_of(&self, n: usize) -> Option<NodeId> {
+    async fn leader_known_to(&self, n: usize) -> Option<NodeId> {
         self.nodes[n].health().await.unwrap().leader
     }
 
@@ -157,54 +161,63 @@ impl Cluster {
             let health = self.nodes[n].health().await.unwrap();
             health.leader.map(|_| health.why)
         };
-        until("a leader", health).await
+        wait_for("a leader", health).await
     }
 
-    async fn end(self) {
+    async fn shut_down(self) {
         for (n, node) in self.nodes.iter().enumerate() {
-            self.block(n, false);
-            // The test may have stopped it.
+            self.set_blocked(n, false);
+            // The result is ignored, because the test may already have stopped the node.
             let _ = node.shutdown().await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_state_machine_is_blocked_hands_over() {
+async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
     let patient = |config: Config| config.propose_timeout(Duration::from_secs(30));
     let cluster = Cluster::start(3, patient).await;
-    let leader = cluster.settle().await;
+    let leader = cluster.wait_until_healthy().await;
     let follower = (leader + 1) % 3;
-    cluster.block(leader, true);
+    cluster.set_blocked(leader, true);
     // Both callers wait for the blocked state machine at first.
-    tokio::join!(cluster.apply(leader), cluster.apply(follower));
-    assert_ne!(cluster.leader_of(follower).await, Some(id(leader)));
+    tokio::join!(cluster.apply_on(leader), cluster.apply_on(follower));
+    assert_ne!(
+        cluster.leader_known_to(follower).await,
+        Some(node_id(leader))
+    );
     let why = cluster.why_not_ready(leader).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
     assert!(!cluster.is_healthy(follower, leader).await);
-    let tolerance = until("the tolerance", async || {
+    let tolerance = wait_for("the tolerance", async || {
         cluster.nodes[follower].members().await.unwrap().tolerance
     });
     assert_eq!(tolerance.await.now, 0);
 
-    cluster.block(leader, false);
-    cluster.settle().await;
-    assert_eq!(cluster.controls[leader].calls.load(SeqCst), 4);
-    cluster.end().await;
+    cluster.set_blocked(leader, false);
+    cluster.wait_until_healthy().await;
+    assert_eq!(cluster.controls[leader].apply_calls.load(SeqCst), 4);
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_time_out_while_the_state_machine_is_blocked() {
     let hasty = |config: Config| config.propose_timeout(Duration::from_secs(2));
     let cluster = Cluster::start(1, hasty).await;
-    cluster.settle().await;
-    cluster.block(0, true);
-    let error = cluster.nodes[0].apply::<Machine>(&None).await.unwrap_err();
+    cluster.wait_until_healthy().await;
+    cluster.set_blocked(0, true);
+    let error = cluster.nodes[0]
+        .apply::<BlockableMachine>(&None)
+        .await
+        .unwrap_err();
     let is_unknown = matches!(error, CommandError::Propose(ProposeError::Unknown { .. }));
     assert!(is_unknown, "{error}");
-    let error = cluster.nodes[0].read(|_: &Machine| ()).await.unwrap_err();
+    let error = cluster.nodes[0]
+        .read(|_: &BlockableMachine| ())
+        .await
+        .unwrap_err();
     assert!(matches!(error, ReadError::TimedOut { .. }), "{error}");
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,82 +227,82 @@ async fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
         config.propose_timeout(Duration::from_secs(30))
     };
     let cluster = Cluster::start(3, steady).await;
-    let leader = cluster.settle().await;
+    let leader = cluster.wait_until_healthy().await;
     let term = cluster.nodes[leader].status().await.unwrap().term;
-    (0..3).for_each(|n| cluster.block(n, true));
+    (0..3).for_each(|n| cluster.set_blocked(n, true));
     let release = async {
-        until("the leader to lag", async || {
+        wait_for("the leader to lag", async || {
             cluster.why_not_ready(leader).await
         })
         .await;
         sleep(Duration::from_secs(3)).await;
-        // The followers finish first.
-        (0..3).for_each(|n| cluster.block(n, n == leader));
+        // Unblock the followers' state machines before the leader's.
+        (0..3).for_each(|n| cluster.set_blocked(n, n == leader));
         sleep(Duration::from_millis(300)).await;
-        cluster.block(leader, false);
+        cluster.set_blocked(leader, false);
     };
-    tokio::join!(cluster.apply(leader), release);
-    assert_eq!(cluster.settle().await, leader);
+    tokio::join!(cluster.apply_on(leader), release);
+    assert_eq!(cluster.wait_until_healthy().await, leader);
     assert_eq!(cluster.nodes[leader].status().await.unwrap().term, term);
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_replays_its_log_does_not_take_over() {
+async fn a_node_that_replays_its_log_does_not_take_the_leadership() {
     let mut cluster = Cluster::start(3, |config| config).await;
-    let leader = cluster.settle().await;
+    let leader = cluster.wait_until_healthy().await;
     // Of two followers with the same log, the one with the lower id is preferred.
     let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
     let (replaying, other) = (others[0], others[1]);
     cluster.stop(replaying).await;
-    cluster.block(replaying, true);
+    cluster.set_blocked(replaying, true);
     cluster.nodes[replaying] = cluster.spawn(replaying, 1).await;
     let why = cluster.why_not_ready(replaying).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
     sleep(Duration::from_secs(1)).await;
     assert!(!cluster.is_healthy(leader, replaying).await);
-    let refused = cluster.nodes[leader].transfer_leadership(id(replaying));
+    let refused = cluster.nodes[leader].transfer_leadership(node_id(replaying));
     refused.await.unwrap_err();
 
     cluster.stop(leader).await;
-    cluster.apply(other).await;
-    assert_eq!(cluster.leader_of(other).await, Some(id(other)));
-    cluster.end().await;
+    cluster.apply_on(other).await;
+    assert_eq!(cluster.leader_known_to(other).await, Some(node_id(other)));
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
     let mut cluster = Cluster::start(3, |config| config).await;
-    cluster.settle().await;
-    cluster.nodes[0].set_priority(id(2), 9).await.unwrap();
-    // Only the old program has the last entry, so the other voter cannot be elected before it.
+    cluster.wait_until_healthy().await;
+    cluster.nodes[0].set_priority(node_id(2), 9).await.unwrap();
+    // Only the node with the old program has the last entry, so the other voter cannot be elected first.
     cluster.stop(1).await;
-    cluster.apply(0).await;
+    cluster.apply_on(0).await;
     cluster.stop(2).await;
     cluster.stop(0).await;
     cluster.nodes[2] = cluster.spawn(2, 0).await;
     cluster.nodes[1] = cluster.spawn(1, 1).await;
-    let applied = async || cluster.nodes[1].apply::<Machine>(&None).await.ok();
-    assert_eq!(until("a leader that applies", applied).await.0, 1);
+    let applied = async || cluster.nodes[1].apply::<BlockableMachine>(&None).await.ok();
+    assert_eq!(wait_for("a leader that applies", applied).await.0, 1);
     let term = cluster.nodes[1].status().await.unwrap().term;
     sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.nodes[1].status().await.unwrap().term, term);
     assert!(!cluster.is_healthy(1, 2).await);
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
     let mut cluster = Cluster::start(3, |config| {
-        let config = config.snapshots(NO_MARGIN);
+        let config = config.snapshots(MANUAL_SNAPSHOTS);
         config.max_snapshot_bytes_per_second(Some(64 << 10))
     })
     .await;
-    let leader = cluster.settle().await;
+    let leader = cluster.wait_until_healthy().await;
     let behind = (leader + 1) % 3;
     cluster.stop(behind).await;
-    cluster.apply(leader).await;
-    // The leader keeps the entries for a follower that has answered recently.
+    cluster.apply_on(leader).await;
+    // Wait first, because the leader keeps log entries for a follower that has answered recently.
     sleep(Duration::from_millis(2500)).await;
     for n in (0..3).filter(|n| *n != behind) {
         cluster.nodes[n].take_snapshot().await.unwrap();
@@ -297,11 +310,11 @@ async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
     cluster.nodes[behind] = cluster.spawn(behind, 1).await;
     let why = cluster.why_not_ready(behind).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
-    // It does not need the switch in its own log to encode a command.
-    assert_eq!(cluster.apply(behind).await.2, Some(None));
+    // The lagging node can encode a command even though its own log does not contain the version switch yet.
+    assert_eq!(cluster.apply_on(behind).await.2, Some(None));
     let why = cluster.why_not_ready(behind).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,57 +322,59 @@ async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
     let listen = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let (proxy, address) = Proxy::start(listen[2].clone());
     let peers = (0..3)
-        .map(id)
+        .map(node_id)
         .zip([listen[0].clone(), listen[1].clone(), address]);
     let config = |n: usize| {
-        let config = Config::new(id(n)).peers(peers.clone()).listen(&listen[n]);
-        config.memory(MemoryDisk::new()).snapshots(NO_MARGIN)
+        let config = Config::new(node_id(n))
+            .peers(peers.clone())
+            .listen(&listen[n]);
+        config.memory(MemoryDisk::new()).snapshots(MANUAL_SNAPSHOTS)
     };
-    let cluster = Cluster::with((0..3).map(config).collect()).await;
-    cluster.settle().await;
-    cluster.nodes[0].demote(id(2)).await.unwrap();
-    cluster.block(2, true);
-    cluster.apply(0).await;
-    let has_begun = async || (cluster.controls[2].calls.load(SeqCst) == 2).then_some(());
-    until("the blocked command", has_begun).await;
+    let cluster = Cluster::from_configs((0..3).map(config).collect()).await;
+    cluster.wait_until_healthy().await;
+    cluster.nodes[0].demote(node_id(2)).await.unwrap();
+    cluster.set_blocked(2, true);
+    cluster.apply_on(0).await;
+    let has_begun = async || (cluster.controls[2].apply_calls.load(SeqCst) == 2).then_some(());
+    wait_for("the blocked command", has_begun).await;
     let mut first = None;
     for _ in 0..2 {
         proxy.is_paused.store(true, SeqCst);
-        // The leader keeps the entries for a follower that has answered recently.
+        // Wait first, because the leader keeps log entries for a follower that has answered recently.
         sleep(Duration::from_millis(2500)).await;
-        cluster.apply(0).await;
+        cluster.apply_on(0).await;
         for node in &cluster.nodes[..2] {
             node.read_index().await.unwrap();
             first.get_or_insert(node.take_snapshot().await.unwrap().index);
         }
         proxy.generation.fetch_add(1, SeqCst);
         proxy.is_paused.store(false, SeqCst);
-        until("the first snapshot", async || {
+        wait_for("the first snapshot", async || {
             let installed = cluster.nodes[2].status().await.unwrap().snapshot;
             (Some(installed) >= first).then_some(())
         })
         .await;
     }
     sleep(Duration::from_secs(3)).await;
-    cluster.block(2, false);
+    cluster.set_blocked(2, false);
     let last = cluster.nodes[0].read_index().await.unwrap();
-    until("both snapshots", async || {
+    wait_for("both snapshots", async || {
         let status = cluster.nodes[2].status().await.unwrap();
         assert_eq!(status.phase, Phase::Running);
         (status.applied >= last).then_some(())
     })
     .await;
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn entries_that_were_truncated_after_a_restart_do_not_make_others_due() {
+async fn entries_truncated_after_a_restart_do_not_make_later_entries_overdue() {
     let mut cluster = Cluster::start(3, |config| {
         let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(3));
         config.propose_timeout(Duration::from_secs(30))
     })
     .await;
-    let old = cluster.settle().await;
+    let old = cluster.wait_until_healthy().await;
     let others: Vec<usize> = (0..3).filter(|n| *n != old).collect();
     for n in &others {
         cluster.stop(*n).await;
@@ -370,34 +385,36 @@ async fn entries_that_were_truncated_after_a_restart_do_not_make_others_due() {
     for n in &others {
         cluster.nodes[*n] = cluster.spawn(*n, 1).await;
     }
-    cluster.apply(others[0]).await;
+    cluster.apply_on(others[0]).await;
     cluster.nodes[old] = cluster.spawn(old, 1).await;
-    let leader = cluster.settle().await;
-    cluster.block(old, true);
-    cluster.apply(leader).await;
+    let leader = cluster.wait_until_healthy().await;
+    cluster.set_blocked(old, true);
+    cluster.apply_on(leader).await;
     sleep(Duration::from_millis(500)).await;
     assert_eq!(cluster.why_not_ready(old).await, None);
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_priority_counts_again_only_after_a_while() {
+async fn a_restarted_high_priority_node_leads_again_only_after_a_delay() {
     let mut cluster = Cluster::start(3, |config| config).await;
-    cluster.settle().await;
-    cluster.nodes[0].set_priority(id(2), 9).await.unwrap();
-    let leads = async |cluster: &Cluster| (cluster.leader_of(0).await == Some(id(2))).then_some(());
-    until("the preferred leader", async || leads(&cluster).await).await;
+    cluster.wait_until_healthy().await;
+    cluster.nodes[0].set_priority(node_id(2), 9).await.unwrap();
+    let leads = async |cluster: &Cluster| {
+        (cluster.leader_known_to(0).await == Some(node_id(2))).then_some(())
+    };
+    wait_for("the preferred leader", async || leads(&cluster).await).await;
     cluster.stop(2).await;
     sleep(Duration::from_secs(1)).await;
     let returned = Instant::now();
     cluster.nodes[2] = cluster.spawn(2, 1).await;
-    until("its return", async || leads(&cluster).await).await;
+    wait_for("its return", async || leads(&cluster).await).await;
     assert!(returned.elapsed() >= Duration::from_secs(5));
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
-/// Applies a command on each of two nodes, with `between` in between, and asserts that the log time has advanced by
-/// the real time, except for at most `lost_ms`.
+/// Applies a command on one node, awaits `between`, and applies a command on a second node. Asserts that the entries'
+/// timestamps differ by the real elapsed time, minus at most `lost_ms`.
 async fn assert_log_time_advances(
     cluster: &Cluster,
     (first, second): (usize, usize),
@@ -405,11 +422,11 @@ async fn assert_log_time_advances(
     lost_ms: u64,
 ) {
     let outer = Instant::now();
-    let before = cluster.apply(first).await.1;
+    let before = cluster.apply_on(first).await.1;
     let inner = Instant::now();
     between.await;
     let least = (inner.elapsed().as_millis() as u64).saturating_sub(lost_ms);
-    let advanced = cluster.apply(second).await.1 - before;
+    let advanced = cluster.apply_on(second).await.1 - before;
     let most = outer.elapsed().as_millis() as u64 + 1;
     assert!(
         (least..=most).contains(&advanced),
@@ -420,20 +437,20 @@ async fn assert_log_time_advances(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_time_advances_after_a_restart() {
     let mut cluster = Cluster::start(1, |config| config).await;
-    cluster.apply(0).await;
+    cluster.apply_on(0).await;
     sleep(Duration::from_secs(2)).await;
-    let before = cluster.apply(0).await.1;
+    let before = cluster.apply_on(0).await.1;
     cluster.stop(0).await;
     cluster.nodes[0] = cluster.spawn(0, 1).await;
-    assert!(cluster.apply(0).await.1 >= before);
+    assert!(cluster.apply_on(0).await.1 >= before);
     assert_log_time_advances(&cluster, (0, 0), sleep(Duration::from_millis(500)), 2).await;
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_continues_the_log_time_of_an_idle_cluster() {
     let cluster = Cluster::start(3, |config| config).await;
-    let leader = cluster.settle().await;
+    let leader = cluster.wait_until_healthy().await;
     let follower = (leader + 1) % 3;
     let idle = async {
         let last = cluster.nodes[leader].status().await.unwrap().last;
@@ -446,7 +463,7 @@ async fn the_next_leader_continues_the_log_time_of_an_idle_cluster() {
         cluster.stop(leader).await;
     };
     assert_log_time_advances(&cluster, (leader, follower), idle, 2_000).await;
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -454,7 +471,7 @@ async fn the_first_commands_after_a_start_have_the_newest_versions() {
     for size in [1, 3] {
         let mut cluster = Cluster::start(size, |config| config).await;
         for _ in 0..2 {
-            let first = (0..size).map(|n| cluster.apply(n));
+            let first = (0..size).map(|n| cluster.apply_on(n));
             for (version, _, command) in join_all(first).await {
                 assert_eq!((version, command), (1, Some(None)));
             }
@@ -465,6 +482,6 @@ async fn the_first_commands_after_a_start_have_the_newest_versions() {
                 cluster.nodes[n] = cluster.spawn(n, 1).await;
             }
         }
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }

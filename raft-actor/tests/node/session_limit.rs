@@ -1,15 +1,16 @@
-//! Clients that use all sessions of the cluster, so that the nodes cannot open any for themselves.
+//! Tests a cluster in which clients have reached the limit on sessions, so that the nodes cannot open sessions for
+//! their own proposals.
 
-use crate::support::{Cluster, add, send};
+use crate::support::{Cluster, add_command, spawn_send};
 use raft_actor::{CloseSession, OpenSession, ProposeError};
 
 #[actix::test]
 async fn nodes_can_propose_while_clients_use_all_sessions() {
     let mut cluster = Cluster::start(3, |config| config);
     cluster.leader().await;
-    // More than the limit, and through two nodes at once.
+    // Request more sessions than the limit allows, through two nodes at once.
     let opening: Vec<_> = (0..10_002_u64)
-        .map(|n| send(cluster.node(n % 2 + 1), OpenSession::new()))
+        .map(|n| spawn_send(cluster.node(n % 2 + 1), OpenSession::new()))
         .collect();
     let (mut opened, mut refused) = (Vec::new(), 0);
     for session in opening {
@@ -21,17 +22,17 @@ async fn nodes_can_propose_while_clients_use_all_sessions() {
     }
     assert_eq!((opened.len(), refused), (10_000, 2));
 
-    // The nodes have no sessions of their own, and try to open one again after each restart.
+    // The nodes have no sessions for their own proposals, and try to open one again after each restart.
     for round in 1..=3 {
         for id in cluster.ids() {
-            let proposed = cluster.node(id).send(add(1)).await.unwrap();
+            let proposed = cluster.node(id).send(add_command(1)).await.unwrap();
             proposed.unwrap_or_else(|error| panic!("node {id}, round {round}: {error}"));
         }
         for id in cluster.ids() {
             cluster.restart(id).await;
         }
     }
-    assert_eq!(cluster.state(1).await, (9, 9));
+    assert_eq!(cluster.sum_and_count(1).await, (9, 9));
 
     // When a client closes a session, another one can be opened.
     let closed = cluster.node(3).send(CloseSession(opened[0])).await.unwrap();

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::free_port;
 
-/// `rmp-serde` can write an address in this enum, but not read it back. It writes bytes. Serde keeps the fields until
-/// it has found the tag, and then expects text.
+/// A command that `rmp-serde` can write but not read back if it contains an IP address. `rmp-serde` writes the address
+/// as bytes, but Serde buffers the fields until it has found the enum's tag, and then expects text.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum Rule {
@@ -21,13 +21,13 @@ enum Rule {
 }
 
 #[derive(Default)]
-struct Rules {
+struct RuleMachine {
     rules: Vec<Rule>,
-    checked: bool,
+    has_explicit_check: bool,
 }
 
-impl StateMachine for Rules {
-    /// Whether the rule has an address.
+impl StateMachine for RuleMachine {
+    /// The command says whether the rule to add contains an IP address.
     type Command = bool;
     type Response = ();
 
@@ -51,14 +51,14 @@ impl StateMachine for Rules {
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {
-        match self.checked {
+        match self.has_explicit_check {
             true => SnapshotCheck::restores(Self::default()),
             false => SnapshotCheck::automatic(),
         }
     }
 }
 
-async fn start(address: &str, disk: &MemoryDisk, checked: bool) -> Raft {
+async fn start_node(address: &str, disk: &MemoryDisk, checked: bool) -> Raft {
     let snapshots = SnapshotPolicy {
         every_entries: 0,
         every_bytes: 0,
@@ -66,16 +66,21 @@ async fn start(address: &str, disk: &MemoryDisk, checked: bool) -> Raft {
     };
     let config = Config::new(NodeId(1)).peers([(NodeId(1), address)]);
     let config = config.memory(disk.clone()).snapshots(snapshots);
-    let rules = Rules {
+    let rules = RuleMachine {
         rules: Vec::new(),
-        checked,
+        has_explicit_check: checked,
     };
     Raft::start_with(config, rules).await.unwrap()
 }
 
 /// Checks that the snapshot is refused, and that log and state stay the same, also after a restart.
-async fn assert_refused(raft: Raft, address: &str, disk: &MemoryDisk, log_start: LogIndex) {
-    raft.apply::<Rules>(&true).await.unwrap();
+async fn assert_snapshot_refused(
+    raft: Raft,
+    address: &str,
+    disk: &MemoryDisk,
+    log_start: LogIndex,
+) {
+    raft.apply::<RuleMachine>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();
     let SnapshotError::Write(why) = error else {
         panic!("{error}");
@@ -83,12 +88,12 @@ async fn assert_refused(raft: Raft, address: &str, disk: &MemoryDisk, log_start:
     assert!(why.contains("cannot read its own snapshot"), "{why}");
     assert_eq!(raft.status().await.unwrap().log_start, log_start);
     let rules = async |raft: &Raft| {
-        let read = raft.read(|rules: &Rules| rules.rules.clone());
+        let read = raft.read(|rules: &RuleMachine| rules.rules.clone());
         read.await.unwrap().value
     };
     let before = rules(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = start(address, disk, true).await;
+    let raft = start_node(address, disk, true).await;
     assert_eq!(rules(&raft).await, before);
     raft.shutdown().await.unwrap();
 }
@@ -96,18 +101,18 @@ async fn assert_refused(raft: Raft, address: &str, disk: &MemoryDisk, log_start:
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_cannot_be_restored_is_refused() {
     let (address, disk) = (format!("127.0.0.1:{}", free_port()), MemoryDisk::new());
-    let raft = start(&address, &disk, true).await;
-    assert_refused(raft, &address, &disk, LogIndex::ZERO).await;
+    let raft = start_node(&address, &disk, true).await;
+    assert_snapshot_refused(raft, &address, &disk, LogIndex::ZERO).await;
 }
 
-/// The program provides no check.
+/// The state machine provides no snapshot check of its own, so the automatic check applies.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_checked_after_the_first_restore() {
     let (address, disk) = (format!("127.0.0.1:{}", free_port()), MemoryDisk::new());
-    let raft = start(&address, &disk, false).await;
-    raft.apply::<Rules>(&false).await.unwrap();
+    let raft = start_node(&address, &disk, false).await;
+    raft.apply::<RuleMachine>(&false).await.unwrap();
     let last = raft.take_snapshot().await.unwrap();
     raft.shutdown().await.unwrap();
-    let raft = start(&address, &disk, false).await;
-    assert_refused(raft, &address, &disk, last.index).await;
+    let raft = start_node(&address, &disk, false).await;
+    assert_snapshot_refused(raft, &address, &disk, last.index).await;
 }

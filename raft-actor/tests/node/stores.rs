@@ -1,4 +1,5 @@
-//! The choice of the store: by the setting, by the existing folder, or by the program.
+//! Tests how a node chooses its log store: from the setting, from the existing data folder, or from the application's
+//! custom store.
 
 use raft_actor::{
     Config, LogIndex, MemoryDisk, NodeId, OpenError, Propose, Raft, RaftActor, Shutdown,
@@ -6,14 +7,14 @@ use raft_actor::{
 };
 use raft_storage::offline::store_kind;
 
-use crate::support::lines::Lines;
+use crate::support::lines::CapturedLogs;
 
-fn alone(name: &str) -> Config {
+fn single_node_config(name: &str) -> Config {
     Config::new(NodeId(1)).peers([(NodeId(1), format!("memory/stores-{name}:1"))])
 }
 
 /// Starts the node, commits a command, and stops the node. No async runtime is involved.
-fn commit(config: Config) -> LogIndex {
+fn start_commit_stop(config: Config) -> LogIndex {
     let raft = block_on(Raft::start(config)).unwrap();
     let committed = block_on(raft.propose("command")).unwrap();
     block_on(raft.shutdown()).unwrap();
@@ -24,8 +25,12 @@ fn commit(config: Config) -> LogIndex {
 async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
     use StoreKind::{RocksDb, Segments};
     let dir = tempfile::tempdir().unwrap();
-    let config = || alone("kept").data_dir(dir.path()).current_thread();
-    let (lines, _guard) = Lines::collect("raft_actor=warn");
+    let config = || {
+        single_node_config("kept")
+            .data_dir(dir.path())
+            .current_thread()
+    };
+    let (lines, _guard) = CapturedLogs::capture("raft_actor=warn");
     let mut last = LogIndex::ZERO;
     for (config, warnings) in [
         (config().store(Segments), 0),
@@ -37,7 +42,7 @@ async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
         node.send(Shutdown).await.unwrap().unwrap();
         assert!(std::mem::replace(&mut last, committed.index) < last);
         assert_eq!(store_kind(dir.path()).unwrap(), Segments);
-        let logged = lines.all().concat();
+        let logged = lines.lines().concat();
         assert_eq!(logged.matches("raftctl convert").count(), warnings);
     }
 }
@@ -45,7 +50,7 @@ async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
 #[test]
 fn the_default_is_rocksdb_if_the_program_includes_it() {
     let dir = tempfile::tempdir().unwrap();
-    commit(alone("default").data_dir(dir.path()));
+    start_commit_stop(single_node_config("default").data_dir(dir.path()));
     assert_eq!(store_kind(dir.path()).unwrap(), StoreKind::default());
     #[cfg(feature = "rocksdb")]
     assert_eq!(StoreKind::default(), StoreKind::RocksDb);
@@ -54,12 +59,12 @@ fn the_default_is_rocksdb_if_the_program_includes_it() {
 #[test]
 fn a_custom_store_is_opened_at_each_start() {
     let disk = MemoryDisk::new();
-    let config = alone("custom").custom_store(move |node| {
+    let config = single_node_config("custom").custom_store(move |node| {
         assert_eq!(node, Some(NodeId(1)));
         disk.open(node)
     });
-    let first = commit(config.clone());
-    assert!(commit(config.clone()) > first);
+    let first = start_commit_stop(config.clone());
+    assert!(start_commit_stop(config.clone()) > first);
 
     let locked = |_| Err(OpenError::Locked { dir: "mine".into() });
     let error = block_on(Raft::start(config.custom_store(locked))).unwrap_err();

@@ -12,9 +12,9 @@ use raft_actor::{
 };
 
 /// The commands that were applied or delivered, each with its thread.
-type Seen = Arc<Mutex<Vec<(String, ThreadId)>>>;
+type CommandThreads = Arc<Mutex<Vec<(String, ThreadId)>>>;
 
-struct Subscriber(Seen);
+struct Subscriber(CommandThreads);
 
 impl Actor for Subscriber {
     type Context = Context<Self>;
@@ -32,10 +32,10 @@ impl Handler<DeliveredBatch> for Subscriber {
     }
 }
 
-/// Records the commands that it applies.
-struct Recorder(Seen);
+/// A state machine that records each command and the thread that applied it.
+struct RecordingMachine(CommandThreads);
 
-impl StateMachine for Recorder {
+impl StateMachine for RecordingMachine {
     type Command = String;
     type Response = ();
 
@@ -54,7 +54,7 @@ impl StateMachine for Recorder {
     }
 }
 
-async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(40);
     loop {
         if let Some(found) = check().await {
@@ -65,7 +65,7 @@ async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     }
 }
 
-/// The thread of an arbiter.
+/// Returns the id of the thread that an actix arbiter runs on.
 async fn thread_of(arbiter: &ArbiterHandle) -> ThreadId {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     assert!(arbiter.spawn_fn(move || sender.send(thread::current().id()).unwrap()));
@@ -83,7 +83,7 @@ async fn nodes_can_share_a_delivery_thread() {
         let config = Config::new(NodeId(id)).peers(peers.clone());
         let config = config.memory(MemoryDisk::new()).current_thread();
         let node = RaftActor::spawn(config.delivery_arbiter(arbiter.clone())).unwrap();
-        let seen = Seen::default();
+        let seen = CommandThreads::default();
         let subscriber = Subscriber(Arc::clone(&seen));
         let subscriber = Subscriber::start_in_arbiter(&arbiter, |_| subscriber);
         let subscribe = Subscribe::from_start(subscriber.recipient::<DeliveredBatch>());
@@ -100,7 +100,7 @@ async fn nodes_can_share_a_delivery_thread() {
     }
     for seen in &all {
         let delivered = async || (seen.lock().unwrap().len() >= 90).then_some(());
-        until("the deliveries", delivered).await;
+        wait_for("the deliveries", delivered).await;
         assert_eq!(*seen.lock().unwrap(), expected);
     }
     for node in nodes {
@@ -121,8 +121,8 @@ async fn a_node_fails_when_its_delivery_arbiter_stops() {
         .memory(MemoryDisk::new())
         .delivery_arbiter(arbiter.handle())
         .propose_timeout(Duration::from_secs(5));
-    let seen = Seen::default();
-    let node = RaftActor::spawn_with(config, Recorder(Arc::clone(&seen))).unwrap();
+    let seen = CommandThreads::default();
+    let node = RaftActor::spawn_with(config, RecordingMachine(Arc::clone(&seen))).unwrap();
     let command = rmp_serde::to_vec("one").unwrap();
     node.send(Propose::new(command)).await.unwrap().unwrap();
     let expected = ("one".to_owned(), thread_of(&arbiter.handle()).await);
@@ -132,7 +132,7 @@ async fn a_node_fails_when_its_delivery_arbiter_stops() {
         Phase::Failed(failure) => Some(failure),
         _ => None,
     };
-    let failure = until("the node's failure", failed).await;
+    let failure = wait_for("the node's failure", failed).await;
     assert_eq!(failure, NodeFailure::PartStopped("delivery"));
     let refused = node.send(Propose::new("two")).await.unwrap();
     assert!(refused.is_err());
@@ -151,7 +151,7 @@ async fn a_node_with_a_stopped_delivery_arbiter_fails() {
         Phase::Failed(failure) => Some(failure),
         _ => None,
     };
-    let failure = until("the node's failure", failed).await;
+    let failure = wait_for("the node's failure", failed).await;
     assert_eq!(failure, NodeFailure::PartStopped("delivery"));
     let refused = node.send(Propose::new("one")).await.unwrap();
     assert!(refused.is_err());
@@ -160,21 +160,21 @@ async fn a_node_with_a_stopped_delivery_arbiter_fails() {
 }
 
 #[actix::test]
-async fn delivery_ends_with_the_thread_of_its_node() {
+async fn delivery_stops_when_the_nodes_thread_stops() {
     let (arbiter, home) = (Arbiter::new(), Arbiter::new());
     let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/deliver-on-left:1")]);
     let config = config
         .memory(MemoryDisk::new())
         .current_thread()
         .delivery_arbiter(arbiter.handle());
-    let seen = Seen::default();
-    let recorder = Recorder(Arc::clone(&seen));
+    let seen = CommandThreads::default();
+    let recorder = RecordingMachine(Arc::clone(&seen));
     let (sender, receiver) = tokio::sync::oneshot::channel();
     assert!(home.spawn(async move {
         let node = RaftActor::spawn_with(config, recorder).unwrap();
         let command = rmp_serde::to_vec("one").unwrap();
         node.send(Propose::new(command)).await.unwrap().unwrap();
-        // The node is not shut down.
+        // The test deliberately does not shut the node down before its thread ends.
         sender.send(node.downgrade()).unwrap();
     }));
     let node = receiver.await.unwrap();
@@ -183,7 +183,7 @@ async fn delivery_ends_with_the_thread_of_its_node() {
     home.join().unwrap();
     assert!(node.upgrade().is_none_or(|node| !node.connected()));
     let dropped = async || (Arc::strong_count(&seen) == 1).then_some(());
-    until("the state machine's end", dropped).await;
+    wait_for("the state machine's end", dropped).await;
     thread_of(&arbiter.handle()).await;
 }
 
@@ -209,14 +209,14 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
         }
         None
     };
-    let leads = until("a leader", || leader_of(&[0, 1, 2])).await;
+    let leads = wait_for("a leader", || leader_of(&[0, 1, 2])).await;
     let others: Vec<_> = (0..3).filter(|at| *at != leads).collect();
     disks[leads].hold();
     let hangs = nodes[leads].send(Propose::new("two"));
     let disk = disks[leads].clone();
     let held = tokio::task::spawn_blocking(move || disk.wait_until_held());
     held.await.unwrap();
-    until("another leader", || leader_of(&others)).await;
+    wait_for("another leader", || leader_of(&others)).await;
     let next = nodes[others[0]].send(Propose::new("three"));
     let committed = next.await.unwrap().unwrap();
     let status = nodes[leads].send(GetStatus);
@@ -232,7 +232,7 @@ async fn a_leader_blocked_by_its_disk_is_replaced() {
         let status = nodes[leads].send(GetStatus).await.unwrap();
         (status.applied >= committed.index).then_some(())
     };
-    until("what was committed meanwhile", caught_up).await;
+    wait_for("what was committed meanwhile", caught_up).await;
     for node in nodes {
         node.send(Shutdown).await.unwrap().unwrap();
     }

@@ -14,12 +14,12 @@ use raft_actor::{
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 
-use crate::support::{configs, free_port, spawn, status, until};
+use crate::support::{free_port, node_configs, spawn_nodes, status, wait_for};
 
-/// A CA, and the folder of its files.
-struct Ca(TempDir, Issuer<'static, KeyPair>);
+/// A test certificate authority, and the folder that holds its files.
+struct TestCa(TempDir, Issuer<'static, KeyPair>);
 
-impl Ca {
+impl TestCa {
     fn new() -> Self {
         let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::new([]).unwrap();
@@ -29,8 +29,8 @@ impl Ca {
         Self(dir, Issuer::new(params, key))
     }
 
-    /// Creates a certificate with this name. Returns the files of the CA, of the certificate and of its key.
-    fn files(&self, name: &str) -> [PathBuf; 3] {
+    /// Creates a certificate for `name`. Returns the paths of the CA certificate, the new certificate and its key.
+    fn issue_certificate(&self, name: &str) -> [PathBuf; 3] {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([name.to_owned()]).unwrap();
         let cert = params.signed_by(&key, &self.1).unwrap();
@@ -43,14 +43,14 @@ impl Ca {
         [self.0.path().join("ca.pem"), path(".pem"), path(".key")]
     }
 
-    fn secure(&self, config: Config) -> Config {
-        let [ca, cert, key] = self.files(&format!("node-{}", config.id().unwrap()));
+    fn enable_tls(&self, config: Config) -> Config {
+        let [ca, cert, key] = self.issue_certificate(&format!("node-{}", config.id().unwrap()));
         config.tls(ca, cert, key)
     }
 }
 
-async fn commit(node: &Addr<RaftActor>) {
-    let committed = until("a commit", async || {
+async fn commit_command(node: &Addr<RaftActor>) {
+    let committed = wait_for("a commit", async || {
         node.send(Propose::new("x")).await.unwrap().ok()
     });
     committed.await;
@@ -64,24 +64,24 @@ async fn shut_down(nodes: &[Addr<RaftActor>]) {
 
 #[actix::test]
 async fn a_node_without_a_valid_certificate_is_excluded() {
-    let (ca, other) = (Ca::new(), Ca::new());
-    let mut configs = configs(3);
+    let (ca, other) = (TestCa::new(), TestCa::new());
+    let mut configs = node_configs(3);
     let plain = configs[2].0.clone();
     for (config, _) in &mut configs {
-        *config = ca.secure(config.clone());
+        *config = ca.enable_tls(config.clone());
     }
-    let nodes = spawn(&configs);
+    let nodes = spawn_nodes(&configs);
     for node in &nodes {
-        commit(node).await;
+        commit_command(node).await;
     }
     // Node 3 restarts with a certificate of another CA, and then without one.
     let mut third = nodes[2].clone();
-    for wrong in [other.secure(plain.clone()), plain] {
+    for wrong in [other.enable_tls(plain.clone()), plain] {
         third.send(Shutdown).await.unwrap().unwrap();
         let before = status(&nodes[0]).await.commit;
         third = RaftActor::spawn(wrong).unwrap();
         for _ in 0..20 {
-            commit(&nodes[0]).await;
+            commit_command(&nodes[0]).await;
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
         let alone = status(&third).await;
@@ -97,24 +97,25 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
     // With its own certificate, node 3 takes part again.
     third.send(Shutdown).await.unwrap().unwrap();
     let third = RaftActor::spawn(configs[2].0.clone()).unwrap();
-    commit(&third).await;
+    commit_command(&third).await;
     shut_down(&[nodes[0].clone(), nodes[1].clone(), third]).await;
 }
 
-/// The steps of the manual, under load. Node 3 keeps the files of the old CA, except that it also trusts the new one.
+/// Follows the manual's steps for replacing the CA, under load. Node 3 keeps its certificate from the old CA, but also
+/// trusts the new CA.
 #[actix::test]
 async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
-    let (old, new) = (Ca::new(), Ca::new());
+    let (old, new) = (TestCa::new(), TestCa::new());
     let both = [&old, &new].map(|ca| fs::read(ca.0.path().join("ca.pem")).unwrap());
     let dir = TempDir::new().unwrap();
     let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));
-    let certify = |id: usize, ca: &Ca| {
-        let [_, cert, key] = ca.files(&format!("node-{id}"));
+    let certify = |id: usize, ca: &TestCa| {
+        let [_, cert, key] = ca.issue_certificate(&format!("node-{id}"));
         fs::copy(key, path(id, "key")).unwrap();
         fs::copy(cert, path(id, "pem")).unwrap();
     };
     let mut nodes = Vec::new();
-    for ((config, _), id) in configs(3).into_iter().zip(1..) {
+    for ((config, _), id) in node_configs(3).into_iter().zip(1..) {
         certify(id, &old);
         fs::write(path(id, "ca"), &both[0]).unwrap();
         let config = config.tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
@@ -122,11 +123,11 @@ async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
         nodes.push(Raft::start(config).await.unwrap());
     }
     let transfer = async || nodes[0].transfer_leadership(NodeId(1)).await.ok();
-    until("node 1 to lead", transfer).await;
+    wait_for("node 1 to lead", transfer).await;
     let term = nodes[0].status().await.unwrap().term;
     let wait_for_reloads = async |nodes: &[Raft], count: u32| {
         let loaded = format!("outcome=\"loaded\"}} {count}\n");
-        until("the new files", async || {
+        wait_for("the new files", async || {
             nodes[1].propose("x").await.unwrap();
             let all = nodes.iter().all(|node| node.metrics().contains(&loaded));
             all.then_some(())
@@ -145,7 +146,7 @@ async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
     wait_for_reloads(&nodes[..2], 3).await;
 
     let secret = nodes[1].propose("secret").await.unwrap().index;
-    let third = until("the end of all connections of node 3", async || {
+    let third = wait_for("the end of all connections of node 3", async || {
         nodes[1].propose("x").await.unwrap();
         let status = nodes[2].status().await.unwrap();
         let connected = status.members.iter().filter(|member| member.connected);
@@ -161,19 +162,19 @@ async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
 
 #[actix::test]
 async fn a_forming_cluster_reports_untrusted_certificates() {
-    let (ca, other) = (Ca::new(), Ca::new());
-    let mut configs = configs(3);
+    let (ca, other) = (TestCa::new(), TestCa::new());
+    let mut configs = node_configs(3);
     for (config, _) in &mut configs {
         let ca = if config.id() == Some(NodeId(3)) {
             &other
         } else {
             &ca
         };
-        *config = ca.secure(config.clone());
+        *config = ca.enable_tls(config.clone());
     }
-    let nodes = spawn(&configs);
+    let nodes = spawn_nodes(&configs);
     for (node, untrusted) in [(0, NodeId(3)), (2, NodeId(1))] {
-        until("a reason", async || {
+        wait_for("a reason", async || {
             let Phase::Forming { waiting_for } = nodes[node].send(GetStatus).await.unwrap().phase
             else {
                 panic!("the cluster must not form");
@@ -189,27 +190,27 @@ async fn a_forming_cluster_reports_untrusted_certificates() {
 
 #[actix::test]
 async fn a_node_can_have_another_tls_name() {
-    let ca = Ca::new();
-    let mut configs = configs(2);
+    let ca = TestCa::new();
+    let mut configs = node_configs(2);
     for (config, _) in &mut configs {
         let bound = config.clone().tls_name(NodeId(2), "two.example");
         *config = match bound.id() {
             Some(NodeId(2)) => {
-                let [ca, cert, key] = ca.files("two.example");
+                let [ca, cert, key] = ca.issue_certificate("two.example");
                 bound.tls(ca, cert, key)
             }
-            _ => ca.secure(bound),
+            _ => ca.enable_tls(bound),
         };
     }
-    let nodes = spawn(&configs);
-    commit(&nodes[0]).await;
-    commit(&nodes[1]).await;
+    let nodes = spawn_nodes(&configs);
+    commit_command(&nodes[0]).await;
+    commit_command(&nodes[1]).await;
     shut_down(&nodes).await;
 }
 
 #[actix::test]
 async fn a_start_that_would_be_insecure_is_refused() {
-    let ca = Ca::new();
+    let ca = TestCa::new();
     let alone = |listen: &str| {
         Config::new(NodeId(1))
             .peers([(NodeId(1), "127.0.0.1:9")])
@@ -224,7 +225,7 @@ async fn a_start_that_would_be_insecure_is_refused() {
     let allowed = [
         alone("127.0.0.1:0"),
         alone("0.0.0.0:0").insecure(),
-        ca.secure(alone("0.0.0.0:0")),
+        ca.enable_tls(alone("0.0.0.0:0")),
     ];
     for config in allowed {
         let node = RaftActor::spawn(config).unwrap();
@@ -233,16 +234,16 @@ async fn a_start_that_would_be_insecure_is_refused() {
 }
 
 #[actix::test]
-async fn invalid_tls_files_are_named_with_the_reason() {
-    let (ca, other) = (Ca::new(), Ca::new());
+async fn tls_errors_name_the_invalid_file_and_the_reason() {
+    let (ca, other) = (TestCa::new(), TestCa::new());
     let config = || {
         Config::new(NodeId(1))
             .peers([(NodeId(1), "127.0.0.1:9")])
             .memory(MemoryDisk::new())
             .listen("127.0.0.1:0")
     };
-    let [ca_file, cert, key] = ca.files("node-1");
-    let [.., foreign] = other.files("node-1");
+    let [ca_file, cert, key] = ca.issue_certificate("node-1");
+    let [.., foreign] = other.issue_certificate("node-1");
     let refused = RaftActor::spawn(config().tls(&ca_file, &cert, &foreign)).unwrap_err();
     let text = refused.to_string();
     let StartError::Tls(error) = refused else {
@@ -261,10 +262,10 @@ async fn invalid_tls_files_are_named_with_the_reason() {
     assert_eq!(text, expected);
 }
 
-/// The configuration of a node whose certificate has this name, and its address.
-fn config_with_name(ca: &Ca, name: &str) -> (Config, String) {
+/// Returns the configuration and the address of a node whose certificate is issued for `name`.
+fn config_with_cert_name(ca: &TestCa, name: &str) -> (Config, String) {
     let address = format!("127.0.0.1:{}", free_port());
-    let [ca, cert, key] = ca.files(name);
+    let [ca, cert, key] = ca.issue_certificate(name);
     let config = Config::at(&address).memory(MemoryDisk::new());
     let config = config.join_timeout(std::time::Duration::from_secs(5));
     (config.tls(ca, cert, key), address)
@@ -272,8 +273,8 @@ fn config_with_name(ca: &Ca, name: &str) -> (Config, String) {
 
 #[actix::test]
 async fn a_joining_node_needs_its_own_certificate() {
-    let (ca, other) = (Ca::new(), Ca::new());
-    let (config, at) = config_with_name(&ca, "node-1");
+    let (ca, other) = (TestCa::new(), TestCa::new());
+    let (config, at) = config_with_cert_name(&ca, "node-1");
     let first = RaftActor::lead(config).await.unwrap();
     let join = async |config: Config| RaftActor::join(config, [&at]).await;
     let name_refused = async |config: Config| match join(config).await {
@@ -283,46 +284,46 @@ async fn a_joining_node_needs_its_own_certificate() {
         },
         other => panic!("{other:?}"),
     };
-    // The certificate can have the name of the id that the node will get.
-    let second = join(config_with_name(&ca, "node-2").0).await.unwrap();
+    // The certificate of a joining node can be issued for `node-<id>`, with the id that the node will get.
+    let second = join(config_with_cert_name(&ca, "node-2").0).await.unwrap();
     assert_eq!(status(&second).await.id, NodeId(2));
-    // It cannot have the name of another id, even if that belongs to a member.
+    // A certificate that is issued for another node id is refused, even if that id belongs to a member.
     assert_eq!(
-        name_refused(config_with_name(&ca, "node-7").0).await,
+        name_refused(config_with_cert_name(&ca, "node-7").0).await,
         "node-3"
     );
     assert_eq!(
-        name_refused(config_with_name(&ca, "node-1").0).await,
+        name_refused(config_with_cert_name(&ca, "node-1").0).await,
         "node-3"
     );
-    let (config, _) = config_with_name(&ca, "node-1");
+    let (config, _) = config_with_cert_name(&ca, "node-1");
     assert_eq!(name_refused(config.own_tls_name("node-1")).await, "node-1");
-    // If another name is configured, the certificate must have it.
-    let (config, _) = config_with_name(&ca, "elsewhere.example");
+    // If the node is configured with a custom TLS name, its certificate must contain that name.
+    let (config, _) = config_with_cert_name(&ca, "elsewhere.example");
     assert_eq!(
         name_refused(config.own_tls_name("three.example")).await,
         "three.example"
     );
-    // Such a name belongs to one node only.
-    let third = config_with_name(&ca, "three.example")
+    // Two nodes cannot use the same custom TLS name.
+    let third = config_with_cert_name(&ca, "three.example")
         .0
         .own_tls_name("three.example");
     let third = join(third).await.unwrap();
     assert_eq!(status(&third).await.id, NodeId(3));
-    let (config, _) = config_with_name(&ca, "three.example");
+    let (config, _) = config_with_cert_name(&ca, "three.example");
     assert_eq!(
         name_refused(config.own_tls_name("three.example")).await,
         "three.example"
     );
     // The certificate must not come from another CA.
-    match join(config_with_name(&other, "node-4").0).await {
+    match join(config_with_cert_name(&other, "node-4").0).await {
         Err(StartError::Join(JoinError::Refused { .. } | JoinError::TimedOut { .. })) => {}
         other => panic!("{other:?}"),
     }
     for node in [&first, &second, &third] {
-        commit(node).await;
+        commit_command(node).await;
     }
-    until("three voters", async || {
+    wait_for("three voters", async || {
         let configuration = status(&third).await.configuration;
         (configuration.voters.len() == 3).then_some(())
     })

@@ -3,7 +3,7 @@
 
 use raft_actor::{GetMissingLeader, NodeId, UnhealthyReason};
 
-use crate::support::hosts::{Host, Node, until};
+use crate::support::hosts::{Host, Node, wait_for};
 
 async fn three_nodes() -> ([Host; 3], [Node; 3]) {
     let hosts = [Host::new(), Host::new(), Host::new()];
@@ -14,12 +14,13 @@ async fn three_nodes() -> ([Host; 3], [Node; 3]) {
     (hosts, [first, second, third])
 }
 
-/// The follower answers heartbeats, but acknowledges nothing. One entry is enough to notice this.
+/// The follower answers heartbeats, but acknowledges no entries. A single unacknowledged entry is enough for the leader
+/// to notice.
 #[actix::test]
 async fn a_follower_whose_disk_hangs_is_unhealthy() {
     let (hosts, [first, second, _third]) = three_nodes().await;
     let tolerates = async |now: usize| {
-        until(&format!("{now} that may fail"), async || {
+        wait_for(&format!("{now} that may fail"), async || {
             let tolerance = first.status().await.tolerance?;
             (tolerance.now == now).then_some(tolerance)
         })
@@ -45,13 +46,13 @@ async fn a_follower_whose_disk_hangs_is_unhealthy() {
 async fn a_node_without_a_leader_names_missing_voters() {
     let (hosts, [first, second, third]) = three_nodes().await;
     let missing_leader = async || first.actor.send(GetMissingLeader).await.unwrap();
-    until("a leader that the node has noted", async || {
+    wait_for("a leader that the node has noted", async || {
         missing_leader().await.is_none().then_some(())
     })
     .await;
     second.stop().await;
     third.stop().await;
-    let missing = until("the loss of the quorum", async || {
+    let missing = wait_for("the loss of the quorum", async || {
         let missing = missing_leader().await?;
         missing.is_quorum_lost.then_some(missing)
     })
@@ -66,7 +67,7 @@ async fn a_node_without_a_leader_names_missing_voters() {
     assert_eq!(missing.recover, None);
     assert!(text.ends_with("Start the missing voters again"), "{text}");
     let _second = hosts[1].join(&[&hosts[0]]).await;
-    until("a leader", async || {
+    wait_for("a leader", async || {
         missing_leader().await.is_none().then_some(())
     })
     .await;

@@ -10,9 +10,9 @@ use raft_actor::{
 };
 
 #[derive(Default)]
-struct Queue(Vec<String>);
+struct QueueMachine(Vec<String>);
 
-impl StateMachine for Queue {
+impl StateMachine for QueueMachine {
     type Command = String;
     type Response = usize;
 
@@ -35,8 +35,10 @@ impl StateMachine for Queue {
 async fn typed_subscriptions_report_unreadable_commands() {
     let cluster = TestCluster::new(1).unwrap();
     let config = cluster.config(NodeId(1)).memory(MemoryDisk::new());
-    let raft = Raft::start_with(config, Queue::default()).await.unwrap();
-    let queue = raft.of::<Queue>();
+    let raft = Raft::start_with(config, QueueMachine::default())
+        .await
+        .unwrap();
+    let queue = raft.of::<QueueMachine>();
     assert_eq!(queue.apply(&"one".to_owned()).await.unwrap(), 1);
     raft.propose(Propose::of(&5).unwrap()).await.unwrap_err();
     let mut events = queue.subscribe(Position::Start).await.unwrap();
@@ -89,7 +91,7 @@ fn a_test_cluster_deletes_its_folder() {
 }
 
 #[test]
-fn command_errors_show_if_an_effect_is_possible() {
+fn command_errors_say_whether_the_command_may_have_been_applied() {
     let unknown = ProposeError::Unknown {
         cause: UnknownCause::TimedOut,
         id: None,
@@ -104,7 +106,7 @@ fn command_errors_show_if_an_effect_is_possible() {
     }
 }
 
-/// Counts the commands `true`, and refuses `false`.
+/// A state machine that counts the command `true`, and refuses the command `false`.
 #[derive(Default)]
 struct Counter(u32);
 

@@ -14,30 +14,30 @@ use tokio::runtime::Handle;
 
 use crate::support::free_port;
 
-/// Each command with the version at that time, and each switch.
+/// What the state machine has observed: each command with the version in effect at that time, and each version switch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Seen {
+struct History {
     commands: Vec<(u32, Option<Option<u8>>)>,
     switches: Vec<(u32, u32)>,
 }
 
-struct Store {
-    supported: u32,
+struct VersionedMachine {
+    supported_version: u32,
     version: u32,
-    seen: Seen,
+    history: History,
 }
 
-impl Store {
-    fn supporting(supported: u32) -> Self {
+impl VersionedMachine {
+    fn with_supported_version(supported_version: u32) -> Self {
         Self {
-            supported,
+            supported_version,
             version: 0,
-            seen: Seen::default(),
+            history: History::default(),
         }
     }
 }
 
-impl StateMachine for Store {
+impl StateMachine for VersionedMachine {
     type Command = Option<Option<u8>>;
     type Response = (u32, Option<Option<u8>>);
 
@@ -46,53 +46,53 @@ impl StateMachine for Store {
         _: EntryContext,
         command: Self::Command,
     ) -> Result<Self::Response, ApplyError> {
-        self.seen.commands.push((self.version, command));
+        self.history.commands.push((self.version, command));
         Ok((self.version, command))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        write_snapshot(self.seen.clone())
+        write_snapshot(self.history.clone())
     }
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        self.seen = read_snapshot(from)?;
+        self.history = read_snapshot(from)?;
         Ok(())
     }
 
     fn supported_version(&self) -> u32 {
-        self.supported
+        self.supported_version
     }
 
     fn version_changed(&mut self, from: u32, to: u32) {
         assert!(
-            to <= self.supported,
+            to <= self.supported_version,
             "the cluster switched to an unsupported version"
         );
         self.version = to;
         if from != to {
-            self.seen.switches.push((from, to));
+            self.history.switches.push((from, to));
         }
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {
-        SnapshotCheck::restores(Self::supporting(self.supported))
+        SnapshotCheck::restores(Self::with_supported_version(self.supported_version))
     }
 }
 
 /// The addresses and disks of the nodes of a cluster, and whether it switches to newer versions by itself.
-struct Plan {
+struct ClusterSetup {
     peers: Vec<(NodeId, String)>,
     disks: Vec<MemoryDisk>,
-    automatic: bool,
+    automatic_upgrade: bool,
 }
 
-impl Plan {
-    fn new(size: u64, automatic: bool) -> Self {
+impl ClusterSetup {
+    fn new(size: u64, automatic_upgrade: bool) -> Self {
         let addresses = (0..size).map(|_| format!("127.0.0.1:{}", free_port()));
         Self {
             peers: (1..=size).map(NodeId).zip(addresses).collect(),
             disks: (0..size).map(|_| MemoryDisk::new()).collect(),
-            automatic,
+            automatic_upgrade,
         }
     }
 
@@ -105,14 +105,14 @@ impl Plan {
         let config = Config::new(NodeId(id))
             .peers(self.peers.clone())
             .memory(self.disks[id as usize - 1].clone())
-            .automatic_upgrade(self.automatic)
+            .automatic_upgrade(self.automatic_upgrade)
             .snapshots(snapshots);
-        let started = Raft::start_with(config, Store::supporting(supported));
+        let started = Raft::start_with(config, VersionedMachine::with_supported_version(supported));
         started.await.unwrap()
     }
 }
 
-async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         if let Some(found) = check().await {
@@ -124,26 +124,29 @@ async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 async fn wait_for_version(raft: &Raft, machine: u32) -> VersionStatus {
-    until("the switch", async || {
+    wait_for("the switch", async || {
         let versions = raft.versions().await.unwrap();
         (versions.machine == machine && versions.library == 2).then_some(versions)
     })
     .await
 }
 
-async fn seen(raft: &Raft) -> Seen {
-    let read = raft.read(|store: &Store| store.seen.clone());
+async fn read_history(raft: &Raft) -> History {
+    let read = raft.read(|store: &VersionedMachine| store.history.clone());
     read.await.unwrap().value
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_switches_when_its_last_member_is_upgraded() {
-    let plan = Plan::new(3, true);
+async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
+    let plan = ClusterSetup::new(3, true);
     let mut nodes = Vec::new();
     for (id, supported) in [(1, 2), (2, 2), (3, 0)] {
         nodes.push(plan.start(id, supported).await);
     }
-    assert_eq!(nodes[0].apply::<Store>(&None).await.unwrap().0, 0);
+    assert_eq!(
+        nodes[0].apply::<VersionedMachine>(&None).await.unwrap().0,
+        0
+    );
     // All nodes support the same version of the library.
     let versions = wait_for_version(&nodes[0], 0).await;
     assert_eq!(versions.missing, [NodeId(3)]);
@@ -151,27 +154,28 @@ async fn a_cluster_switches_when_its_last_member_is_upgraded() {
     nodes[2] = plan.start(3, 3).await;
     for node in &nodes {
         wait_for_version(node, 2).await;
-        assert_eq!(node.apply::<Store>(&None).await.unwrap().0, 2);
+        assert_eq!(node.apply::<VersionedMachine>(&None).await.unwrap().0, 2);
     }
-    let all = seen(&nodes[0]).await;
+    let all = read_history(&nodes[0]).await;
     assert_eq!(all.switches, [(0, 2)]);
-    assert_eq!(seen(&nodes[1]).await, all);
-    assert_eq!(seen(&nodes[2]).await, all);
+    assert_eq!(read_history(&nodes[1]).await, all);
+    assert_eq!(read_history(&nodes[2]).await, all);
     for node in nodes {
         node.shutdown().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_leader_does_not_switch_again() {
-    let plan = Plan::new(1, true);
+async fn a_restarted_leader_does_not_repeat_the_version_switch() {
+    let plan = ClusterSetup::new(1, true);
     let mut raft = plan.start(1, 1).await;
     wait_for_version(&raft, 1).await;
     for _ in 0..3 {
         let last = raft.status().await.unwrap().last.index;
         raft.shutdown().await.unwrap();
         raft = plan.start(1, 1).await;
-        // The version is restored when the whole log is applied. By then, the log would contain another switch.
+        // The version is restored once the whole log is applied. If the leader repeated the version switch, the log
+        // would contain the extra entry by then.
         wait_for_version(&raft, 1).await;
         let now = raft.status().await.unwrap().last.index;
         assert_eq!(now, last.next(), "only the entry of the new term");
@@ -181,13 +185,16 @@ async fn a_restarted_leader_does_not_switch_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_program_waits_until_it_is_replaced() {
-    let plan = Plan::new(3, true);
+    let plan = ClusterSetup::new(3, true);
     let mut nodes = Vec::new();
     for id in 1..=3 {
         nodes.push(plan.start(id, 1).await);
     }
     wait_for_version(&nodes[0], 1).await;
-    assert_eq!(nodes[0].apply::<Store>(&None).await.unwrap().0, 1);
+    assert_eq!(
+        nodes[0].apply::<VersionedMachine>(&None).await.unwrap().0,
+        1
+    );
     // The old program finds the newer version in the log, and then in a snapshot that it cannot restore.
     for snapshot in [false, true] {
         if snapshot {
@@ -195,12 +202,12 @@ async fn an_old_program_waits_until_it_is_replaced() {
         }
         nodes[2].shutdown().await.unwrap();
         nodes[2] = plan.start(3, 0).await;
-        until("the old program to stop", async || {
+        wait_for("the old program to stop", async || {
             let versions = nodes[2].versions().await.unwrap();
             versions.waits_for_program.then_some(())
         })
         .await;
-        let health = until("a leader", async || {
+        let health = wait_for("a leader", async || {
             let health = nodes[2].health().await.unwrap();
             health.leader.is_some().then_some(health)
         })
@@ -214,33 +221,34 @@ async fn an_old_program_waits_until_it_is_replaced() {
         assert!(error.contains("does not support the version"), "{error}");
         // The other two nodes continue, and no proposal is refused.
         for node in &nodes {
-            let applied = until("a leader with the right program", async || {
-                node.apply::<Store>(&Some(Some(7))).await.ok()
+            let applied = wait_for("a leader with the right program", async || {
+                node.apply::<VersionedMachine>(&Some(Some(7))).await.ok()
             });
             assert_eq!(applied.await, (1, Some(Some(7))));
         }
         nodes[2].shutdown().await.unwrap();
         nodes[2] = plan.start(3, 1).await;
-        let all = seen(&nodes[0]).await;
-        assert_eq!(seen(&nodes[2]).await, all);
+        let all = read_history(&nodes[0]).await;
+        assert_eq!(read_history(&nodes[2]).await, all);
     }
     for node in nodes {
         node.shutdown().await.unwrap();
     }
 }
 
-/// The closure of a read requests the status, which must include everything that the closure can see.
+/// The closure of a read requests the node's status. That status must reflect every entry whose effect the closure can
+/// see.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_is_as_recent_as_every_read() {
-    let plan = Plan::new(1, false);
+    let plan = ClusterSetup::new(1, false);
     let mut raft = plan.start(1, 1).await;
-    raft.apply::<Store>(&None).await.unwrap();
+    raft.apply::<VersionedMachine>(&None).await.unwrap();
     for _ in 0..5 {
         raft.shutdown().await.unwrap();
         // The first read after a start waits until the log is applied.
         raft = plan.start(1, 1).await;
         let (node, runtime) = (raft.clone(), Handle::current());
-        let read = raft.read(move |_: &Store| {
+        let read = raft.read(move |_: &VersionedMachine| {
             let (sender, status) = mpsc::channel();
             runtime.spawn(async move { sender.send(node.status().await) });
             status.recv_timeout(Duration::from_secs(30))
@@ -253,38 +261,44 @@ async fn the_status_is_as_recent_as_every_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nested_options_are_preserved_after_the_switch() {
-    let plan = Plan::new(1, false);
+async fn nested_options_are_preserved_after_the_version_switch() {
+    let plan = ClusterSetup::new(1, false);
     let mut raft = plan.start(1, 1).await;
     let cleared = Some(None);
-    // The first release encodes `Some(None)` like `None`. Its entries must keep their meaning.
-    assert_eq!(raft.apply::<Store>(&cleared).await.unwrap(), (0, None));
+    // The library's first release encodes `Some(None)` like `None`. Entries in that encoding must keep their meaning.
+    assert_eq!(
+        raft.apply::<VersionedMachine>(&cleared).await.unwrap(),
+        (0, None)
+    );
     let versions = raft.versions().await.unwrap();
     assert_eq!((versions.machine, versions.library), (0, 0));
     raft.take_snapshot().await.unwrap();
     raft.allow_upgrade().await.unwrap();
     wait_for_version(&raft, 1).await;
-    assert_eq!(raft.apply::<Store>(&cleared).await.unwrap(), (1, cleared));
-    let expected = Seen {
+    assert_eq!(
+        raft.apply::<VersionedMachine>(&cleared).await.unwrap(),
+        (1, cleared)
+    );
+    let expected = History {
         commands: vec![(0, None), (1, cleared)],
         switches: vec![(0, 1)],
     };
-    assert_eq!(seen(&raft).await, expected);
-    // From the old snapshot and the log after it, and then from a new snapshot.
+    assert_eq!(read_history(&raft).await, expected);
+    // Restart twice: first from the old snapshot and the log after it, and then from a new snapshot.
     for _ in 0..2 {
         raft.shutdown().await.unwrap();
         raft = plan.start(1, 1).await;
-        assert_eq!(seen(&raft).await, expected);
+        assert_eq!(read_history(&raft).await, expected);
         assert_eq!(raft.versions().await.unwrap().machine, 1);
         raft.take_snapshot().await.ok();
     }
     raft.shutdown().await.unwrap();
 }
 
-/// Another state machine with similar commands.
-struct Other;
+/// A second type of state machine, whose commands resemble those of `VersionedMachine`.
+struct OtherMachine;
 
-impl StateMachine for Other {
+impl StateMachine for OtherMachine {
     type Command = Option<Option<u16>>;
     type Response = (u32, Option<Option<u8>>);
 
@@ -303,11 +317,11 @@ impl StateMachine for Other {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_of_another_state_machine_is_not_proposed() {
-    let plan = Plan::new(1, false);
+    let plan = ClusterSetup::new(1, false);
     let raft = plan.start(1, 0).await;
-    raft.apply::<Store>(&None).await.unwrap();
+    raft.apply::<VersionedMachine>(&None).await.unwrap();
     let last = raft.status().await.unwrap().last;
-    let error = raft.apply::<Other>(&None).await.unwrap_err();
+    let error = raft.apply::<OtherMachine>(&None).await.unwrap_err();
     assert!(matches!(error, CommandError::Codec(_)), "{error}");
     let text = error.to_string();
     assert!(text.contains("Other") && text.contains("Store"), "{text}");
@@ -316,15 +330,19 @@ async fn a_command_of_another_state_machine_is_not_proposed() {
 
     let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
     let raft = Raft::start(config.memory(MemoryDisk::new())).await.unwrap();
-    let error = raft.apply::<Store>(&None).await.unwrap_err().to_string();
+    let error = raft
+        .apply::<VersionedMachine>(&None)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("no state machine"), "{error}");
     raft.shutdown().await.unwrap();
 }
 
-/// Panics at every command.
-struct Broken;
+/// A state machine that panics on every command.
+struct PanickingMachine;
 
-impl StateMachine for Broken {
+impl StateMachine for PanickingMachine {
     type Command = ();
     type Response = ();
 
@@ -345,8 +363,8 @@ impl StateMachine for Broken {
 async fn a_command_that_panics_has_an_unknown_outcome() {
     let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
     let config = config.memory(MemoryDisk::new());
-    let raft = Raft::start_with(config, Broken).await.unwrap();
-    let error = raft.apply::<Broken>(&()).await.unwrap_err();
+    let raft = Raft::start_with(config, PanickingMachine).await.unwrap();
+    let error = raft.apply::<PanickingMachine>(&()).await.unwrap_err();
     let CommandError::Propose(error @ ProposeError::Unknown { .. }) = error else {
         panic!("{error}");
     };

@@ -43,7 +43,7 @@ impl Configurations {
     }
 
     /// Returns the configurations that can be in effect if the log is truncated after `commit`. There is at least one.
-    pub(crate) fn possible(&self, commit: LogIndex) -> impl Iterator<Item = &Configuration> {
+    pub(crate) fn candidates(&self, commit: LogIndex) -> impl Iterator<Item = &Configuration> {
         let possible = &self.0[self.latest_committed(commit)..];
         possible.iter().map(|(_, configuration)| &**configuration)
     }
@@ -53,8 +53,9 @@ impl Configurations {
         &self.0[self.latest_committed(commit)].1
     }
 
-    /// Returns the position of the latest committed configuration, given that the log is committed up to `index`. All
-    /// but the latest are always committed, because a leader appends one only after the previous one is committed.
+    /// Returns the list position of the latest committed configuration, given that the log is committed up to `index`.
+    /// All configurations except the latest are always committed, because a leader appends a configuration only after
+    /// the previous one is committed.
     fn latest_committed(&self, index: LogIndex) -> usize {
         let behind = self.0.partition_point(|(at, _)| *at <= index);
         behind.saturating_sub(1).max(self.0.len().saturating_sub(2))
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
     use crate::NodeId;
 
-    /// Old configurations would otherwise accumulate for as long as the node runs.
+    /// If unneeded configurations were not dropped, they would accumulate for as long as the node runs.
     #[test]
     fn unneeded_configurations_are_dropped() {
         let of = |voters: u64| Configuration::of((1..=voters).map(NodeId));

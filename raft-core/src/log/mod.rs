@@ -154,7 +154,8 @@ impl Log {
         self.tail.slice(from, through, entries_max, bytes_max)
     }
 
-    /// Evicts the oldest entries from memory while the tail exceeds `bytes_max`. Entries after `through` are kept.
+    /// Evicts the oldest entries from memory while the in-memory entries exceed `bytes_max`. Entries after `through`
+    /// are kept.
     pub(crate) fn shrink(&mut self, bytes_max: usize, through: LogIndex) {
         self.tail.shrink(bytes_max, through);
     }
@@ -164,7 +165,7 @@ impl Log {
         self.tail.bytes_between(after.next(), through)
     }
 
-    /// Checks the invariants of the module, and describes the first violation.
+    /// Checks the invariants that the module documentation lists, and describes the first violation.
     pub(crate) fn check(&self) -> Result<(), String> {
         let runs = self
             .terms
@@ -213,7 +214,7 @@ mod tests {
     use super::*;
     use crate::EntryKind;
 
-    fn push(log: &mut Log, term: u64, index: u64) {
+    fn push_entry(log: &mut Log, term: u64, index: u64) {
         let data = Bytes::from_static(b"x");
         let entry = Entry::new(Term(term), LogIndex(index), EntryKind::Command, data);
         log.push([entry].into(), 0);
@@ -221,22 +222,23 @@ mod tests {
     }
 
     /// Returns a log that starts at index 1 and has one entry for each item of `terms`.
-    fn log(terms: &[u64]) -> Log {
+    fn log_with_terms(terms: &[u64]) -> Log {
         let mut log = Log::new(LogId::ZERO, LogId::ZERO, Vec::new(), Vec::new());
         for (term, index) in terms.iter().zip(1..) {
-            push(&mut log, *term, index);
+            push_entry(&mut log, *term, index);
         }
         log
     }
 
-    /// Returns a copy of `log` whose entries are split into runs of the given lengths. It must behave identically.
-    fn in_runs(log: &Log, lengths: &[usize]) -> Log {
+    /// Returns a copy of `log` whose entries are stored in slices of the given lengths. The copy must behave like the
+    /// original.
+    fn split_into_slices(log: &Log, lengths: &[usize]) -> Log {
         let all = log.slice(log.tail_first(), log.last().index, usize::MAX, usize::MAX);
         let mut other = Log::new(LogId::ZERO, LogId::ZERO, Vec::new(), Vec::new());
         let mut from = 0;
         for length in lengths {
             let to = (from + length).min(all.len());
-            // Entries before `from` do not belong to the run, although they are in the allocation.
+            // The entries before `from` are in the shared allocation, but are not appended to the log.
             other.push(Arc::from(&all[..to]), from);
             from = to;
         }
@@ -244,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn splitting_entries_into_runs_does_not_change_the_log() {
-        let whole = log(&[1, 1, 3, 3, 4, 4, 4]);
+    fn splitting_entries_into_slices_does_not_change_the_log() {
+        let whole = log_with_terms(&[1, 1, 3, 3, 4, 4, 4]);
         for lengths in [&[7][..], &[3, 4], &[1, 5, 1], &[2, 2, 2, 1]] {
             for at in 1..=7 {
-                let (mut a, mut b) = (whole.clone(), in_runs(&whole, lengths));
+                let (mut a, mut b) = (whole.clone(), split_into_slices(&whole, lengths));
                 assert_eq!(a, b);
                 let bytes = |log: &Log| log.tail_bytes_between(LogIndex(at - 1), LogIndex(6));
                 assert_eq!(bytes(&a), bytes(&b));
@@ -262,7 +264,7 @@ mod tests {
                 b.compact(LogIndex(at / 2));
                 b.check().unwrap();
                 assert_eq!(a, b);
-                // The size in memory is correct: with exactly this limit, no entry is removed.
+                // The log tracks its memory use exactly, so a limit of exactly this size evicts no entry.
                 let (first, last) = (b.tail_first(), b.last().index);
                 let bytes = a.tail_bytes_between(first.prev(), last);
                 b.shrink(bytes, last);
@@ -271,13 +273,13 @@ mod tests {
         }
     }
 
-    fn id(term: u64, index: u64) -> LogId {
+    fn log_id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), LogIndex(index))
     }
 
     #[test]
     fn terms_are_known_at_every_position() {
-        let log = log(&[1, 1, 3, 3, 4]);
+        let log = log_with_terms(&[1, 1, 3, 3, 4]);
         let terms: Vec<_> = (0..=6)
             .map(|i| log.term_at(LogIndex(i)).map(|t| t.0))
             .collect();
@@ -290,13 +292,13 @@ mod tests {
     #[test]
     fn truncation_shortens_the_terms_and_the_tail() {
         for (from, last) in [
-            (6, id(4, 5)),
-            (5, id(3, 4)),
-            (4, id(3, 3)),
-            (3, id(1, 2)),
+            (6, log_id(4, 5)),
+            (5, log_id(3, 4)),
+            (4, log_id(3, 3)),
+            (3, log_id(1, 2)),
             (1, LogId::ZERO),
         ] {
-            let mut log = log(&[1, 1, 3, 3, 4]);
+            let mut log = log_with_terms(&[1, 1, 3, 3, 4]);
             log.truncate(LogIndex(from));
             log.check().unwrap();
             assert_eq!(log.last(), last, "cut at {from}");
@@ -306,18 +308,18 @@ mod tests {
 
     #[test]
     fn truncation_below_the_tail_leaves_an_empty_tail() {
-        let mut log = log(&[1, 1, 3, 3, 4]);
+        let mut log = log_with_terms(&[1, 1, 3, 3, 4]);
         log.shrink(0, LogIndex(4));
         assert_eq!(log.tail_first(), LogIndex(5));
         log.truncate(LogIndex(2));
         log.check().unwrap();
-        assert_eq!((log.last(), log.tail_first()), (id(1, 1), LogIndex(2)));
+        assert_eq!((log.last(), log.tail_first()), (log_id(1, 1), LogIndex(2)));
     }
 
     #[test]
     fn compaction_moves_the_start_and_keeps_the_rest() {
         for through in 0..=5 {
-            let mut log = log(&[1, 1, 3, 3, 4]);
+            let mut log = log_with_terms(&[1, 1, 3, 3, 4]);
             let terms: Vec<_> = (0..=6).map(|i| log.term_at(LogIndex(i))).collect();
             log.compact(LogIndex(through));
             log.check().unwrap();
@@ -327,32 +329,32 @@ mod tests {
                 let known = (i >= through).then_some(terms[i as usize]).flatten();
                 assert_eq!(log.term_at(LogIndex(i)), known, "{i} behind {through}");
             }
-            push(&mut log, 4, 6);
+            push_entry(&mut log, 4, 6);
             log.check().unwrap();
             log.truncate(LogIndex(through + 1));
             log.check().unwrap();
             assert_eq!(log.last(), log.start());
         }
-        let mut log = log(&[1, 1]);
-        log.reset(id(7, 30));
+        let mut log = log_with_terms(&[1, 1]);
+        log.reset(log_id(7, 30));
         log.check().unwrap();
-        push(&mut log, 7, 31);
+        push_entry(&mut log, 7, 31);
         log.check().unwrap();
         assert_eq!(
             (log.last_at_most(LogIndex(40), Term(6)), log.last()),
-            (id(7, 30), id(7, 31))
+            (log_id(7, 30), log_id(7, 31))
         );
     }
 
     #[test]
     fn conflict_hints_skip_whole_terms() {
-        let log = log(&[1, 1, 3, 3, 4]);
+        let log = log_with_terms(&[1, 1, 3, 3, 4]);
         for (index, term, expected) in [
-            (9, 9, id(4, 5)),
-            (5, 3, id(3, 4)),
-            (5, 2, id(1, 2)),
-            (3, 3, id(3, 3)),
-            (1, 7, id(1, 1)),
+            (9, 9, log_id(4, 5)),
+            (5, 3, log_id(3, 4)),
+            (5, 2, log_id(1, 2)),
+            (3, 3, log_id(3, 3)),
+            (1, 7, log_id(1, 1)),
             (5, 0, LogId::ZERO),
             (0, 5, LogId::ZERO),
         ] {
@@ -361,8 +363,8 @@ mod tests {
     }
 
     #[test]
-    fn memory_shrinks_to_its_limit_and_no_further() {
-        let mut log = log(&[1, 1, 1, 1, 1]);
+    fn entries_are_evicted_only_down_to_the_memory_limit() {
+        let mut log = log_with_terms(&[1, 1, 1, 1, 1]);
         let each = log.tail_bytes_between(LogIndex(0), LogIndex(1));
         for (bytes_max, first) in [(5 * each, 1), (5 * each - 1, 2), (2 * each, 4)] {
             log.shrink(bytes_max, LogIndex(5));
@@ -374,7 +376,7 @@ mod tests {
 
     #[test]
     fn slices_respect_both_limits_but_have_at_least_one_entry() {
-        let log = log(&[1, 1, 1, 1, 1]);
+        let log = log_with_terms(&[1, 1, 1, 1, 1]);
         let len = |entries, bytes| log.slice(LogIndex(2), LogIndex(5), entries, bytes).len();
         assert_eq!(
             (len(9, 9999), len(2, 9999), len(9, 34), len(9, 1)),

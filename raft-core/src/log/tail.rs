@@ -18,10 +18,10 @@ pub(super) struct Tail {
     bytes: usize,
 }
 
-/// A run of consecutive entries: the part `all[from..to]` of a shared allocation.
+/// A run of consecutive entries: the part `allocation[from..to]` of a shared allocation.
 #[derive(Clone, Debug)]
 struct Run {
-    all: Arc<[Entry]>,
+    allocation: Arc<[Entry]>,
     from: usize,
     to: usize,
     bytes: usize,
@@ -29,15 +29,15 @@ struct Run {
 
 impl Run {
     fn entries(&self) -> &[Entry] {
-        &self.all[self.from..self.to]
+        &self.allocation[self.from..self.to]
     }
 
     fn first(&self) -> LogIndex {
-        self.all[self.from].id.index
+        self.allocation[self.from].id.index
     }
 
     fn last(&self) -> LogIndex {
-        self.all[self.to - 1].id.index
+        self.allocation[self.to - 1].id.index
     }
 
     /// Returns the entries from `from` to `through`.
@@ -63,7 +63,7 @@ impl Tail {
     /// Returns the first and the last entry.
     pub(super) fn ends(&self) -> Option<(&Entry, &Entry)> {
         let (first, last) = (self.runs.front()?, self.runs.back()?);
-        Some((&first.all[first.from], &last.all[last.to - 1]))
+        Some((&first.allocation[first.from], &last.allocation[last.to - 1]))
     }
 
     /// Returns all entries, in order.
@@ -72,13 +72,13 @@ impl Tail {
     }
 
     /// Appends the entries `all[from..]`.
-    pub(super) fn push(&mut self, all: Arc<[Entry]>, from: usize) {
-        let (to, bytes) = (all.len(), bytes_of(&all[from..]));
+    pub(super) fn push(&mut self, allocation: Arc<[Entry]>, from: usize) {
+        let (to, bytes) = (allocation.len(), bytes_of(&allocation[from..]));
         if from < to {
             self.len += to - from;
             self.bytes += bytes;
             self.runs.push_back(Run {
-                all,
+                allocation,
                 from,
                 to,
                 bytes,
@@ -170,11 +170,11 @@ impl Tail {
         if let Some(run) = runs.peek()
             && run.first() == from
             && run.last() == through
-            && run.entries().len() == run.all.len()
-            && run.all.len() <= entries_max
+            && run.entries().len() == run.allocation.len()
+            && run.allocation.len() <= entries_max
             && run.bytes <= bytes_max
         {
-            return Arc::clone(&run.all);
+            return Arc::clone(&run.allocation);
         }
         let mut bytes = 0;
         let mut entries = Vec::new();
@@ -211,11 +211,11 @@ mod tests {
     use super::*;
     use crate::{EntryKind, Term};
 
-    /// Collects the bytes that are hashed.
+    /// A hasher that stores the bytes that it is given, so that tests can compare them.
     #[derive(Default)]
-    struct Given(Vec<u8>);
+    struct RecordingHasher(Vec<u8>);
 
-    impl Hasher for Given {
+    impl Hasher for RecordingHasher {
         fn write(&mut self, bytes: &[u8]) {
             self.0.extend(bytes);
         }
@@ -225,8 +225,9 @@ mod tests {
         }
     }
 
-    /// Returns a tail that starts at index 1 and has one entry per byte of `data`, in runs of `length` entries.
-    fn tail(data: &'static str, length: usize) -> Tail {
+    /// Returns a tail that starts at index 1 and has one entry per byte of `data`, stored in slices of `length`
+    /// entries.
+    fn tail_from_bytes(data: &'static str, length: usize) -> Tail {
         let entry = |at: usize| {
             let data = Bytes::from_static(&data.as_bytes()[at..=at]);
             let index = LogIndex(at as u64 + 1);
@@ -241,15 +242,15 @@ mod tests {
     #[test]
     fn tails_with_equal_entries_are_equal() {
         let hash = |tail: &Tail| {
-            let mut given = Given::default();
+            let mut given = RecordingHasher::default();
             tail.hash(&mut given);
             given.0
         };
         let tails = [
-            tail("abcd", 4),
-            tail("abcd", 3),
-            tail("abcx", 4),
-            tail("abc", 1),
+            tail_from_bytes("abcd", 4),
+            tail_from_bytes("abcd", 3),
+            tail_from_bytes("abcx", 4),
+            tail_from_bytes("abc", 1),
         ];
         for (other, equal) in tails.iter().zip([true, true, false, false]) {
             assert_eq!(tails[0] == *other, equal);

@@ -22,7 +22,7 @@ pub(crate) struct Writes {
     unfinished: VecDeque<Unfinished>,
     durable: LogIndex,
     /// The tick at which the most recent write finished.
-    finished: u64,
+    last_finished_tick: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ struct Unfinished {
     /// The index up to which the log is durable when this write is finished.
     through: LogIndex,
     /// The tick at which the write was started.
-    since: u64,
+    started_tick: u64,
 }
 
 impl Writes {
@@ -40,7 +40,7 @@ impl Writes {
             last: WriteId(0),
             unfinished: VecDeque::new(),
             durable,
-            finished: 0,
+            last_finished_tick: 0,
         }
     }
 
@@ -61,7 +61,7 @@ impl Writes {
         self.unfinished.push_back(Unfinished {
             write,
             through,
-            since,
+            started_tick: since,
         });
         write
     }
@@ -79,7 +79,7 @@ impl Writes {
     /// Returns the tick since which the disk has had pending writes without finishing any.
     pub(crate) fn stuck_since(&self) -> Option<u64> {
         let oldest = self.unfinished.front();
-        oldest.map(|oldest| oldest.since.max(self.finished))
+        oldest.map(|oldest| oldest.started_tick.max(self.last_finished_tick))
     }
 
     /// Returns whether `write` is durable. The write must already have been started.
@@ -105,7 +105,7 @@ impl Writes {
         {
             self.durable = self.durable.max(oldest.through);
             self.unfinished.pop_front();
-            self.finished = now;
+            self.last_finished_tick = now;
             any = true;
         }
         any
@@ -127,7 +127,8 @@ mod tests {
         assert!(!writes.finish(second, 0));
     }
 
-    /// This ABA problem of asynchronous writes also exists in etcd: an entry is written, removed and written again.
+    /// An entry is written, removed and written again, and the first write's confirmation must not count for the
+    /// second. This ABA problem of asynchronous writes also exists in etcd.
     #[test]
     fn confirming_an_overwritten_entry_does_not_confirm_its_replacement() {
         let mut writes = Writes::new(LogIndex(3));
@@ -140,7 +141,7 @@ mod tests {
         assert_eq!(writes.durable(), LogIndex(5));
     }
     #[test]
-    fn a_truncation_confirms_nothing() {
+    fn a_truncation_makes_no_entry_durable() {
         let mut writes = Writes::new(LogIndex(3));
         let write = writes.begin(LogIndex(5), 0);
         writes.truncate(LogIndex(9));

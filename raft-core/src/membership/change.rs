@@ -21,15 +21,15 @@ pub enum MemberChange {
     Remove(NodeId),
     /// Sets the leadership priority of the node. The default is 0.
     SetPriority(NodeId, u32),
-    /// Sets the address, the TLS name and the data folder id of the node. These replace all previous values, except
-    /// that a known incarnation cannot be changed or removed.
+    /// Sets the address, the TLS name and the data folder id of the node. The new values replace all previous values,
+    /// except that a known data folder id cannot be changed or removed.
     Describe(NodeId, Member),
 }
 
 // The old name. It is a re-export, because variants cannot be imported from a type alias.
 pub use self::MemberChange as Step;
 
-/// A change to a [`Configuration`]. If two of its parts conflict, the later one wins.
+/// A change to a [`Configuration`]. If two of its steps conflict, the later step wins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
     /// Applies the changes in one step if that is safe, or else via a joint configuration that is left automatically.

@@ -13,9 +13,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{Configuration, Member};
 use crate::{Incarnation, NodeId};
 
-/// Format 1, which stores the ids and roles of the members.
-const IDS: u8 = 1;
-/// Format 2, which also stores the addresses and data folders of the members, and the highest removed id.
+/// The number of encoding format 1, which stores the ids and roles of the members.
+const FORMAT_IDS: u8 = 1;
+/// The number of encoding format 2, which stores the members' addresses and data folders and the highest removed id, in
+/// addition to ids and roles.
 const MEMBERS: u8 = 2;
 
 /// Why bytes cannot be decoded as a [`Configuration`].
@@ -23,7 +24,7 @@ const MEMBERS: u8 = 2;
 pub enum DecodeError {
     /// The bytes use the given format, which this version does not support. A newer version wrote them.
     #[error(
-        "the configuration has format {0}, but this program supports only formats {IDS} and {MEMBERS}"
+        "the configuration has format {0}, but this program supports only formats {FORMAT_IDS} and {MEMBERS}"
     )]
     Format(u8),
     /// The bytes are too short or too long, break an invariant, or differ from what [`encode`](Configuration::encode)
@@ -49,7 +50,7 @@ impl Configuration {
     pub fn encode(&self) -> Bytes {
         let more = self.last_id != NodeId(0) || !self.about.is_empty();
         let mut bytes = BytesMut::new();
-        bytes.put_u8(if more { MEMBERS } else { IDS });
+        bytes.put_u8(if more { MEMBERS } else { FORMAT_IDS });
         bytes.put_u8(u8::from(self.auto_leave));
         for ids in self.lists() {
             bytes.put_u16(ids.len() as u16);
@@ -90,7 +91,7 @@ impl Configuration {
     /// for invalid input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let decoded = match bytes.first() {
-            None | Some(&(IDS | MEMBERS)) => take(bytes).ok_or(DecodeError::Damaged)?,
+            None | Some(&(FORMAT_IDS | MEMBERS)) => take(bytes).ok_or(DecodeError::Damaged)?,
             Some(other) => return Err(DecodeError::Format(*other)),
         };
         if decoded.validate().is_some() || decoded.encode() != bytes {

@@ -141,8 +141,8 @@ impl Configuration {
         !self.contains(id) && id <= self.highest_id()
     }
 
-    /// Removes the descriptions of the nodes that were members in `before` but have since been removed, and records the
-    /// highest of their ids.
+    /// Removes the addresses and data folder ids of the nodes that were members in `before` but have since been
+    /// removed, and records the highest id among those nodes.
     fn record_removed(&mut self, before: &Self) {
         let members = self.members();
         self.about.retain(|id, _| members.contains(id));

@@ -1,23 +1,23 @@
 use super::*;
 use crate::Incarnation;
 
-fn ids(ids: &[u64]) -> BTreeSet<NodeId> {
+fn node_ids(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-fn add(id: u64) -> MemberChange {
+fn add_voter(id: u64) -> MemberChange {
     MemberChange::AddVoter(NodeId(id))
 }
 
-fn learner(id: u64) -> MemberChange {
+fn add_learner(id: u64) -> MemberChange {
     MemberChange::AddLearner(NodeId(id))
 }
 
-fn remove(id: u64) -> MemberChange {
+fn remove_member(id: u64) -> MemberChange {
     MemberChange::Remove(NodeId(id))
 }
 
-fn folder(incarnation: u128, address: &str) -> Member {
+fn member_with_folder(incarnation: u128, address: &str) -> Member {
     Member {
         incarnation: Some(Incarnation(incarnation)),
         address: address.to_owned(),
@@ -25,15 +25,15 @@ fn folder(incarnation: u128, address: &str) -> Member {
     }
 }
 
-fn describe(id: u64, member: Member) -> MemberChange {
+fn describe_member(id: u64, member: Member) -> MemberChange {
     MemberChange::Describe(NodeId(id), member)
 }
 
-fn three() -> Configuration {
+fn three_voters() -> Configuration {
     Configuration::of([1, 2, 3].map(NodeId))
 }
 
-fn joint(steps: &[MemberChange]) -> Change {
+fn enter_joint(steps: &[MemberChange]) -> Change {
     Change::EnterJoint {
         steps: steps.to_vec(),
         auto_leave: false,
@@ -42,49 +42,59 @@ fn joint(steps: &[MemberChange]) -> Change {
 
 #[test]
 fn one_voter_changes_in_one_step() {
-    let four = apply(&three(), &Change::Simple(vec![add(4)])).unwrap();
+    let four = apply(&three_voters(), &Change::Simple(vec![add_voter(4)])).unwrap();
     assert_eq!(four.to_string(), "voters 1 2 3 4");
-    let two = apply(&four, &Change::Simple(vec![remove(1), learner(5)])).unwrap();
+    let two = apply(
+        &four,
+        &Change::Simple(vec![remove_member(1), add_learner(5)]),
+    )
+    .unwrap();
     assert_eq!(two.to_string(), "voters 2 3 4, learners 5");
-    let demoted = apply(&two, &Change::Simple(vec![learner(2)])).unwrap();
+    let demoted = apply(&two, &Change::Simple(vec![add_learner(2)])).unwrap();
     assert_eq!(demoted.to_string(), "voters 3 4, learners 2 5");
-    let first = apply(&Configuration::default(), &Change::Simple(vec![add(1)]));
+    let first = apply(
+        &Configuration::default(),
+        &Change::Simple(vec![add_voter(1)]),
+    );
     assert_eq!(first.unwrap(), Configuration::of([NodeId(1)]));
 }
 
 #[test]
 fn invalid_changes_are_rejected() {
-    let simple = |steps: &[MemberChange]| apply(&three(), &Change::Simple(steps.to_vec()));
+    let simple = |steps: &[MemberChange]| apply(&three_voters(), &Change::Simple(steps.to_vec()));
     assert_eq!(
-        simple(&[add(4), add(5)]),
+        simple(&[add_voter(4), add_voter(5)]),
         Err(ChangeError::TooManyVoters(2))
     );
     assert_eq!(
-        simple(&[add(4), remove(1)]),
+        simple(&[add_voter(4), remove_member(1)]),
         Err(ChangeError::TooManyVoters(2))
     );
     assert_eq!(
-        simple(&[remove(1), remove(2), remove(3)]),
+        simple(&[remove_member(1), remove_member(2), remove_member(3)]),
         Err(ChangeError::NoVoters)
     );
-    assert_eq!(simple(&[add(0)]), Err(ChangeError::NodeIdZero));
+    assert_eq!(simple(&[add_voter(0)]), Err(ChangeError::NodeIdZero));
     let stranger = MemberChange::SetPriority(NodeId(9), 1);
     assert_eq!(simple(&[stranger]), Err(ChangeError::NotAMember(NodeId(9))));
     assert_eq!(
-        apply(&three(), &Change::LeaveJoint),
+        apply(&three_voters(), &Change::LeaveJoint),
         Err(ChangeError::NotJoint)
     );
-    let in_joint = apply(&three(), &joint(&[add(4)])).unwrap();
+    let in_joint = apply(&three_voters(), &enter_joint(&[add_voter(4)])).unwrap();
     for change in [
-        Change::Simple(vec![add(5)]),
-        joint(&[]),
-        Change::Auto(vec![add(5)]),
+        Change::Simple(vec![add_voter(5)]),
+        enter_joint(&[]),
+        Change::Auto(vec![add_voter(5)]),
     ] {
         assert_eq!(apply(&in_joint, &change), Err(ChangeError::AlreadyJoint));
     }
     let empty = Configuration::default();
-    assert_eq!(apply(&empty, &joint(&[add(1)])), Err(ChangeError::NoVoters));
-    let many: Vec<MemberChange> = (4..=MEMBERS_MAX as u64 + 1).map(learner).collect();
+    assert_eq!(
+        apply(&empty, &enter_joint(&[add_voter(1)])),
+        Err(ChangeError::NoVoters)
+    );
+    let many: Vec<MemberChange> = (4..=MEMBERS_MAX as u64 + 1).map(add_learner).collect();
     assert_eq!(
         simple(&many),
         Err(ChangeError::TooManyMembers(MEMBERS_MAX + 1))
@@ -94,16 +104,21 @@ fn invalid_changes_are_rejected() {
 #[test]
 fn a_joint_configuration_keeps_the_outgoing_voters_until_it_is_left() {
     let entered = apply(
-        &three(),
-        &joint(&[add(4), remove(1), learner(2), learner(5)]),
+        &three_voters(),
+        &enter_joint(&[
+            add_voter(4),
+            remove_member(1),
+            add_learner(2),
+            add_learner(5),
+        ]),
     )
     .unwrap();
-    assert_eq!(entered.voters, ids(&[3, 4]));
-    assert_eq!(entered.voters_outgoing, ids(&[1, 2, 3]));
-    // An outgoing voter is not a learner yet.
+    assert_eq!(entered.voters, node_ids(&[3, 4]));
+    assert_eq!(entered.voters_outgoing, node_ids(&[1, 2, 3]));
+    // A demoted voter does not become a learner until the joint configuration is left.
     assert_eq!(
         (entered.learners.clone(), entered.learners_next.clone()),
-        (ids(&[5]), ids(&[2]))
+        (node_ids(&[5]), node_ids(&[2]))
     );
     assert!(entered.votes(NodeId(1)) && entered.contains(NodeId(5)) && !entered.votes(NodeId(5)));
     let left = apply(&entered, &Change::LeaveJoint).unwrap();
@@ -112,22 +127,24 @@ fn a_joint_configuration_keeps_the_outgoing_voters_until_it_is_left() {
 
 #[test]
 fn an_automatic_change_is_joint_only_if_necessary() {
-    let auto = |steps: &[MemberChange]| apply(&three(), &Change::Auto(steps.to_vec())).unwrap();
-    assert!(!auto(&[add(4)]).is_joint());
-    let joint = auto(&[add(4), remove(1)]);
+    let auto =
+        |steps: &[MemberChange]| apply(&three_voters(), &Change::Auto(steps.to_vec())).unwrap();
+    assert!(!auto(&[add_voter(4)]).is_joint());
+    let joint = auto(&[add_voter(4), remove_member(1)]);
     assert!(joint.is_joint() && joint.auto_leave);
 }
 
 #[test]
 fn the_last_of_conflicting_changes_wins() {
-    let simple = |steps: &[MemberChange]| apply(&three(), &Change::Simple(steps.to_vec())).unwrap();
-    assert_eq!(simple(&[add(4), remove(4)]), three());
-    assert_eq!(simple(&[remove(1), add(1)]), three());
-    assert_eq!(simple(&[learner(1), add(1)]), three());
-    assert_eq!(simple(&[MemberChange::Join(NodeId(2))]), three());
+    let simple =
+        |steps: &[MemberChange]| apply(&three_voters(), &Change::Simple(steps.to_vec())).unwrap();
+    assert_eq!(simple(&[add_voter(4), remove_member(4)]), three_voters());
+    assert_eq!(simple(&[remove_member(1), add_voter(1)]), three_voters());
+    assert_eq!(simple(&[add_learner(1), add_voter(1)]), three_voters());
+    assert_eq!(simple(&[MemberChange::Join(NodeId(2))]), three_voters());
     let joins = simple(&[MemberChange::Join(NodeId(4))]);
-    assert_eq!(joins.joining, ids(&[4]));
-    let voter = apply(&joins, &Change::Simple(vec![add(4)])).unwrap();
+    assert_eq!(joins.joining, node_ids(&[4]));
+    let voter = apply(&joins, &Change::Simple(vec![add_voter(4)])).unwrap();
     assert_eq!(voter, Configuration::of([1, 2, 3, 4].map(NodeId)));
 }
 
@@ -137,12 +154,12 @@ fn priorities_are_removed_with_their_nodes() {
         MemberChange::SetPriority(NodeId(1), 7),
         MemberChange::SetPriority(NodeId(2), 3),
     ];
-    let prior = apply(&three(), &Change::Simple(set.to_vec())).unwrap();
+    let prior = apply(&three_voters(), &Change::Simple(set.to_vec())).unwrap();
     assert_eq!(
         (prior.priority(NodeId(1)), prior.priority(NodeId(3))),
         (7, 0)
     );
-    let removed = apply(&prior, &joint(&[remove(1), add(4)])).unwrap();
+    let removed = apply(&prior, &enter_joint(&[remove_member(1), add_voter(4)])).unwrap();
     let left = apply(&removed, &Change::LeaveJoint).unwrap();
     assert_eq!(left.priorities, BTreeMap::from([(NodeId(2), 3)]));
 }
@@ -152,13 +169,13 @@ fn only_members_have_priorities() {
     let prior = |id| MemberChange::SetPriority(NodeId(id), 7);
     let simple =
         |c: &Configuration, steps: &[MemberChange]| apply(c, &Change::Simple(steps.to_vec()));
-    let three_first = simple(&three(), &[prior(3)]).unwrap();
-    let without = simple(&three_first, &[remove(3)]).unwrap();
+    let three_first = simple(&three_voters(), &[prior(3)]).unwrap();
+    let without = simple(&three_first, &[remove_member(3)]).unwrap();
     assert_eq!(without.to_string(), "voters 1 2");
     let none = simple(&three_first, &[MemberChange::SetPriority(NodeId(3), 0)]);
-    assert_eq!(none.unwrap(), three());
+    assert_eq!(none.unwrap(), three_voters());
     // An outgoing voter can still get a priority, which it loses together with its vote.
-    let entered = apply(&three(), &joint(&[remove(3), prior(3)])).unwrap();
+    let entered = apply(&three_voters(), &enter_joint(&[remove_member(3), prior(3)])).unwrap();
     assert_eq!(entered.priority(NodeId(3)), 7);
     let left = apply(&entered, &Change::LeaveJoint).unwrap();
     assert_eq!(left.to_string(), "voters 1 2");
@@ -166,23 +183,31 @@ fn only_members_have_priorities() {
 
 #[test]
 fn a_voter_that_is_demoted_and_promoted_in_one_change_stays_a_voter() {
-    let entered = apply(&three(), &joint(&[learner(2), add(2), add(4)])).unwrap();
+    let entered = apply(
+        &three_voters(),
+        &enter_joint(&[add_learner(2), add_voter(2), add_voter(4)]),
+    )
+    .unwrap();
     assert_eq!(entered.to_string(), "voters 1 2 3 4 and 1 2 3");
 }
 
 #[test]
 fn each_invariant_of_a_configuration_is_checked() {
-    type Case<'a> = (&'a Configuration, fn(&mut Configuration), ChangeError);
-    let joint = apply(&three(), &joint(&[remove(3), learner(2)])).unwrap();
-    assert_eq!((three().validate(), joint.validate()), (None, None));
-    let broken: [Case<'_>; 11] = [
+    type InvariantCase<'a> = (&'a Configuration, fn(&mut Configuration), ChangeError);
+    let joint = apply(
+        &three_voters(),
+        &enter_joint(&[remove_member(3), add_learner(2)]),
+    )
+    .unwrap();
+    assert_eq!((three_voters().validate(), joint.validate()), (None, None));
+    let broken: [InvariantCase<'_>; 11] = [
         (
-            &three(),
+            &three_voters(),
             |c| c.voters.extend([NodeId(0)]),
             ChangeError::NodeIdZero,
         ),
         (
-            &three(),
+            &three_voters(),
             |c| c.learners = std::mem::take(&mut c.voters),
             ChangeError::NoVoters,
         ),
@@ -192,13 +217,17 @@ fn each_invariant_of_a_configuration_is_checked() {
             ChangeError::NoVoters,
         ),
         (
-            &three(),
+            &three_voters(),
             |c| c.learners_next.extend([NodeId(3)]),
             ChangeError::NotJoint,
         ),
-        (&three(), |c| c.auto_leave = true, ChangeError::NotJoint),
         (
-            &three(),
+            &three_voters(),
+            |c| c.auto_leave = true,
+            ChangeError::NotJoint,
+        ),
+        (
+            &three_voters(),
             |c| c.learners.extend([NodeId(3)]),
             ChangeError::NotAMember(NodeId(3)),
         ),
@@ -213,18 +242,18 @@ fn each_invariant_of_a_configuration_is_checked() {
             ChangeError::NotAMember(NodeId(1)),
         ),
         (
-            &three(),
+            &three_voters(),
             |c| c.joining.extend([NodeId(3)]),
             ChangeError::NotAMember(NodeId(3)),
         ),
         (
-            &three(),
+            &three_voters(),
             |c| c.priorities.extend([(NodeId(5), 1)]),
             ChangeError::NotAMember(NodeId(5)),
         ),
         (
-            &three(),
-            |c| drop(c.about.insert(NodeId(3), folder(33, "c"))),
+            &three_voters(),
+            |c| drop(c.about.insert(NodeId(3), member_with_folder(33, "c"))),
             ChangeError::BadAddress(NodeId(3)),
         ),
     ];
@@ -235,7 +264,8 @@ fn each_invariant_of_a_configuration_is_checked() {
     }
 }
 
-/// These bytes are stored on disks, and sent to other versions.
+/// The encoding must never change, because encoded configurations are stored on disk and sent to nodes that run other
+/// versions.
 #[test]
 fn the_encoding_of_voters_does_not_change() {
     let voter = [0, 0, 0, 0, 0, 0, 0, 7];
@@ -246,9 +276,9 @@ fn the_encoding_of_voters_does_not_change() {
 #[test]
 fn only_encoded_configurations_can_be_decoded() {
     let steps = [
-        add(4),
-        remove(1),
-        learner(2),
+        add_voter(4),
+        remove_member(1),
+        add_learner(2),
         MemberChange::Join(NodeId(5)),
         MemberChange::SetPriority(NodeId(3), 9),
     ];
@@ -258,8 +288,8 @@ fn only_encoded_configurations_can_be_decoded() {
     };
     for configuration in [
         Configuration::default(),
-        three(),
-        apply(&three(), &change).unwrap(),
+        three_voters(),
+        apply(&three_voters(), &change).unwrap(),
     ] {
         let bytes = configuration.encode();
         assert_eq!(Configuration::decode(&bytes), Ok(configuration));
@@ -275,13 +305,13 @@ fn only_encoded_configurations_can_be_decoded() {
         longer[0] = 3;
         assert_eq!(Configuration::decode(&longer), Err(DecodeError::Format(3)));
     }
-    // The same ids in another order.
-    let mut unordered = three().encode().to_vec();
+    // An encoding with the same ids in a different order is rejected.
+    let mut unordered = three_voters().encode().to_vec();
     unordered.swap(11, 19);
     assert_eq!(Configuration::decode(&unordered), Err(DecodeError::Damaged));
-    // A learner that is also a voter.
-    let mut twofold = three();
-    twofold.learners = ids(&[3]);
+    // A configuration in which a learner is also a voter is rejected.
+    let mut twofold = three_voters();
+    twofold.learners = node_ids(&[3]);
     assert_eq!(
         Configuration::decode(&twofold.encode()),
         Err(DecodeError::Damaged)
@@ -289,76 +319,102 @@ fn only_encoded_configurations_can_be_decoded() {
 }
 
 #[test]
-fn a_description_exists_only_for_members() {
+fn addresses_and_folders_are_stored_only_for_members() {
     let simple =
         |c: &Configuration, steps: &[MemberChange]| apply(c, &Change::Simple(steps.to_vec()));
-    // The description comes with the entry that adds the node. An outgoing voter keeps it until it is no longer a
-    // member.
+    // A node's address and data folder are stored by the entry that adds the node. An outgoing voter keeps both until
+    // it is no longer a member.
     let joined = [
         MemberChange::Join(NodeId(4)),
-        describe(4, folder(44, "d:7004")),
+        describe_member(4, member_with_folder(44, "d:7004")),
     ];
-    let four = simple(&three(), &joined).unwrap();
-    assert_eq!(four.about[&NodeId(4)], folder(44, "d:7004"));
-    let voter = simple(&four, &[add(4)]).unwrap();
-    let replaced = [remove(4), add(5), describe(5, folder(55, "e:7005"))];
-    let entered = apply(&voter, &joint(&replaced)).unwrap();
+    let four = simple(&three_voters(), &joined).unwrap();
+    assert_eq!(four.about[&NodeId(4)], member_with_folder(44, "d:7004"));
+    let voter = simple(&four, &[add_voter(4)]).unwrap();
+    let replaced = [
+        remove_member(4),
+        add_voter(5),
+        describe_member(5, member_with_folder(55, "e:7005")),
+    ];
+    let entered = apply(&voter, &enter_joint(&replaced)).unwrap();
     assert_eq!(entered.about.len(), 2);
     let left = apply(&entered, &Change::LeaveJoint).unwrap();
     assert_eq!(
         left.about,
-        BTreeMap::from([(NodeId(5), folder(55, "e:7005"))])
+        BTreeMap::from([(NodeId(5), member_with_folder(55, "e:7005"))])
     );
-    // A new description replaces the old one completely, except for the data folder.
-    let mut moved = folder(44, "f:7006");
+    // A new `Describe` change replaces all data about the member, except for the data folder.
+    let mut moved = member_with_folder(44, "f:7006");
     moved.tls_name = "four".to_owned();
-    let moved = [describe(4, moved), describe(1, folder(11, ""))];
+    let moved = [
+        describe_member(4, moved),
+        describe_member(1, member_with_folder(11, "")),
+    ];
     let moved = simple(&four, &moved).unwrap();
     assert_eq!(moved.about[&NodeId(4)].address, "f:7006");
-    let nowhere = simple(&moved, &[describe(4, folder(44, ""))]).unwrap();
-    assert_eq!(nowhere.about[&NodeId(4)], folder(44, ""));
-    // An empty description is not stored.
+    let nowhere = simple(&moved, &[describe_member(4, member_with_folder(44, ""))]).unwrap();
+    assert_eq!(nowhere.about[&NodeId(4)], member_with_folder(44, ""));
+    // A member record without an address, a TLS name or a data folder is not stored.
     let at = Member {
         address: "a:7001".to_owned(),
         ..Member::default()
     };
-    let known = simple(&three(), &[describe(1, at)]).unwrap();
-    let unknown = simple(&known, &[describe(1, Member::default())]);
-    assert_eq!(unknown.unwrap(), three());
+    let known = simple(&three_voters(), &[describe_member(1, at)]).unwrap();
+    let unknown = simple(&known, &[describe_member(1, Member::default())]);
+    assert_eq!(unknown.unwrap(), three_voters());
     // If two changes conflict, the later one wins.
     assert_eq!(
-        simple(&three(), &[&joined[..], &[remove(4)]].concat()).unwrap(),
-        three()
+        simple(
+            &three_voters(),
+            &[&joined[..], &[remove_member(4)]].concat()
+        )
+        .unwrap(),
+        three_voters()
     );
     assert_eq!(
-        simple(&four, &[remove(4), MemberChange::Join(NodeId(4))]).unwrap(),
+        simple(&four, &[remove_member(4), MemberChange::Join(NodeId(4))]).unwrap(),
         four
     );
 }
 
 #[test]
-fn invalid_descriptions_are_rejected() {
+fn invalid_addresses_and_folder_changes_are_rejected() {
     let refused = |steps: &[MemberChange]| {
-        let one = describe(1, folder(11, "a:7001"));
-        let known = apply(&three(), &Change::Simple(vec![one])).unwrap();
+        let one = describe_member(1, member_with_folder(11, "a:7001"));
+        let known = apply(&three_voters(), &Change::Simple(vec![one])).unwrap();
         apply(&known, &Change::Auto(steps.to_vec())).unwrap_err()
     };
     let (stranger, one) = (ChangeError::NotAMember(NodeId(9)), NodeId(1));
-    assert_eq!(refused(&[describe(9, folder(99, "i:7009"))]), stranger);
-    let gone = [remove(3), describe(3, folder(33, "c:7003"))];
+    assert_eq!(
+        refused(&[describe_member(9, member_with_folder(99, "i:7009"))]),
+        stranger
+    );
+    let gone = [
+        remove_member(3),
+        describe_member(3, member_with_folder(33, "c:7003")),
+    ];
     assert_eq!(refused(&gone), ChangeError::NotAMember(NodeId(3)));
     assert_eq!(
-        refused(&[describe(0, folder(1, "a:1"))]),
+        refused(&[describe_member(0, member_with_folder(1, "a:1"))]),
         ChangeError::NodeIdZero
     );
     // The data folder of a member cannot change, not even if the member is removed and added again in the same change,
     // or in a joint configuration.
-    let (other, unknown) = (folder(12, "a:7001"), Member::default());
+    let (other, unknown) = (member_with_folder(12, "a:7001"), Member::default());
     for steps in [
-        vec![describe(1, other.clone())],
-        vec![describe(1, unknown)],
-        vec![remove(1), add(1), describe(1, other.clone())],
-        vec![add(4), add(5), MemberChange::Join(one), describe(1, other)],
+        vec![describe_member(1, other.clone())],
+        vec![describe_member(1, unknown)],
+        vec![
+            remove_member(1),
+            add_voter(1),
+            describe_member(1, other.clone()),
+        ],
+        vec![
+            add_voter(4),
+            add_voter(5),
+            MemberChange::Join(one),
+            describe_member(1, other),
+        ],
     ] {
         assert_eq!(refused(&steps), ChangeError::OtherFolder(one), "{steps:?}");
     }
@@ -368,13 +424,13 @@ fn invalid_descriptions_are_rejected() {
     for bad in [
         "a", ":7001", "a:", "a:0", "a:65536", "a b:1", "ä:1", &long, &too_long,
     ] {
-        let error = refused(&[describe(1, folder(11, bad))]);
+        let error = refused(&[describe_member(1, member_with_folder(11, bad))]);
         assert_eq!(error, ChangeError::BadAddress(one), "{bad:?}");
     }
     for bad in [&long[..TLS_NAME_LEN_MAX + 1], "a b", "ä"] {
-        let mut member = folder(11, "a:7001");
+        let mut member = member_with_folder(11, "a:7001");
         member.tls_name = bad.to_owned();
-        let error = refused(&[describe(1, member)]);
+        let error = refused(&[describe_member(1, member)]);
         assert_eq!(error, ChangeError::BadAddress(one), "{bad:?}");
     }
 }
@@ -383,46 +439,49 @@ fn invalid_descriptions_are_rejected() {
 fn no_id_is_assigned_twice() {
     let simple =
         |c: &Configuration, steps: &[MemberChange]| apply(c, &Change::Simple(steps.to_vec()));
-    let four = simple(&three(), &[add(4)]).unwrap();
+    let four = simple(&three_voters(), &[add_voter(4)]).unwrap();
     assert_eq!((four.highest_id(), four.next_id()), (NodeId(4), NodeId(5)));
-    // None of the remaining members has such a high id.
-    let without = simple(&four, &[remove(4)]).unwrap();
+    // The id of the removed node is not reused, although it is higher than the ids of all remaining members.
+    let without = simple(&four, &[remove_member(4)]).unwrap();
     assert_eq!(without.next_id(), NodeId(5));
     assert!(without.has_departed(NodeId(4)) && !without.has_departed(NodeId(5)));
     assert!(!without.has_departed(NodeId(3)));
-    let two = simple(&without, &[remove(1)]).unwrap();
+    let two = simple(&without, &[remove_member(1)]).unwrap();
     assert!(two.has_departed(NodeId(1)) && two.next_id() == NodeId(5));
-    // An outgoing voter has not departed yet.
-    let entered = apply(&four, &joint(&[remove(4), remove(3)])).unwrap();
+    // An outgoing voter does not count as removed until the joint configuration is left.
+    let entered = apply(&four, &enter_joint(&[remove_member(4), remove_member(3)])).unwrap();
     assert!(!entered.has_departed(NodeId(4)));
     let left = apply(&entered, &Change::LeaveJoint).unwrap();
     assert!(left.has_departed(NodeId(4)) && left.next_id() == NodeId(5));
-    // A node that was never a member has not departed, whatever was requested.
-    let never = simple(&three(), &[remove(9)]).unwrap();
-    assert_eq!((never.clone(), never.next_id()), (three(), NodeId(4)));
-    // No id, or every id, was assigned before.
+    // A node that was never a member does not count as removed, even if its removal was requested.
+    let never = simple(&three_voters(), &[remove_member(9)]).unwrap();
+    assert_eq!(
+        (never.clone(), never.next_id()),
+        (three_voters(), NodeId(4))
+    );
+    // Check the edge cases in which no id has been assigned yet, and in which all ids have been assigned.
     assert_eq!(Configuration::default().next_id(), NodeId(1));
     let all = Configuration::of([NodeId(u64::MAX)]);
     assert_eq!(all.next_id(), NodeId(u64::MAX));
 }
 
 #[test]
-fn a_reduced_configuration_assigns_no_id_twice() {
+fn a_configuration_reduced_for_recovery_reuses_no_id() {
     let described = [
-        describe(1, folder(11, "a:7001")),
-        describe(2, folder(22, "b:7002")),
+        describe_member(1, member_with_folder(11, "a:7001")),
+        describe_member(2, member_with_folder(22, "b:7002")),
     ];
     let joins = [
         MemberChange::Join(NodeId(6)),
         MemberChange::SetPriority(NodeId(2), 3),
     ];
-    let steps = [&described[..], &joins, &[add(4), remove(3)]].concat();
-    let before = apply(&three(), &joint(&steps)).unwrap();
+    let steps = [&described[..], &joins, &[add_voter(4), remove_member(3)]].concat();
+    let before = apply(&three_voters(), &enter_joint(&steps)).unwrap();
     let reduced = before.reduced_to([NodeId(1)]);
     assert_eq!(reduced.to_string(), "voters 1");
     assert_eq!(
         reduced.about,
-        BTreeMap::from([(NodeId(1), folder(11, "a:7001"))])
+        BTreeMap::from([(NodeId(1), member_with_folder(11, "a:7001"))])
     );
     assert_eq!((reduced.validate(), reduced.next_id()), (None, NodeId(7)));
     assert!(
@@ -432,9 +491,9 @@ fn a_reduced_configuration_assigns_no_id_twice() {
             .all(|id| reduced.has_departed(*id))
     );
     assert_eq!(reduced.reduced_to([NodeId(1)]), reduced);
-    // Without any previous members, the result is the same as for a list of voters.
+    // Reducing an empty configuration gives the same result as creating a configuration from the list of voters.
     let first = Configuration::default().reduced_to([1, 2, 3].map(NodeId));
-    assert_eq!(first, three());
+    assert_eq!(first, three_voters());
 }
 
 /// Checks every sequence of four changes from a fixed list, starting with three voters.
@@ -442,22 +501,29 @@ fn a_reduced_configuration_assigns_no_id_twice() {
 fn ids_never_decrease_and_folders_never_change() {
     let simple = |steps: &[MemberChange]| Change::Simple(steps.to_vec());
     let all = [
-        simple(&[add(4)]),
-        simple(&[remove(4)]),
-        simple(&[remove(3)]),
+        simple(&[add_voter(4)]),
+        simple(&[remove_member(4)]),
+        simple(&[remove_member(3)]),
         simple(&[
             MemberChange::Join(NodeId(5)),
-            describe(5, folder(55, "e:7005")),
+            describe_member(5, member_with_folder(55, "e:7005")),
         ]),
-        simple(&[remove(5)]),
-        simple(&[describe(5, folder(56, "e:7005"))]),
-        simple(&[describe(4, folder(44, "d:7004"))]),
-        simple(&[learner(4), describe(4, folder(45, "d:7004"))]),
-        joint(&[remove(4), add(5)]),
-        joint(&[remove(5), learner(4), describe(4, folder(44, ""))]),
+        simple(&[remove_member(5)]),
+        simple(&[describe_member(5, member_with_folder(56, "e:7005"))]),
+        simple(&[describe_member(4, member_with_folder(44, "d:7004"))]),
+        simple(&[
+            add_learner(4),
+            describe_member(4, member_with_folder(45, "d:7004")),
+        ]),
+        enter_joint(&[remove_member(4), add_voter(5)]),
+        enter_joint(&[
+            remove_member(5),
+            add_learner(4),
+            describe_member(4, member_with_folder(44, "")),
+        ]),
         Change::LeaveJoint,
     ];
-    let mut now = BTreeSet::from([three()]);
+    let mut now = BTreeSet::from([three_voters()]);
     for _ in 0..4 {
         let mut then = BTreeSet::new();
         for (before, change) in now.iter().flat_map(|c| all.iter().map(move |a| (c, a))) {
@@ -490,11 +556,12 @@ fn a_configuration_has_one_encoding() {
     assert_eq!(two.encode()[0], 1);
     two.last_id = NodeId(7);
     assert_eq!(two.encode()[0], 2);
-    two.about.insert(NodeId(1), folder(11, "a:7001"));
+    two.about
+        .insert(NodeId(1), member_with_folder(11, "a:7001"));
     two.about.insert(NodeId(2), Member::default());
     let bytes = two.encode();
     assert_eq!(Configuration::decode(&bytes), Ok(two));
-    // If any byte is changed, the result is rejected, or is the only encoding of another configuration.
+    // If any byte is changed, decoding either fails or returns another configuration with exactly that encoding.
     let mut taken = 0;
     for (at, value) in (0..bytes.len()).flat_map(|at| (0..=u8::MAX).map(move |v| (at, v))) {
         let mut other = bytes.to_vec();
@@ -505,17 +572,19 @@ fn a_configuration_has_one_encoding() {
         }
     }
     assert!(taken > bytes.len(), "{taken} were taken");
-    // Format 2 is invalid for what format 1 can express.
-    let mut longer = three().encode().to_vec();
+    // Encoding format 2 is rejected for a configuration that format 1 can express.
+    let mut longer = three_voters().encode().to_vec();
     longer[0] = 2;
     longer.extend([0; 10]);
     assert_eq!(Configuration::decode(&longer), Err(DecodeError::Damaged));
-    // A description of a node that is not a member.
-    let mut stranger = three();
-    stranger.about.insert(NodeId(4), folder(44, "d:7004"));
+    // A configuration that stores the address of a non-member is rejected.
+    let mut stranger = three_voters();
+    stranger
+        .about
+        .insert(NodeId(4), member_with_folder(44, "d:7004"));
     let stranger = Configuration::decode(&stranger.encode());
     assert_eq!(stranger, Err(DecodeError::Damaged));
-    // There are no members, although there were some before.
+    // This configuration records a removed member, but has no members left.
     let nobody = Configuration {
         last_id: NodeId(1),
         ..Configuration::default()
@@ -525,13 +594,13 @@ fn a_configuration_has_one_encoding() {
 }
 
 #[test]
-fn the_largest_configuration_is_as_long_as_documented() {
+fn the_largest_configuration_has_the_documented_encoded_size() {
     let all = (1..=MEMBERS_MAX as u64).map(NodeId);
     let mut largest = Configuration::of(all.clone());
     largest.voters_outgoing = largest.voters.clone();
     largest.auto_leave = true;
     for id in all {
-        let mut member = folder(u128::MAX, "");
+        let mut member = member_with_folder(u128::MAX, "");
         member.address = format!("{}:65535", "x".repeat(ADDRESS_LEN_MAX - 6));
         member.tls_name = "x".repeat(TLS_NAME_LEN_MAX);
         largest.about.insert(id, member);
@@ -547,9 +616,9 @@ fn members_are_identified_by_their_data_folders() {
     let folders = [1, 2, 9].map(|id| (NodeId(id), Incarnation(u128::from(id) << 70)));
     let known = Configuration::of_folders(folders);
     assert_eq!(known.validate(), None);
-    assert_eq!(known.voters, ids(&[1, 2, 9]));
+    assert_eq!(known.voters, node_ids(&[1, 2, 9]));
     assert_eq!(known.folders(), folders.into());
-    let steps = vec![learner(10), describe(10, Member::default())];
+    let steps = vec![add_learner(10), describe_member(10, Member::default())];
     let known = apply(&known, &Change::Simple(steps)).unwrap();
     assert_eq!(known.folders(), folders.into(), "10 is known by nothing");
 }

@@ -11,8 +11,9 @@ use crate::{
     RequestVote, Term, VoteResponse, WriteId,
 };
 
-/// The delay between two early pre-votes, in ticks, is drawn from this half-open range. The current tick has already
-/// begun, so with ticks of 10 ms, the first delay is at most 20 ms.
+/// The delay between two early pre-votes (which a node sends right after the leader has exited) is drawn from this
+/// half-open range, in ticks. The current tick has already begun, so with ticks of 10 ms, the first delay is at most 20
+/// ms.
 const EARLY_TICKS_MIN: u32 = 1;
 const EARLY_TICKS_END: u32 = 3;
 
@@ -99,7 +100,7 @@ impl Raft {
         // A leader has to append entries. A log with such a high index comes from a faulty node, and entries after its
         // end could not be read.
         let room = self.term() < Term::MAX && self.log.last().index <= LogIndex::CAMPAIGN_LIMIT;
-        self.configurations.possible(self.commit).any(votes) && !self.disk_is_stuck() && room
+        self.configurations.candidates(self.commit).any(votes) && !self.disk_is_stuck() && room
     }
 
     /// Asks all voters whether they would vote for this node. Neither the term nor the vote changes.
@@ -181,7 +182,7 @@ impl Raft {
         }
     }
 
-    /// Counts the candidate's vote for itself, which is durable now.
+    /// Counts the candidate's vote for itself, once that vote is durable.
     pub(super) fn own_vote_persisted(&mut self, through: WriteId) {
         if let RoleState::Candidate { votes, own_vote } = &mut self.role
             && through >= *own_vote

@@ -17,8 +17,8 @@ impl Raft {
             || self.leader.is_some() && self.heard_leader_recently()
     }
 
-    /// Returns whether this node must not help to elect `candidate`: it hears from a leader or, with leases, has
-    /// promised a leader of any term to wait (thesis §6.4.1).
+    /// Returns whether this node must not help to elect `candidate`. That is the case if the node is in contact with a
+    /// leader or, with leases, if a lease that it granted in any term may still be valid (thesis §6.4.1).
     pub(super) fn must_reject(&self, candidate: NodeId) -> bool {
         // If the candidate was the leader of this node, it has stepped down.
         if self.leader == Some(candidate) {
@@ -93,8 +93,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Checks the entries of the message that this node has already compacted. They are committed, so the leader must
-    /// have the same entries. Returns a violation if the ids in the message show otherwise.
+    /// Checks the part of an `AppendEntries` that this node has already compacted. Those entries are committed, so the
+    /// leader must have the same entries. Returns a violation if the ids in the message show otherwise.
     fn check_compacted(&self, from: NodeId, m: &AppendEntries) -> Result<(), Violation> {
         let sent = m.entries.iter().map(|entry| entry.id);
         let mut sent = [m.prev].into_iter().chain(sent);

@@ -22,13 +22,15 @@ pub(super) struct LeaderState {
     heartbeat_elapsed: u32,
     quorum_elapsed: u32,
     uncommitted_bytes: usize,
-    /// The entries most recently sent in this step. Followers that are at the same index share this slice.
+    /// The entries that were most recently sent during the current call to `step`. Followers that are at the same index
+    /// share this slice.
     pub(super) slice: Option<Arc<[Entry]>>,
     pub(super) rounds: HeartbeatRounds,
     pub(super) transfer: Option<Transfer>,
-    /// The number of quorum checks before the next automatic transfer to a voter with a higher priority.
+    /// The number of quorum checks that must pass before the next automatic leadership transfer to a voter with a
+    /// higher priority.
     pub(super) transfer_wait: u32,
-    /// How many automatic transfers were started.
+    /// The number of automatic leadership transfers that this leader has started.
     pub(super) transfers: u32,
 }
 
@@ -90,7 +92,7 @@ impl Raft {
         self.replicate();
     }
 
-    /// Ends the leadership. Pending reads and a pending transfer are answered.
+    /// Ends this node's leadership, and reports the outcome of pending reads and of a pending leadership transfer.
     pub(super) fn end_leadership(&mut self, reason: StepDownReason) {
         let role = std::mem::replace(&mut self.role, RoleState::Follower);
         let RoleState::Leader(state) = role else {

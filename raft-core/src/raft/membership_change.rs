@@ -31,7 +31,7 @@ impl Raft {
     /// committed.
     #[must_use]
     pub fn participants(&self) -> BTreeSet<NodeId> {
-        let possible = self.configurations.possible(self.commit);
+        let possible = self.configurations.candidates(self.commit);
         let mut all: BTreeSet<NodeId> = possible.flat_map(Configuration::members).collect();
         if let RoleState::Leader(state) = &self.role {
             all.extend(state.peers.keys());
@@ -142,8 +142,8 @@ impl Raft {
         });
     }
 
-    /// Continues a change when its latest configuration is committed: leaves a joint configuration, or promotes
-    /// learners that are up to date.
+    /// Continues a membership change once its latest configuration is committed: leaves a joint configuration, or
+    /// promotes learners that are up to date.
     pub(super) fn continue_change(&mut self) {
         let configuration = self.configurations.latest();
         let nothing = configuration.joining.is_empty() && !configuration.auto_leave;
@@ -166,8 +166,8 @@ impl Raft {
         }
     }
 
-    /// Steps down once a configuration in which this leader is not a voter is committed. The messages of this step
-    /// carry the commit index, and one of the remaining voters is told to campaign at once.
+    /// Steps down once a configuration in which this leader is not a voter is committed. The leader's last messages
+    /// carry the commit index, and one of the remaining voters is asked to campaign at once.
     pub(super) fn step_down_if_removed(&mut self) {
         if self.configurations.latest().votes(self.config.id)
             || self.leader_state().is_none()

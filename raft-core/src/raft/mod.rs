@@ -51,9 +51,9 @@ pub struct Raft {
     writes: Writes,
     commit: LogIndex,
     handed_out: LogIndex,
-    /// The number of ticks since the node was created, excluding pauses.
+    /// The number of ticks since the node was created, excluding the time for which its process was paused.
     ticks: u64,
-    /// The number of ticks since the node was created, including pauses.
+    /// The number of ticks since the node was created, including the time for which its process was paused.
     clock: u64,
     /// The tick at which this node last heard from a leader of any term. It is initialized to the time of startup,
     /// because the node may have heard from a leader just before it restarted.
@@ -101,7 +101,7 @@ struct StepOutput {
     truncate_from: Option<LogIndex>,
     /// The entries to append, as slices of consecutive entries.
     append: Vec<Arc<[Entry]>>,
-    then: Vec<(NodeId, DurableMessage)>,
+    withheld_messages: Vec<(NodeId, DurableMessage)>,
 }
 
 impl Raft {
@@ -248,9 +248,9 @@ impl Raft {
         self.output.effects.push(Effect::Send { to, message });
     }
 
-    /// Sends `message` when everything that this step changes is durable.
+    /// Sends `message` once all changes that the current call to `step` makes are durable.
     fn send_durable(&mut self, to: NodeId, message: DurableMessage) {
-        self.output.then.push((to, message));
+        self.output.withheld_messages.push((to, message));
     }
 
     fn reject(&mut self, rejection: Rejection) {
@@ -268,14 +268,15 @@ impl Raft {
         self.output.effects.push(effect);
     }
 
-    /// Combines everything that the step has to store into one write, and puts it before all other effects.
+    /// Combines all changes that the current call to `step` must store into one write, and puts that write before all
+    /// other effects.
     fn combine_writes(&mut self) {
         let output = &mut self.output;
         let nothing = !output.hard_state_changed
             && output.snapshot.is_none()
             && output.truncate_from.is_none()
             && output.append.is_empty()
-            && output.then.is_empty();
+            && output.withheld_messages.is_empty();
         if nothing {
             return;
         }
@@ -290,7 +291,7 @@ impl Raft {
             snapshot: output.snapshot.take(),
             truncate_from: output.truncate_from.take(),
             append,
-            then: WithheldMessages::new(std::mem::take(&mut output.then)),
+            then: WithheldMessages::new(std::mem::take(&mut output.withheld_messages)),
         };
         output.effects.insert(0, Effect::Persist(persist));
     }

@@ -30,13 +30,15 @@ pub(super) struct PeerProgress {
     pub(super) state: PeerState,
     pub(super) matched: LogIndex,
     pub(super) next: LogIndex,
-    /// Whether a probe is unanswered. If so, nothing is sent until the follower answers the probe or a heartbeat.
+    /// Whether a probe for the follower's last matching entry is unanswered. If so, no entries are sent until the
+    /// follower answers the probe or a heartbeat.
     pub(super) paused: bool,
-    /// The number of heartbeat responses to ignore before the pause ends. This backoff grows with `failed_snapshots`,
-    /// the number of consecutive failed snapshot transfers.
+    /// The number of heartbeat responses to ignore before replication resumes. This backoff grows with
+    /// `failed_snapshots`, the number of consecutive failed snapshot transfers.
     pub(super) skipped_responses: u32,
     pub(super) failed_snapshots: u32,
-    /// The pending read from disk, and its first index. Nothing is sent until it is complete.
+    /// The id and the first index of the pending disk read for this follower. No entries are sent until the read
+    /// completes.
     pub(super) reading: Option<(RequestId, LogIndex)>,
     /// The highest commit index sent to the follower, capped at the index up to which its log matched.
     pub(super) commit_sent: LogIndex,
@@ -50,12 +52,12 @@ pub(super) struct PeerProgress {
     pub(super) catch_up: CatchUp,
     /// Whether the follower was active at the last quorum check.
     pub(super) was_active: bool,
-    /// Whether the follower is a joining learner in the current configuration.
+    /// Whether the follower is a learner that the current configuration marks for automatic promotion.
     pub(super) joining: bool,
     /// Whether a membership change has requested the promotion of this learner, regardless of the number of voters.
     pub(super) promotion_requested: bool,
-    /// The index of the configuration that has removed the follower. The follower receives the log until it knows of
-    /// its removal.
+    /// The index of the configuration entry that removed the follower from the cluster. The follower receives the log
+    /// until it knows of its removal.
     pub(super) removed_at: Option<LogIndex>,
     /// Ticks since the follower's removal was committed.
     pub(super) removed_ticks: u32,
@@ -70,10 +72,11 @@ pub(super) struct PeerProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CatchUp {
     target: LogIndex,
-    /// Ticks since the start of this round, which is when the follower was last known to be up to date.
+    /// The ticks since the start of the current catch-up round, which is when the follower was last known to be up to
+    /// date.
     pub(super) ticks: u32,
     pub(super) rounds: u32,
-    /// Whether the last round took less than an election timeout.
+    /// Whether the follower's last catch-up round took less than an election timeout.
     pub(super) is_up_to_date: bool,
 }
 
@@ -196,7 +199,7 @@ impl PeerProgress {
         }
     }
 
-    /// Handles a heartbeat response. The last message may have been lost, so another one may be sent.
+    /// Handles a heartbeat response by allowing another `AppendEntries`, because the previous one may have been lost.
     pub(super) fn resume(&mut self) {
         match self.skipped_responses.checked_sub(1) {
             Some(skipped_responses) => self.skipped_responses = skipped_responses,

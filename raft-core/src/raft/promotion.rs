@@ -99,7 +99,8 @@ impl Raft {
         Some(Change::Auto(steps))
     }
 
-    /// Promotes these learners after they have caught up again, which proves that they are still running.
+    /// Promotes the `requested` learners once they have completed another catch-up round, which proves that they are
+    /// still running.
     pub(super) fn promote_when_caught_up(&mut self, requested: &[NodeId]) {
         let last = self.log.last().index;
         for id in requested {

@@ -55,10 +55,10 @@ impl Raft {
         self.writes.durable()
     }
 
-    /// Returns whether [`Input::Persisted`](crate::Input::Persisted) for all writes in progress would have an effect
-    /// now. If not, the caller can pass it later, right before the next input. For example, a leader does not need its
-    /// own disk before the followers have answered, and a follower does not need it before it knows that new entries
-    /// are committed.
+    /// Returns whether the node is waiting for its disk, that is, whether [`Input::Persisted`](crate::Input::Persisted)
+    /// for all writes in progress would have an effect now. If not, the caller can delay that input until right before
+    /// the next one. For example, a leader does not need its own disk before the followers have answered, and a
+    /// follower does not need its disk before it knows that new entries are committed.
     #[must_use]
     pub fn awaits_disk(&self) -> bool {
         if self.writes.is_empty() {

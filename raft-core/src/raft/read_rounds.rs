@@ -24,20 +24,21 @@ pub(super) enum ReadOrigin {
     Follower(NodeId, ReadBatch),
 }
 
-/// The rounds of heartbeats of a leader, and the reads that wait for them.
+/// A leader's rounds of heartbeats, and the reads that wait for a round to confirm the leadership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct HeartbeatRounds {
-    /// The last round that was started.
+    /// The number of the last heartbeat round that was started.
     last: Round,
-    /// The rounds that no majority has answered yet, each with the tick at which it started.
+    /// The heartbeat rounds that no majority has answered yet, each with the tick at which it started.
     unanswered: VecDeque<(Round, u64)>,
-    /// The tick at which the last round that a majority has answered was started.
+    /// The tick from which the lease counts: the start of the last heartbeat round that a majority has answered.
     lease_from: Option<u64>,
     lease_given_up: bool,
-    /// The reads for the next round. `waiting_since` is the tick at which the first of them arrived.
+    /// The reads that wait for the next heartbeat round. `waiting_since` is the tick at which the first of these reads
+    /// arrived.
     waiting: Vec<ReadOrigin>,
     waiting_since: u64,
-    /// The unfinished round that will confirm a batch of reads.
+    /// The unfinished heartbeat round that will confirm a batch of reads.
     in_progress: Option<ReadRound>,
 }
 
@@ -56,13 +57,13 @@ impl HeartbeatRounds {
         self.lease_from = None;
     }
 
-    /// Ends the current lease. Only a round that starts after this call can grant a new lease.
+    /// Ends the current lease. Only a heartbeat round that starts after this call can grant a new lease.
     pub(super) fn restart_lease(&mut self) {
         self.lease_from = None;
         self.unanswered.clear();
     }
 
-    /// Returns the pending reads that were requested on the leader itself. They can no longer be confirmed.
+    /// Returns the pending reads that were requested on the leader itself, when those reads can no longer be confirmed.
     pub(super) fn into_own_reads(self) -> Vec<ReadId> {
         let confirming = self
             .in_progress
@@ -148,7 +149,8 @@ impl Raft {
         self.start_read_round();
     }
 
-    /// Starts a round for the waiting reads, unless one is in progress or no entry of the current term is committed.
+    /// Starts a heartbeat round for the waiting reads, unless such a round is in progress or no entry of the current
+    /// term is committed.
     pub(super) fn start_read_round(&mut self) {
         if !self.has_committed_in_its_term() {
             return;
@@ -170,7 +172,7 @@ impl Raft {
         self.send_heartbeats();
     }
 
-    /// Returns the last round that was started, or 0 if none was.
+    /// Returns the last heartbeat round that was started, or 0 if none was.
     pub(super) fn last_round(&self) -> Round {
         match &self.role {
             RoleState::Leader(state) => state.rounds.last,
@@ -178,7 +180,7 @@ impl Raft {
         }
     }
 
-    /// Starts a new round, and returns its number.
+    /// Starts a new heartbeat round, and returns its number.
     pub(super) fn start_round(&mut self) -> Round {
         let (clock, leases) = (self.clock, self.config.lease_drift_ticks.is_some());
         let lease_max = u64::from(self.config.election_timeout_ticks_min);
@@ -199,7 +201,8 @@ impl Raft {
         rounds.last
     }
 
-    /// Determines which rounds a majority has answered, and answers the reads that have waited for them.
+    /// Determines which heartbeat rounds a majority has answered, and answers the reads that have waited for those
+    /// rounds.
     pub(super) fn confirm_rounds(&mut self) {
         let own_id = self.config.id;
         let RoleState::Leader(state) = &mut self.role else {

@@ -28,9 +28,10 @@ pub(super) struct FollowerReads {
     sent: Vec<ReadId>,
     /// The tick at which the oldest read in `sent` arrived.
     sent_since: u64,
-    /// Ticks until the request is repeated.
-    repeat: u32,
-    /// The reads for the next batch. `waiting_since` is the tick at which the first of them arrived.
+    /// The ticks until the unanswered read index request is sent again.
+    resend_in: u32,
+    /// The reads for the next request to the leader. `waiting_since` is the tick at which the first of these reads
+    /// arrived.
     waiting: Vec<ReadId>,
     waiting_since: u64,
 }
@@ -41,7 +42,7 @@ impl FollowerReads {
             last: ReadBatch { start, number: 0 },
             sent: Vec::new(),
             sent_since: 0,
-            repeat: 0,
+            resend_in: 0,
             waiting: Vec::new(),
             waiting_since: 0,
         }
@@ -99,7 +100,7 @@ impl Raft {
     }
 
     fn send_read_index(&mut self) {
-        self.follower_reads.repeat = self.config.heartbeat_ticks;
+        self.follower_reads.resend_in = self.config.heartbeat_ticks;
         let (term, batch) = (self.term(), self.follower_reads.last);
         if let Some(leader) = self.leader {
             self.send(leader, OpenMessage::ReadIndex(ReadIndex { term, batch }));
@@ -112,7 +113,7 @@ impl Raft {
         if self.follower_reads.sent.is_empty() {
             return;
         }
-        self.follower_reads.repeat = self.follower_reads.repeat.saturating_sub(1);
+        self.follower_reads.resend_in = self.follower_reads.resend_in.saturating_sub(1);
         let ticks = self.ticks;
         let timeout = u64::from(self.config.election_timeout_ticks_max);
         let reads = &mut self.follower_reads;
@@ -123,7 +124,7 @@ impl Raft {
             }
             self.fail_reads(late, Rejection::ReadTimedOut);
             self.send_read_batch();
-        } else if self.follower_reads.repeat == 0 {
+        } else if self.follower_reads.resend_in == 0 {
             self.send_read_index();
         }
     }

@@ -155,10 +155,10 @@ impl Raft {
         }
     }
 
-    /// Sends the commit index to the followers that have not received it in this step.
+    /// Sends the commit index to the followers that have not received it during the current call to `step`.
     ///
-    /// This is only done when all entries are committed. Otherwise, the next entries or the next heartbeat contain the
-    /// commit index. Under load, this saves a message for each batch and follower.
+    /// The index is only sent when all entries are committed. Otherwise, the next entries or the next heartbeat contain
+    /// the commit index. Under load, this saves a message for each batch and follower.
     pub(super) fn send_commit(&mut self) {
         let (term, commit) = (self.term(), self.commit);
         let is_all = commit == self.log.last().index;
@@ -182,7 +182,8 @@ impl Raft {
         }
     }
 
-    /// Sends the commit index to a follower, as a heartbeat does.
+    /// Sends the commit index to one follower, capped at the index that the follower has acknowledged, as in a
+    /// heartbeat.
     pub(super) fn send_commit_to(&mut self, id: NodeId) {
         let (term, commit) = (self.term(), self.commit);
         let Some(peer) = self.peer(id) else { return };
@@ -254,7 +255,7 @@ impl Raft {
         (config.append_entries_max, bytes)
     }
 
-    /// Requests the entries for one message from the disk.
+    /// Asks the caller to read the entries for one `AppendEntries` from disk.
     fn read(&mut self, request: RequestId, from: LogIndex, through: LogIndex) {
         let (entries_max, bytes_max) = self.message_limits(from);
         let entries_max = entries_max as u64;
@@ -266,7 +267,7 @@ impl Raft {
         });
     }
 
-    /// Returns the entries for one message that starts at `next`.
+    /// Returns the entries for one `AppendEntries` that starts at index `next`.
     fn slice(&mut self, next: LogIndex) -> Arc<[Entry]> {
         if let RoleState::Leader(LeaderState {
             slice: Some(slice), ..

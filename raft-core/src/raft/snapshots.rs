@@ -167,8 +167,8 @@ impl Raft {
 }
 
 impl InstallSnapshot {
-    /// Returns whether a correct leader could have sent this message. Invalid ones are ignored. The caller can check
-    /// this before the transfer of the file starts.
+    /// Returns whether a correct leader could have sent this message. Invalid messages are ignored. The caller can run
+    /// this check before the transfer of the snapshot file starts.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let SnapshotMeta {

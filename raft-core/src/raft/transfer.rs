@@ -13,24 +13,25 @@ use std::collections::BTreeSet;
 use super::{Raft, RoleState};
 use crate::{Effect, NodeId, OpenMessage, PeerState, Rejection, TimeoutNow};
 
-/// A transfer in progress.
+/// A leadership transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     elapsed: u32,
     /// Ticks until TimeoutNow is repeated, or `None` if it was not sent yet because the target lacks entries.
-    repeat: Option<u32>,
+    resend_in: Option<u32>,
 }
 
-/// The number of quorum checks between the first two automatic transfers.
+/// The number of quorum checks between a leader's first two automatic leadership transfers.
 const TRANSFER_WAIT: u32 = 10;
 
-/// How many times `TRANSFER_WAIT` is doubled at most. Each failed transfer blocks writes for an election timeout.
+/// The maximum number of times that `TRANSFER_WAIT` is doubled. The wait grows because each failed leadership transfer
+/// blocks writes for an election timeout.
 const DOUBLINGS_MAX: u32 = 5;
 
 impl Raft {
-    /// Excludes `voters` from automatic, priority-based leadership transfers, until the next call. Only the caller
-    /// knows whether a node is applying its log.
+    /// Excludes `voters` from automatic, priority-based leadership transfers, until the next call. The caller decides
+    /// this, because only the caller knows whether a node is applying its log.
     #[doc(hidden)]
     pub fn set_unreliable(&mut self, voters: BTreeSet<NodeId>) {
         self.unreliable = voters;
@@ -115,7 +116,7 @@ impl Raft {
             state.transfer = Some(Transfer {
                 to,
                 elapsed: 0,
-                repeat: None,
+                resend_in: None,
             });
         }
         self.fail_waiting_reads(Rejection::Transferring { to });
@@ -134,10 +135,10 @@ impl Raft {
             return;
         };
         let matched = state.peers.get(&to).map(|peer| peer.matched);
-        if transfer.to != to || matched != Some(last) || transfer.repeat.is_some_and(|t| t > 0) {
+        if transfer.to != to || matched != Some(last) || transfer.resend_in.is_some_and(|t| t > 0) {
             return;
         }
-        transfer.repeat = Some(repeat);
+        transfer.resend_in = Some(repeat);
         state.rounds.give_up_lease();
         self.send(to, OpenMessage::TimeoutNow(TimeoutNow { term }));
     }
@@ -158,7 +159,7 @@ impl Raft {
             self.output.effects.push(Effect::TransferEnded { to });
             return;
         }
-        if let Some(ticks) = &mut transfer.repeat {
+        if let Some(ticks) = &mut transfer.resend_in {
             *ticks = ticks.saturating_sub(1);
         }
         self.send_timeout_now_if_ready(to);

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// How many terms a message can be ahead of this node. With two elections per second, it takes 68 years to reach this
-/// limit. Without it, a single message with the highest term would make all further elections impossible.
+/// limit. Without the limit, a single message with the highest term would make all further elections impossible.
 pub const TERM_LEAP_MAX: u64 = 1 << 32;
 
 macro_rules! invalid_message {
@@ -30,10 +30,10 @@ macro_rules! invalid_message {
         }
 
         impl InvalidMessage {
-            /// All reasons.
+            /// All reasons for which a message can be invalid.
             pub const ALL: &'static [Self] = &[$(Self::$kind),*];
 
-            /// Returns a short name for metrics.
+            /// Returns a short name of the reason, for use in metrics.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -47,7 +47,7 @@ macro_rules! invalid_message {
 invalid_message! {
     /// The message is for another node, or its sender is invalid.
     Misdirected = "misdirected", "it is addressed to another node, or its sender is invalid";
-    /// The term is 0, in which no node sends anything.
+    /// The message has term 0, in which no node sends messages.
     TermZero = "term_zero", "its term is 0";
     /// The term is more than [`TERM_LEAP_MAX`] ahead of this node's, or above [`Term::MAX`].
     TermBeyond = "term_beyond", "its term is impossibly high";
@@ -60,15 +60,15 @@ invalid_message! {
     Run = "run", "its entries are not consecutive, or their terms are out of order";
     /// An entry contains an invalid configuration.
     Configuration = "configuration", "one of its entries contains an invalid configuration";
-    /// The commit index is beyond the end of this node's log. A leader sends it only as far as the receiver has the
-    /// log.
+    /// The commit index in the message is beyond the end of this node's log. A correct leader never sends a commit
+    /// index above the entries that the receiver has.
     Commit = "commit", "its commit index is beyond the end of this node's log";
     /// This node has not started the round of heartbeats that the message answers.
     Round = "round", "it answers a heartbeat that this node never sent";
     /// The message acknowledges entries beyond the end of the leader's log.
     Acknowledged = "acknowledged", "it acknowledges entries that this node never sent";
     /// This node already knows another leader of the same term (paper §5.2). If both were elected, a disk has lost a
-    /// vote. This node stays with the first one, and does not answer the other.
+    /// vote. This node keeps following the first leader, and does not answer the second.
     AnotherLeads = "another_leads", "another node is the leader of its term";
     /// The snapshot is invalid: a correct leader would never send it.
     Snapshot = "snapshot", "its snapshot is invalid";
@@ -186,7 +186,7 @@ impl Raft {
     }
 }
 
-/// Returns whether only the leader of its term sends such a message.
+/// Returns whether `message` is of a kind that only a leader sends.
 fn is_from_leader(message: &Message) -> bool {
     matches!(
         message,
@@ -208,7 +208,8 @@ fn check_position(id: LogId, term: Term) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
-/// Checks that a node whose log ends with `last` can campaign in `term`, which no node has entered before it.
+/// Checks that a node whose log ends with `last` can campaign in `term`: the log must not contain an entry of that term
+/// yet.
 fn check_candidate(term: Term, last: LogId) -> Result<(), InvalidMessage> {
     check_position(last, term)?;
     if last.term == term {

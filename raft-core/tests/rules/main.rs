@@ -1,5 +1,5 @@
-//! Rules for rare situations, each shown in the simplest one. Most of them are one of several conditions in the code,
-//! which could be lost without changing the output of a golden script.
+//! Tests of the protocol rules for rare situations, each in its simplest scenario. Most of these rules are one of
+//! several conditions in the code, and could be removed without changing the output of any golden script.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../support/mod.rs"]
@@ -19,7 +19,7 @@ use raft_core::{
 };
 use support::node::Node;
 
-/// Returns the messages to `to` that can be sent at once.
+/// Returns the messages to node `to` that are sent without waiting for a disk write.
 fn sent_to(effects: &[Effect], to: u64) -> Vec<OpenMessage> {
     let sends = effects.iter().filter_map(|effect| match effect {
         Effect::Send { to: id, message } if id.0 == to => Some(message.clone()),
@@ -28,29 +28,29 @@ fn sent_to(effects: &[Effect], to: u64) -> Vec<OpenMessage> {
     sends.collect()
 }
 
-fn ticks(node: &mut Node, ticks: u32) -> Vec<Effect> {
+fn advance_ticks(node: &mut Node, ticks: u32) -> Vec<Effect> {
     (0..ticks).flat_map(|_| node.step(Input::Tick)).collect()
 }
 
-/// Passes the response of `from` to the last heartbeat among `effects`.
+/// Delivers the response of node `from` to the last heartbeat in `effects`.
 fn answer_heartbeat(node: &mut Node, from: u64, effects: &[Effect]) -> Vec<Effect> {
     let mut all = sent_to(effects, from).into_iter().rev();
     let round = all.find_map(|message| match message {
         OpenMessage::Heartbeat(heartbeat) => Some(heartbeat.round),
         _ => None,
     });
-    alive(node, from, round.unwrap())
+    answer_round(node, from, round.unwrap())
 }
 
-/// `from` answers the heartbeat of `round`. With round 0, it only shows that it is running.
-fn alive(node: &mut Node, from: u64, round: Round) -> Vec<Effect> {
+/// Delivers the response of node `from` to the heartbeat of `round`. Round 0 only shows that the sender is running.
+fn answer_round(node: &mut Node, from: u64, round: Round) -> Vec<Effect> {
     let term = node.raft.term();
     let response = HeartbeatResponse { term, round };
-    node.open(from, OpenMessage::HeartbeatResponse(response))
+    node.receive_open(from, OpenMessage::HeartbeatResponse(response))
 }
 
 /// Passes `count` ticks to a leader whose `followers` answer all heartbeats.
-fn lead(node: &mut Node, count: u32, followers: &[u64]) -> Vec<Effect> {
+fn tick_leader(node: &mut Node, count: u32, followers: &[u64]) -> Vec<Effect> {
     let mut all = Vec::new();
     for _ in 0..count {
         let effects = node.step(Input::Tick);
@@ -70,23 +70,23 @@ fn lead(node: &mut Node, count: u32, followers: &[u64]) -> Vec<Effect> {
 fn grant_pre_vote(node: &mut Node, from: u64) -> Vec<Effect> {
     let (term, granted) = (node.raft.term().next(), true);
     let response = PreVoteResponse { term, granted };
-    node.open(from, OpenMessage::PreVoteResponse(response))
+    node.receive_open(from, OpenMessage::PreVoteResponse(response))
 }
 
-/// Changes the configuration, writes it, and lets `voters` acknowledge it.
-fn change(node: &mut Node, change: Change, voters: &[u64]) -> Vec<Effect> {
+/// Changes the configuration, persists the new entry, and delivers acknowledgements from `voters`.
+fn commit_change(node: &mut Node, change: Change, voters: &[u64]) -> Vec<Effect> {
     let effects = node.step(Input::ChangeMembership(change));
-    commit(node, voters);
+    commit_log(node, voters);
     effects
 }
 
 /// Writes the whole log, and lets `voters` acknowledge it.
-fn commit(node: &mut Node, voters: &[u64]) {
+fn commit_log(node: &mut Node, voters: &[u64]) {
     let last = node.raft.last().index;
     for voter in voters {
         node.acknowledge(*voter, last.0);
     }
-    node.persisted();
+    node.confirm_writes();
     assert!(node.raft.commit() >= last);
 }
 

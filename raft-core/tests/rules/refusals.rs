@@ -10,16 +10,16 @@ use raft_core::{
     SnapshotMeta, Term,
 };
 
-use crate::support::node::{Node, config, disk, entry, heartbeat, id, request_vote};
+use crate::support::node::{Node, config, disk, entry, heartbeat, log_id, request_vote};
 
-fn refused(config: Config) -> Option<ConfigError> {
+fn config_error(config: Config) -> Option<ConfigError> {
     Raft::new(config, Recovered::default()).err()
 }
 
 #[test]
 fn each_setting_has_a_minimum() {
-    type Case = (fn(&mut Config), &'static str, u64);
-    let least: [Case; 10] = [
+    type MinimumCase = (fn(&mut Config), &'static str, u64);
+    let least: [MinimumCase; 10] = [
         (|c| c.heartbeat_ticks = 0, "heartbeat_ticks", 1),
         (
             |c| c.election_timeout_ticks_min = 2,
@@ -42,7 +42,7 @@ fn each_setting_has_a_minimum() {
     for (set, name, least) in least {
         let mut config = config(3);
         set(&mut config);
-        let error = refused(config);
+        let error = config_error(config);
         let expected =
             |what: &str, value: u64, min: u64| what == name && (value, min) == (least - 1, least);
         assert!(
@@ -56,23 +56,23 @@ fn each_setting_has_a_minimum() {
 fn a_node_needs_an_id_valid_members_and_a_possible_lease() {
     let mut nobody = config(3);
     nobody.id = NodeId(0);
-    assert_eq!(refused(nobody), Some(ConfigError::NodeIdZero));
+    assert_eq!(config_error(nobody), Some(ConfigError::NodeIdZero));
     let mut twofold = config(3);
     twofold.initial.learners.insert(NodeId(3));
     let members = ConfigError::Members(ChangeError::NotAMember(NodeId(3)));
-    assert_eq!(refused(twofold), Some(members));
+    assert_eq!(config_error(twofold), Some(members));
     for (drift, none) in [(8, false), (9, true), (u32::MAX, true)] {
         let mut config = config(3);
         config.lease_drift_ticks = Some(drift);
-        let no_lease = matches!(refused(config), Some(ConfigError::NoLease { .. }));
+        let no_lease = matches!(config_error(config), Some(ConfigError::NoLease { .. }));
         assert_eq!(no_lease, none, "{drift}");
     }
 }
 
-/// A recovered log that contradicts itself in a different place each time. With such a log, the node would send false
+/// Each case makes a different field of the recovered log inconsistent. With such a log, the node would send incorrect
 /// messages.
 #[test]
-fn every_part_of_a_recovered_log_is_compared_with_the_others() {
+fn an_inconsistent_recovered_log_is_rejected() {
     let configuration = Configuration::of([1, 2, 3].map(NodeId));
     let snapshot = |last, configuration: &Configuration| {
         let configuration = Arc::new(configuration.clone());
@@ -81,42 +81,42 @@ fn every_part_of_a_recovered_log_is_compared_with_the_others() {
             configuration,
         })
     };
-    // Entries 3 to 6 and a snapshot that ends at 4. The last three entries are in memory.
+    // The valid log has entries 3 to 6 and a snapshot that ends at index 4. The last three entries are in memory.
     let mut good = disk(3, None, &[1, 1, 1, 2, 2, 3]).recover(3);
-    good.log_start = id(1, 2);
-    good.terms = vec![id(1, 3), id(2, 4), id(3, 6)];
-    good.snapshot = snapshot(id(2, 4), &configuration);
+    good.log_start = log_id(1, 2);
+    good.terms = vec![log_id(1, 3), log_id(2, 4), log_id(3, 6)];
+    good.snapshot = snapshot(log_id(2, 4), &configuration);
     good.configurations = vec![(LogIndex(5), configuration.clone())];
     good.applied = LogIndex(6);
     let start = |recovered: &Recovered| Raft::new(config(3), recovered.clone());
     assert!(start(&good).is_ok());
     let mut twofold = configuration.clone();
     twofold.learners.insert(NodeId(3));
-    type Case = (&'static str, Box<dyn Fn(&mut Recovered)>);
-    let broken: Vec<Case> = vec![
+    type CorruptionCase = (&'static str, Box<dyn Fn(&mut Recovered)>);
+    let broken: Vec<CorruptionCase> = vec![
         (
             "a term without an index",
-            Box::new(|r| r.log_start = id(1, 0)),
+            Box::new(|r| r.log_start = log_id(1, 0)),
         ),
         ("a start behind the snapshot", {
             Box::new(|r| {
-                r.log_start = id(2, 5);
-                r.terms = vec![id(3, 6)];
+                r.log_start = log_id(2, 5);
+                r.terms = vec![log_id(3, 6)];
                 r.tail.drain(..2);
             })
         }),
         ("a snapshot behind the last entry", {
-            Box::new(|r| r.snapshot.as_mut().unwrap().last = id(3, 7))
+            Box::new(|r| r.snapshot.as_mut().unwrap().last = log_id(3, 7))
         }),
         ("a snapshot of another log", {
-            Box::new(|r| r.snapshot.as_mut().unwrap().last = id(1, 4))
+            Box::new(|r| r.snapshot.as_mut().unwrap().last = log_id(1, 4))
         }),
         ("more applied than there is", Box::new(|r| r.applied.0 = 7)),
         ("more in memory than there is", {
             Box::new(|r| r.tail = (0..8).map(|at| entry(1, at)).collect())
         }),
         ("a run of terms before the start", {
-            Box::new(|r| r.terms[0] = id(1, 2))
+            Box::new(|r| r.terms[0] = log_id(1, 2))
         }),
         ("a run that is older than the start", {
             Box::new(|r| r.log_start.term = Term(2))
@@ -126,19 +126,19 @@ fn every_part_of_a_recovered_log_is_compared_with_the_others() {
         }),
         (
             "two runs of one term",
-            Box::new(|r| r.terms.insert(2, id(2, 5))),
+            Box::new(|r| r.terms.insert(2, log_id(2, 5))),
         ),
-        // Otherwise, the entries in memory would also show these problems.
+        // These cases clear the in-memory entries, which would otherwise reveal the same problem through another check.
         ("a last run of another term", {
-            Box::new(|r| (r.terms, r.tail) = (vec![id(1, 3), id(2, 4)], vec![]))
+            Box::new(|r| (r.terms, r.tail) = (vec![log_id(1, 3), log_id(2, 4)], vec![]))
         }),
         ("a last run behind the last entry", {
             Box::new(|r| (r.terms[2].index, r.tail) = (LogIndex(7), vec![]))
         }),
         ("entries, and no run of them", {
             Box::new(|r| {
-                (r.log_start, r.terms, r.tail) = (id(3, 5), vec![], vec![]);
-                r.snapshot.as_mut().unwrap().last = id(3, 5);
+                (r.log_start, r.terms, r.tail) = (log_id(3, 5), vec![], vec![]);
+                r.snapshot.as_mut().unwrap().last = log_id(3, 5);
             })
         }),
         ("an entry at another index", {
@@ -158,7 +158,7 @@ fn every_part_of_a_recovered_log_is_compared_with_the_others() {
             Box::new(move |r| r.configurations[0].1 = twofold.clone())
         }),
         ("a snapshot's configuration that cannot be", {
-            Box::new(move |r| r.snapshot = snapshot(id(2, 4), &twofold))
+            Box::new(move |r| r.snapshot = snapshot(log_id(2, 4), &twofold))
         }),
     ];
     for (what, breaking) in broken {
@@ -173,7 +173,7 @@ fn every_part_of_a_recovered_log_is_compared_with_the_others() {
 fn a_recovered_log_can_have_any_valid_length() {
     for (last, starts) in [(LogIndex::LIMIT.0, true), (LogIndex::LIMIT.0 + 1, false)] {
         let mut recovered = disk(1, None, &[]).recover(0);
-        let last = id(1, last);
+        let last = log_id(1, last);
         (recovered.log_start, recovered.last) = (last, last);
         let configuration = Arc::new(Configuration::of([NodeId(1)]));
         recovered.snapshot = Some(SnapshotMeta {
@@ -184,7 +184,12 @@ fn a_recovered_log_can_have_any_valid_length() {
     }
 }
 
-fn judged(node: &Node, from: u64, to: u64, message: impl Into<Message>) -> Option<InvalidMessage> {
+fn validation_error(
+    node: &Node,
+    from: u64,
+    to: u64,
+    message: impl Into<Message>,
+) -> Option<InvalidMessage> {
     let (from, to, message) = (NodeId(from), NodeId(to), message.into());
     node.raft.validate(&Envelope { from, to, message }).err()
 }
@@ -194,7 +199,7 @@ fn messages_with_a_wrong_sender_or_receiver_are_invalid() {
     let node = Node::new(1, None, &[]);
     for (from, to, misdirected) in [(2, 1, false), (2, 3, true), (1, 1, true), (0, 1, true)] {
         let reason = misdirected.then_some(InvalidMessage::Misdirected);
-        assert_eq!(judged(&node, from, to, heartbeat(1, 0)), reason);
+        assert_eq!(validation_error(&node, from, to, heartbeat(1, 0)), reason);
     }
 }
 
@@ -221,20 +226,26 @@ fn a_follower_ignores_impossible_log_positions() {
         OpenMessage::CommitAdvanced(CommitAdvanced { term, commit })
     };
     for (message, reason) in [
-        (append(id(1, 1), &[entry(1, 2), entry(1, 3)]), None),
+        (append(log_id(1, 1), &[entry(1, 2), entry(1, 3)]), None),
         (
-            append(id(1, 1), &[entry(1, 2), entry(1, 4)]),
-            Some(InvalidMessage::Run),
-        ),
-        (append(id(1, 1), &[entry(1, 3)]), Some(InvalidMessage::Run)),
-        (append(id(1, 1), &[entry(1, 1)]), Some(InvalidMessage::Run)),
-        (append(id(1, limit - 1), &[entry(1, limit)]), None),
-        (
-            append(id(1, limit), &[entry(1, limit + 1)]),
+            append(log_id(1, 1), &[entry(1, 2), entry(1, 4)]),
             Some(InvalidMessage::Run),
         ),
         (
-            append(id(1, limit + 1), &[]),
+            append(log_id(1, 1), &[entry(1, 3)]),
+            Some(InvalidMessage::Run),
+        ),
+        (
+            append(log_id(1, 1), &[entry(1, 1)]),
+            Some(InvalidMessage::Run),
+        ),
+        (append(log_id(1, limit - 1), &[entry(1, limit)]), None),
+        (
+            append(log_id(1, limit), &[entry(1, limit + 1)]),
+            Some(InvalidMessage::Run),
+        ),
+        (
+            append(log_id(1, limit + 1), &[]),
             Some(InvalidMessage::Position),
         ),
         (read(limit), None),
@@ -242,9 +253,13 @@ fn a_follower_ignores_impossible_log_positions() {
         (commit(1), None),
         (commit(2), Some(InvalidMessage::Commit)),
     ] {
-        assert_eq!(judged(&node, 2, 1, message.clone()), reason, "{message:?}");
+        assert_eq!(
+            validation_error(&node, 2, 1, message.clone()),
+            reason,
+            "{message:?}"
+        );
     }
-    let vote = |index| judged(&node, 2, 1, request_vote(2, id(1, index)));
+    let vote = |index| validation_error(&node, 2, 1, request_vote(2, log_id(1, index)));
     assert_eq!(
         (vote(limit), vote(limit + 1)),
         (None, Some(InvalidMessage::Position))
@@ -261,39 +276,39 @@ fn only_a_leader_can_validate_acknowledgements() {
         DurableMessage::AppendResponse(AppendResponse { term, outcome })
     };
     let follower = Node::new(2, None, &[1]);
-    assert_eq!(judged(&follower, 3, 1, accepted(2, 9)), None);
+    assert_eq!(validation_error(&follower, 3, 1, accepted(2, 9)), None);
     let leader = Node::leader(config(3), 1, &[1]);
-    assert_eq!(judged(&leader, 3, 1, accepted(1, 9)), None);
+    assert_eq!(validation_error(&leader, 3, 1, accepted(1, 9)), None);
     let reason = Some(InvalidMessage::Acknowledged);
-    assert_eq!(judged(&leader, 3, 1, accepted(2, 9)), reason);
+    assert_eq!(validation_error(&leader, 3, 1, accepted(2, 9)), reason);
 }
 
-/// A node that has entered no term rejects pre-votes with term 0. No other message has this term, and none has a term
-/// after the highest one.
+/// A node that is still in term 0 rejects pre-votes with a response of term 0. No other message may have term 0, and no
+/// message may have a term above `Term::MAX`.
 #[test]
-fn terms_have_a_first_and_a_last_one() {
+fn out_of_range_terms_are_invalid() {
     let answer = |term, granted| {
         let term = Term(term);
         OpenMessage::PreVoteResponse(PreVoteResponse { term, granted })
     };
     let first = Node::new(0, None, &[]);
-    assert_eq!(judged(&first, 2, 1, answer(0, false)), None);
+    assert_eq!(validation_error(&first, 2, 1, answer(0, false)), None);
     assert_eq!(
-        judged(&first, 2, 1, answer(0, true)),
+        validation_error(&first, 2, 1, answer(0, true)),
         Some(InvalidMessage::TermZero)
     );
     let last = Node::new(Term::MAX.0 - 1, None, &[]);
-    let judge = |term| judged(&last, 2, 1, heartbeat(term, 0));
+    let judge = |term| validation_error(&last, 2, 1, heartbeat(term, 0));
     assert_eq!(judge(Term::MAX.0), None);
     assert_eq!(judge(Term::MAX.0 + 1), Some(InvalidMessage::TermBeyond));
 }
 
 #[test]
-fn a_snapshot_comes_from_another_node() {
+fn a_snapshot_from_an_invalid_sender_is_ignored() {
     for from in [0, 1] {
         let mut node = Node::new(1, None, &[]);
         let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
-        let last = id(1, 5);
+        let last = log_id(1, 5);
         let snapshot = SnapshotMeta {
             last,
             configuration,
@@ -312,15 +327,15 @@ fn a_snapshot_comes_from_another_node() {
 fn a_node_whose_disk_hangs_ignores_messages_that_need_a_write() {
     let full = || {
         let mut node = Node::new(2, None, &[1]);
-        (0..1_000).for_each(|_| drop(node.append(2, 2, id(1, 1), &[], 1)));
+        (0..1_000).for_each(|_| drop(node.receive_append(2, 2, log_id(1, 1), &[], 1)));
         node
     };
-    assert_eq!(full().durable(3, request_vote(2, id(1, 1))), []);
+    assert_eq!(full().receive_durable(3, request_vote(2, log_id(1, 1))), []);
     let mut node = full();
-    assert_eq!(node.open(3, heartbeat(9, 0)), []);
+    assert_eq!(node.receive_open(3, heartbeat(9, 0)), []);
     assert_eq!(node.raft.term(), Term(2));
     let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
-    let last = id(2, 5);
+    let last = log_id(2, 5);
     let snapshot = SnapshotMeta {
         last,
         configuration,
@@ -328,9 +343,9 @@ fn a_node_whose_disk_hangs_ignores_messages_that_need_a_write() {
     let (from, term) = (NodeId(2), Term(2));
     let message = InstallSnapshot { term, snapshot };
     assert_eq!(node.step(Input::SnapshotReceived { from, message }), []);
-    // However, a leader learns that it was deposed.
+    // A leader with a stuck disk still learns that it was deposed.
     let mut leader = Node::leader(config(1), 1, &[]);
     (0..1_000).for_each(|_| drop(leader.step(Input::Propose(vec!["a".into()]))));
-    leader.open(3, heartbeat(9, 0));
+    leader.receive_open(3, heartbeat(9, 0));
     assert_eq!(leader.raft.term(), Term(9));
 }

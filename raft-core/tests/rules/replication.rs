@@ -6,8 +6,10 @@ use raft_core::{
     Raft, ReadId, Rejection, Term, WriteId,
 };
 
-use crate::support::node::{Node, config, disk, entry, heartbeat, id};
-use crate::{alive, answer_heartbeat, commit, index, lead, sent_to, ticks};
+use crate::support::node::{Node, config, disk, entry, heartbeat, log_id};
+use crate::{
+    advance_ticks, answer_heartbeat, answer_round, commit_log, index, sent_to, tick_leader,
+};
 
 fn heartbeat_commit(effects: &[Effect], to: u64) -> Option<u64> {
     sent_to(effects, to)
@@ -19,7 +21,7 @@ fn heartbeat_commit(effects: &[Effect], to: u64) -> Option<u64> {
 }
 
 /// Returns the position and the length of each AppendEntries to `to`.
-fn appends(effects: &[Effect], to: u64) -> Vec<(LogId, usize)> {
+fn appends_sent_to(effects: &[Effect], to: u64) -> Vec<(LogId, usize)> {
     let messages = sent_to(effects, to).into_iter();
     let appends = messages.filter_map(|message| match message {
         OpenMessage::AppendEntries(m) => Some((m.prev, m.entries.len())),
@@ -37,14 +39,14 @@ fn propose(node: &mut Node) -> Vec<Effect> {
 #[test]
 fn a_heartbeat_contains_the_lower_of_commit_and_match_index() {
     let mut node = Node::leader(config(5), 1, &[1]);
-    node.persisted();
+    node.confirm_writes();
     node.acknowledge(2, 2);
     let told = |effects: &[Effect]| [2, 3, 4].map(|to| heartbeat_commit(effects, to));
-    let effects = ticks(&mut node, 2);
+    let effects = advance_ticks(&mut node, 2);
     assert_eq!(told(&effects), [Some(0); 3], "two of five have entry 2");
     node.acknowledge(3, 2);
-    assert_eq!(node.commit(), 2);
-    let effects = ticks(&mut node, 2);
+    assert_eq!(node.commit_index(), 2);
+    let effects = advance_ticks(&mut node, 2);
     assert_eq!(told(&effects), [Some(2), Some(2), Some(0)]);
 }
 
@@ -54,42 +56,42 @@ fn a_probe_is_repeated_with_its_entries_only_if_they_are_short() {
         let mut config = config(3);
         config.append_bytes_idle_max = 32_000;
         let mut node = Node::leader(config, 1, &[1]);
-        commit(&mut node, &[2, 3]);
+        commit_log(&mut node, &[2, 3]);
         node.step(Input::PeerUnreachable(NodeId(2)));
         node.step(Input::Propose(vec![vec![0; len].into()]));
-        node.persisted();
-        let heartbeats = ticks(&mut node, 2);
+        node.confirm_writes();
+        let heartbeats = advance_ticks(&mut node, 2);
         let effects = answer_heartbeat(&mut node, 2, &heartbeats);
-        assert_eq!(appends(&effects, 2), [(id(2, 2), repeated)]);
+        assert_eq!(appends_sent_to(&effects, 2), [(log_id(2, 2), repeated)]);
     }
 }
 
 #[test]
 fn a_late_message_does_not_lower_the_commit_index() {
     let mut node = Node::new(1, None, &[]);
-    node.append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);
+    node.receive_append(2, 1, LogId::ZERO, &[entry(1, 1), entry(1, 2)], 2);
     let (term, commit) = (Term(1), LogIndex(1));
     let late = OpenMessage::CommitAdvanced(CommitAdvanced { term, commit });
     for message in [late, heartbeat(1, 1)] {
-        node.open(2, message);
-        assert_eq!(node.commit(), 2);
+        node.receive_open(2, message);
+        assert_eq!(node.commit_index(), 2);
     }
 }
 
-/// Each read can start a round of heartbeats. If a follower answers all of them and acknowledges no entries, it has
-/// still missed something.
+/// Each read can start a round of heartbeats. If a follower answers every heartbeat but acknowledges no entries, the
+/// leader must still detect that entries were lost.
 #[test]
 fn lost_entries_are_detected_during_constant_reads() {
     let mut node = Node::leader(config(3), 1, &[1]);
-    commit(&mut node, &[2, 3]);
+    commit_log(&mut node, &[2, 3]);
     propose(&mut node);
-    node.persisted();
+    node.confirm_writes();
     let mut asked = false;
     for read in 0..10 {
         node.step(Input::Tick);
         let effects = node.step(Input::ReadIndex(ReadId(read)));
         let answer = answer_heartbeat(&mut node, 2, &effects);
-        asked |= appends(&answer, 2).contains(&(id(2, 3), 0));
+        asked |= appends_sent_to(&answer, 2).contains(&(log_id(2, 3), 0));
     }
     assert!(asked);
 }
@@ -98,8 +100,8 @@ fn lost_entries_are_detected_during_constant_reads() {
 #[test]
 fn a_late_response_to_a_heartbeat_does_not_replace_a_newer_one() {
     let mut node = Node::leader(config(5), 1, &[1]);
-    commit(&mut node, &[2, 3]);
-    let old = ticks(&mut node, 2);
+    commit_log(&mut node, &[2, 3]);
+    let old = advance_ticks(&mut node, 2);
     let new = node.step(Input::ReadIndex(ReadId(7)));
     answer_heartbeat(&mut node, 2, &new);
     answer_heartbeat(&mut node, 2, &old);
@@ -110,20 +112,22 @@ fn a_late_response_to_a_heartbeat_does_not_replace_a_newer_one() {
 
 /// The size of an entry is [`raft_core::ENTRY_OVERHEAD_BYTES`] and its data, here 34 bytes.
 #[test]
-fn unanswered_bytes_are_limited() {
+fn inflight_bytes_are_limited() {
     let mut config = config(3);
     config.inflight_bytes_max = 3 * 34;
     config.append_entries_max = 1;
     let mut node = Node::leader(config, 1, &[1]);
-    commit(&mut node, &[2, 3]);
-    // The third message reaches the limit.
-    let sent: usize = (0..5).map(|_| appends(&propose(&mut node), 2).len()).sum();
+    commit_log(&mut node, &[2, 3]);
+    // The third AppendEntries reaches `inflight_bytes_max`.
+    let sent: usize = (0..5)
+        .map(|_| appends_sent_to(&propose(&mut node), 2).len())
+        .sum();
     assert_eq!(sent, 3);
     node.acknowledge(2, 3);
     assert_eq!(node.raft.status().peers[0].inflight, 3, "4 to 6");
     for _ in 0..5 {
-        commit(&mut node, &[2, 3]);
-        assert_eq!(appends(&propose(&mut node), 2).len(), 1);
+        commit_log(&mut node, &[2, 3]);
+        assert_eq!(appends_sent_to(&propose(&mut node), 2).len(), 1);
         node.step(Input::PeerUnreachable(NodeId(2)));
     }
 }
@@ -133,7 +137,7 @@ fn the_limit_for_uncommitted_bytes_is_released_by_commits() {
     let mut config = config(3);
     config.uncommitted_bytes_max = 3 * 34;
     let mut node = Node::leader(config, 1, &[1]);
-    commit(&mut node, &[2, 3]);
+    commit_log(&mut node, &[2, 3]);
     let taken = |node: &mut Node| {
         let busy = [Effect::Rejected(Rejection::Busy)];
         (0..9).take_while(|_| propose(node) != busy).count()
@@ -141,17 +145,17 @@ fn the_limit_for_uncommitted_bytes_is_released_by_commits() {
     assert_eq!(taken(&mut node), 3);
     node.acknowledge(2, 3);
     node.acknowledge(3, 3);
-    assert_eq!((node.commit(), taken(&mut node)), (3, 1));
+    assert_eq!((node.commit_index(), taken(&mut node)), (3, 1));
 }
 
-/// Only the first entry of a log can be a birth entry.
+/// Only the first entry of a log can be a birth entry (the entry that identifies the cluster).
 #[test]
-fn only_an_empty_log_starts_with_a_birth_entry() {
+fn the_cluster_identity_entry_is_only_appended_to_an_empty_log() {
     for (log, kind) in [(&[][..], EntryKind::Birth), (&[1], EntryKind::Noop)] {
         let mut config = config(3);
         config.birth = Some(Bytes::from_static(b"born"));
         let mut node = Node::leader(config, 1, log);
-        let effects = lead(&mut node, 2, &[2]);
+        let effects = tick_leader(&mut node, 2, &[2]);
         let first = sent_to(&effects, 2).into_iter().find_map(|m| match m {
             OpenMessage::AppendEntries(m) => m.entries.first().cloned(),
             _ => None,
@@ -170,7 +174,8 @@ fn an_empty_proposal_needs_no_write() {
     assert_eq!(node.step(Input::Propose(vec![])), [answer]);
 }
 
-/// Entries that were committed before a restart are returned as far as they are in memory. The caller reads the others.
+/// Entries that were committed before a restart are returned only if they are in memory. The caller reads the others
+/// from disk.
 #[test]
 fn only_entries_in_memory_are_returned() {
     for (tail, committed, from) in [(2, 4, Some(3)), (1, 2, None), (9, 4, Some(1))] {
@@ -178,7 +183,7 @@ fn only_entries_in_memory_are_returned() {
         let raft = Raft::new(config(3), recovered).unwrap();
         let last_write = WriteId(0);
         let mut node = Node { raft, last_write };
-        let effects = node.open(2, heartbeat(1, committed));
+        let effects = node.receive_open(2, heartbeat(1, committed));
         let handed = effects.iter().find_map(|effect| match effect {
             Effect::Commit(commit) => Some(commit),
             _ => None,
@@ -189,7 +194,8 @@ fn only_entries_in_memory_are_returned() {
     }
 }
 
-/// State with storage of its own can contain more than the snapshot. These entries are not returned again.
+/// A state machine with its own storage can have applied entries beyond the snapshot. These entries are not returned
+/// again.
 #[test]
 fn applied_entries_are_not_returned_again() {
     let mut recovered = disk(1, None, &[1, 1, 1]).recover(usize::MAX);
@@ -197,8 +203,8 @@ fn applied_entries_are_not_returned_again() {
     let raft = Raft::new(config(3), recovered).unwrap();
     let last_write = WriteId(0);
     let mut node = Node { raft, last_write };
-    assert_eq!((node.commit(), node.raft.handed_out()), (2, index(2)));
-    let effects = node.open(2, heartbeat(1, 3));
+    assert_eq!((node.commit_index(), node.raft.handed_out()), (2, index(2)));
+    let effects = node.receive_open(2, heartbeat(1, 3));
     let commits = effects.iter().find_map(|effect| match effect {
         Effect::Commit(commit) => Some(commit.entries.to_vec()),
         _ => None,
@@ -206,18 +212,18 @@ fn applied_entries_are_not_returned_again() {
     assert_eq!(commits, Some(vec![entry(1, 3)]));
 }
 
-/// A follower is active if it has sent a message since the last quorum check but one.
+/// A follower counts as active if it has sent a message since the second-to-last quorum check.
 #[test]
 fn a_silent_follower_is_active_until_the_second_quorum_check() {
     let mut node = Node::leader(config(3), 1, &[1]);
-    node.persisted();
+    node.confirm_writes();
     let active = |node: &Node| node.raft.status().peers[1].active;
     assert!(!active(&node));
-    alive(&mut node, 3, raft_core::Round(0));
+    answer_round(&mut node, 3, raft_core::Round(0));
     assert!(active(&node));
-    lead(&mut node, 10, &[2]);
+    tick_leader(&mut node, 10, &[2]);
     assert!(active(&node));
-    lead(&mut node, 10, &[2]);
+    tick_leader(&mut node, 10, &[2]);
     assert!(!active(&node));
 }
 
@@ -225,9 +231,9 @@ fn a_silent_follower_is_active_until_the_second_quorum_check() {
 #[test]
 fn acknowledged_entries_are_not_sent_again() {
     let mut node = Node::leader(config(3), 1, &[1]);
-    commit(&mut node, &[2, 3]);
+    commit_log(&mut node, &[2, 3]);
     (0..3).for_each(|_| drop(propose(&mut node)));
-    let effects = node.refuse(2, 4, LogId::ZERO);
-    assert_eq!(appends(&effects, 2), [(id(2, 2), 3)]);
+    let effects = node.receive_rejection(2, 4, LogId::ZERO);
+    assert_eq!(appends_sent_to(&effects, 2), [(log_id(2, 2), 3)]);
     assert_eq!(node.raft.status().peers[0].state, PeerState::Probe);
 }

@@ -12,7 +12,7 @@ use super::disk::Disk;
 use super::text;
 
 /// A read from disk for which a node waits.
-struct Read {
+struct PendingRead {
     request: RequestId,
     from: LogIndex,
     through: LogIndex,
@@ -24,39 +24,40 @@ struct Node {
     disk: Disk,
     /// `None` while the node is offline.
     raft: Option<Raft>,
-    reads: Vec<Read>,
+    reads: Vec<PendingRead>,
     /// How often the node was started.
-    starts: u64,
+    start_count: u64,
 }
 
 /// A snapshot that is being transferred.
-struct File {
+struct SnapshotTransfer {
     from: NodeId,
     to: NodeId,
     message: InstallSnapshot,
 }
 
-/// The messages to which a command applies: all, those of one sender, of one receiver, or of one link.
+/// Selects the messages to which a script command applies: all messages, or those with a given sender, receiver, or
+/// both.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Link {
+pub(crate) struct LinkFilter {
     pub(crate) from: Option<NodeId>,
     pub(crate) to: Option<NodeId>,
 }
 
-impl Link {
-    fn has(&self, envelope: &Envelope) -> bool {
+impl LinkFilter {
+    fn matches(&self, envelope: &Envelope) -> bool {
         self.from.is_none_or(|id| id == envelope.from) && self.to.is_none_or(|id| id == envelope.to)
     }
 }
 
-/// The nodes and the network. Everything that happens is recorded, line by line.
+/// A simulated cluster: the nodes and the network. Every event is recorded as a line of output.
 #[derive(Default)]
 pub(crate) struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
-    network: Vec<Envelope>,
-    files: Vec<File>,
-    cuts: BTreeSet<(NodeId, NodeId)>,
-    lines: Vec<String>,
+    in_transit: Vec<Envelope>,
+    snapshot_transfers: Vec<SnapshotTransfer>,
+    cut_links: BTreeSet<(NodeId, NodeId)>,
+    output_lines: Vec<String>,
 }
 
 impl Cluster {
@@ -64,9 +65,9 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Returns everything that has happened since the last call.
+    /// Returns the lines of output that were recorded since the last call.
     pub(crate) fn take_lines(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.lines)
+        std::mem::take(&mut self.output_lines)
     }
 
     fn node(&mut self, id: NodeId) -> &mut Node {
@@ -81,7 +82,7 @@ impl Cluster {
     }
 
     /// Returns the nodes that are running.
-    pub(crate) fn up(&self) -> Vec<NodeId> {
+    pub(crate) fn running_nodes(&self) -> Vec<NodeId> {
         let mut ids = self.ids();
         ids.retain(|id| self.is_up(*id));
         ids
@@ -91,7 +92,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If the node exists, or its settings are invalid.
-    pub(crate) fn add(&mut self, config: Config) -> Result<(), String> {
+    pub(crate) fn add_node(&mut self, config: Config) -> Result<(), String> {
         let id = config.id;
         if self.nodes.contains_key(&id) {
             return Err(format!("there is a node {id} already"));
@@ -101,16 +102,16 @@ impl Cluster {
             disk: Disk::default(),
             raft: None,
             reads: Vec::new(),
-            starts: 0,
+            start_count: 0,
         };
         self.nodes.insert(id, node);
         self.restart(id, usize::MAX)
     }
 
-    /// Starts a node again on a disk with an entry of each of these terms.
+    /// Restarts a node on a disk that has one entry for each term in `log`.
     ///
     /// # Errors
-    /// If such a disk is impossible.
+    /// If the content of the disk is invalid.
     pub(crate) fn set_disk(
         &mut self,
         id: NodeId,
@@ -134,14 +135,14 @@ impl Cluster {
     /// If its settings or its disk are invalid.
     pub(crate) fn restart(&mut self, id: NodeId, tail: usize) -> Result<(), String> {
         let node = self.node(id);
-        node.starts += 1;
-        node.config.start = node.starts;
+        node.start_count += 1;
+        node.config.start = node.start_count;
         let raft = Raft::new(node.config.clone(), node.disk.recover(tail));
         node.raft = Some(raft.map_err(|error| format!("node {id} does not start: {error}"))?);
         Ok(())
     }
 
-    /// Ends a node. The first `keep` of its pending writes are on its disk nevertheless.
+    /// Crashes a node. The first `keep` of its pending writes still reach its disk.
     pub(crate) fn crash(&mut self, id: NodeId, keep: usize) {
         let node = self.node(id);
         node.raft = None;
@@ -150,33 +151,35 @@ impl Cluster {
         let lost = lost.iter().map(|p| format!("{id} forgets #{}", p.write));
         let lost: Vec<_> = lost.collect();
         node.disk.crash(keep);
-        self.lines.extend(lost);
+        self.output_lines.extend(lost);
     }
 
     /// Passes `input` to a node, and carries out the effects.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let Some(raft) = &mut self.node(id).raft else {
-            return self.lines.push(format!("{id} is down"));
+            return self.output_lines.push(format!("{id} is down"));
         };
         let effects = raft.step(input);
         for effect in effects {
-            self.lines.extend(text::effect(id, &effect));
+            self.output_lines.extend(text::format_effect(id, &effect));
             match effect {
                 Effect::Persist(persist) => self.node(id).disk.write(persist),
                 Effect::Send { to, message } => self.transmit(id, to, message.into()),
                 Effect::SendSnapshot { to, .. } if !self.nodes.contains_key(&to) => {
-                    self.lines.push(format!("  lost: there is no node {to}"));
+                    self.output_lines
+                        .push(format!("  lost: there is no node {to}"));
                 }
                 Effect::SendSnapshot { to, message } => {
                     let from = id;
-                    self.files.push(File { from, to, message });
+                    self.snapshot_transfers
+                        .push(SnapshotTransfer { from, to, message });
                 }
                 Effect::Read {
                     request,
                     from,
                     through,
                     bytes_max,
-                } => self.node(id).reads.push(Read {
+                } => self.node(id).reads.push(PendingRead {
                     request,
                     from,
                     through,
@@ -189,40 +192,44 @@ impl Cluster {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, message: Message) {
         if !self.nodes.contains_key(&to) {
-            return self.lines.push(format!("  lost: there is no node {to}"));
+            return self
+                .output_lines
+                .push(format!("  lost: there is no node {to}"));
         }
-        if self.cuts.contains(&(from, to)) {
-            return self.lines.push(format!("  lost: {from}->{to} is cut"));
+        if self.cut_links.contains(&(from, to)) {
+            return self
+                .output_lines
+                .push(format!("  lost: {from}->{to} is cut"));
         }
-        self.network.push(Envelope { from, to, message });
+        self.in_transit.push(Envelope { from, to, message });
     }
 
-    /// Takes a snapshot of the entries that `id` has returned, up to `index`.
+    /// Takes a snapshot of the committed entries that node `id` has returned, up to `index`.
     pub(crate) fn take_snapshot(&mut self, id: NodeId, index: Option<LogIndex>) {
         let raft = self.node(id).raft.as_ref();
         let meta = raft.and_then(|raft| raft.snapshot_at(index.unwrap_or(raft.handed_out())));
         match meta {
             Some(meta) => self.step(id, Input::SnapshotTaken(meta)),
-            None => self.lines.push(format!("{id} has nothing to take")),
+            None => self.output_lines.push(format!("{id} has nothing to take")),
         }
     }
 
-    /// Ends the transfers of snapshots to `to`. They fail if this is requested, if the receiver is offline or if the
+    /// Ends the snapshot transfers to node `to`. They fail if `arrived` is false, if the receiver is offline, or if the
     /// link is cut.
     pub(crate) fn end_transfer(&mut self, to: NodeId, arrived: bool) {
-        let files = std::mem::take(&mut self.files);
+        let files = std::mem::take(&mut self.snapshot_transfers);
         let (ending, left) = files.into_iter().partition(|file| file.to == to);
-        self.files = left;
-        for File { from, to, message } in ending {
-            let arrived = arrived && self.is_up(to) && !self.cuts.contains(&(from, to));
+        self.snapshot_transfers = left;
+        for SnapshotTransfer { from, to, message } in ending {
+            let arrived = arrived && self.is_up(to) && !self.cut_links.contains(&(from, to));
             if arrived {
-                let words = text::install(&message);
-                self.lines
+                let words = text::format_install_snapshot(&message);
+                self.output_lines
                     .push(format!("* {from}->{to} the file of {words}"));
                 self.step(to, Input::SnapshotReceived { from, message });
             }
             let how = if arrived { "arrived" } else { "broke off" };
-            self.lines
+            self.output_lines
                 .push(format!("{from} hears that its file to {to} {how}"));
             self.step(from, Input::SnapshotSent { to, arrived });
         }
@@ -233,11 +240,11 @@ impl Cluster {
         let Some((through, released)) = self.node(id).disk.sync(count) else {
             return;
         };
-        self.lines
+        self.output_lines
             .push(format!("{id} has synced through #{through}"));
         for (to, message) in released {
-            let words = text::durable(&message);
-            self.lines.push(format!("{id}->{to} {words}"));
+            let words = text::format_durable_message(&message);
+            self.output_lines.push(format!("{id}->{to} {words}"));
             self.transmit(id, to, message.into());
         }
         self.step(id, Input::Persisted { through });
@@ -249,78 +256,80 @@ impl Cluster {
             let disk = &self.node(id).disk;
             let result = disk.read(read.from, read.through, read.bytes_max);
             let request = read.request;
-            self.lines.push(format!("{id} has read #{request}"));
+            self.output_lines.push(format!("{id} has read #{request}"));
             self.step(id, Input::EntriesRead { request, result });
         }
     }
 
     /// Delivers the first `count` messages that are in transit on `link` now, but no messages that result from them.
     /// With `newest_first`, delivers the last ones, starting from the end.
-    pub(crate) fn deliver(&mut self, link: Link, count: usize, newest_first: bool) {
+    pub(crate) fn deliver(&mut self, link: LinkFilter, count: usize, newest_first: bool) {
         if newest_first {
-            self.network.reverse();
+            self.in_transit.reverse();
         }
         let arriving = self.take_from_network(link, count);
         if newest_first {
-            self.network.reverse();
+            self.in_transit.reverse();
         }
         for envelope in arriving {
-            let words = text::message(&envelope.message);
+            let words = text::format_message(&envelope.message);
             let (from, to) = (envelope.from, envelope.to);
-            self.lines.push(format!("* {from}->{to} {words}"));
+            self.output_lines.push(format!("* {from}->{to} {words}"));
             self.step(to, Input::Received(envelope));
         }
     }
 
     /// Loses the first `count` messages that are in transit on `link`.
-    pub(crate) fn drop_messages(&mut self, link: Link, count: usize) {
+    pub(crate) fn drop_messages(&mut self, link: LinkFilter, count: usize) {
         for Envelope { from, to, message } in self.take_from_network(link, count) {
-            let words = text::message(&message);
-            self.lines.push(format!("  lost: {from}->{to} {words}"));
+            let words = text::format_message(&message);
+            self.output_lines
+                .push(format!("  lost: {from}->{to} {words}"));
         }
     }
 
     /// Appends a copy of the messages on `link` to the messages in transit.
-    pub(crate) fn duplicate(&mut self, link: Link) {
+    pub(crate) fn duplicate_messages(&mut self, link: LinkFilter) {
         let copies: Vec<_> = self
-            .network
+            .in_transit
             .iter()
-            .filter(|e| link.has(e))
+            .filter(|e| link.matches(e))
             .cloned()
             .collect();
         for Envelope { from, to, message } in &copies {
-            let words = text::message(message);
-            self.lines.push(format!("  twice: {from}->{to} {words}"));
+            let words = text::format_message(message);
+            self.output_lines
+                .push(format!("  twice: {from}->{to} {words}"));
         }
-        self.network.extend(copies);
+        self.in_transit.extend(copies);
     }
 
-    fn take_from_network(&mut self, link: Link, count: usize) -> Vec<Envelope> {
-        let network = std::mem::take(&mut self.network);
+    fn take_from_network(&mut self, link: LinkFilter, count: usize) -> Vec<Envelope> {
+        let network = std::mem::take(&mut self.in_transit);
         let mut on_link = 0;
         let (taken, left) = network.into_iter().partition(|e| {
-            on_link += usize::from(link.has(e));
-            link.has(e) && on_link <= count
+            on_link += usize::from(link.matches(e));
+            link.matches(e) && on_link <= count
         });
-        self.network = left;
+        self.in_transit = left;
         taken
     }
 
-    pub(crate) fn cut(&mut self, from: NodeId, to: NodeId) {
-        self.cuts.insert((from, to));
+    pub(crate) fn cut_link(&mut self, from: NodeId, to: NodeId) {
+        self.cut_links.insert((from, to));
     }
 
-    pub(crate) fn heal(&mut self) {
-        self.cuts.clear();
+    pub(crate) fn heal_links(&mut self) {
+        self.cut_links.clear();
     }
 
-    /// Delivers, syncs and reads until there is nothing left to do.
+    /// Delivers messages, syncs writes and answers reads until there is nothing left to do.
     ///
     /// # Errors
-    /// If this does not end.
-    pub(crate) fn settle(&mut self) -> Result<(), String> {
+    /// If the cluster never becomes idle.
+    pub(crate) fn run_until_idle(&mut self) -> Result<(), String> {
         for _ in 0..200 {
-            self.deliver(Link::default(), usize::MAX, false);
+            self.deliver(LinkFilter::default(), usize::MAX, false);
             for id in self.ids() {
                 if self.node(id).raft.is_some() {
                     self.persist(id, usize::MAX);
@@ -331,7 +340,10 @@ impl Cluster {
                 self.end_transfer(to, true);
             }
             let busy = |node: &Node| !node.disk.pending().is_empty() || !node.reads.is_empty();
-            if self.network.is_empty() && self.files.is_empty() && !self.nodes.values().any(busy) {
+            if self.in_transit.is_empty()
+                && self.snapshot_transfers.is_empty()
+                && !self.nodes.values().any(busy)
+            {
                 return Ok(());
             }
         }
@@ -340,37 +352,37 @@ impl Cluster {
 
     /// Shows the messages in transit.
     pub(crate) fn show_network(&mut self) {
-        for Envelope { from, to, message } in &self.network {
-            let words = text::message(message);
-            self.lines.push(format!("{from}->{to} {words}"));
+        for Envelope { from, to, message } in &self.in_transit {
+            let words = text::format_message(message);
+            self.output_lines.push(format!("{from}->{to} {words}"));
         }
     }
 
     pub(crate) fn show_status(&mut self, id: NodeId) {
         let lines = match &self.node(id).raft {
-            Some(raft) => text::status(&raft.status()),
+            Some(raft) => text::format_status(&raft.status()),
             None => vec![format!("{id}: down")],
         };
-        self.lines.extend(lines);
+        self.output_lines.extend(lines);
     }
 
     /// Shows the members that a node knows.
     pub(crate) fn show_members(&mut self, id: NodeId) {
         let lines = match &self.node(id).raft {
-            Some(raft) => text::members(raft),
+            Some(raft) => text::format_members(raft),
             None => vec![format!("{id}: down")],
         };
-        self.lines.extend(lines);
+        self.output_lines.extend(lines);
     }
 
     /// Shows the content of a node's disk, and its pending writes.
     pub(crate) fn show_log(&mut self, id: NodeId) {
         let disk = &self.node(id).disk;
-        let mut lines = vec![format!("{id} has {}", text::entries(&disk.log))];
+        let mut lines = vec![format!("{id} has {}", text::format_entries(&disk.log))];
         let snapshot = disk.snapshot.iter();
-        lines.extend(snapshot.map(|meta| format!("  snapshot {}", text::snapshot(meta))));
+        lines.extend(snapshot.map(|meta| format!("  snapshot {}", text::format_snapshot(meta))));
         let pending = disk.pending().iter();
-        lines.extend(pending.map(|p| format!("  pending: {}", text::write(p))));
-        self.lines.extend(lines);
+        lines.extend(pending.map(|p| format!("  pending: {}", text::format_write(p))));
+        self.output_lines.extend(lines);
     }
 }

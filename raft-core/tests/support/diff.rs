@@ -4,7 +4,8 @@
 /// context around each of them.
 pub(crate) fn diff(expected: &str, actual: &str) -> String {
     let (a, b): (Vec<_>, Vec<_>) = (expected.lines().collect(), actual.lines().collect());
-    // The length of the longest common subsequence after each pair of positions.
+    // This table holds, for each pair of positions, the length of the longest common subsequence of the remaining
+    // lines.
     let mut common = vec![vec![0_u32; b.len() + 1]; a.len() + 1];
     for i in (0..a.len()).rev() {
         for j in (0..b.len()).rev() {

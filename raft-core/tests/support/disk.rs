@@ -1,4 +1,4 @@
-//! A simulated disk: writes are pending until they are synced. A crash loses the pending ones, or keeps the first of
+//! A simulated disk: writes are pending until they are synced. A crash loses the pending writes, or keeps a prefix of
 //! them.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use raft_core::{
 };
 
 /// The result of a sync: the last write, and the messages that waited for it.
-pub(crate) type Synced = (WriteId, Vec<(NodeId, DurableMessage)>);
+pub(crate) type SyncResult = (WriteId, Vec<(NodeId, DurableMessage)>);
 
 /// The disk of one node.
 #[derive(Clone, Debug, Default)]
@@ -21,26 +21,26 @@ pub(crate) struct Disk {
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// The last entry that was removed from the start of the log.
     pub(crate) log_start: LogId,
-    /// The durable entries after that.
+    /// The durable entries after `log_start`.
     pub(crate) log: Vec<Entry>,
-    pending: VecDeque<Persist>,
+    pending_writes: VecDeque<Persist>,
 }
 
 impl Disk {
     /// Starts a write.
     pub(crate) fn write(&mut self, persist: Persist) {
-        self.pending.push_back(persist);
+        self.pending_writes.push_back(persist);
     }
 
     /// Returns the writes that are not durable yet.
     pub(crate) fn pending(&self) -> &VecDeque<Persist> {
-        &self.pending
+        &self.pending_writes
     }
 
     /// Makes the first `count` pending writes durable, in one batch like a storage. Returns `None` if no write is
     /// pending.
-    pub(crate) fn sync(&mut self, count: usize) -> Option<Synced> {
-        let mut batch: Vec<Persist> = self.take(count);
+    pub(crate) fn sync(&mut self, count: usize) -> Option<SyncResult> {
+        let mut batch: Vec<Persist> = self.take_pending(count);
         for i in 0..batch.len() {
             if let Some(cut) = batch[i].removes_log_from() {
                 for earlier in &mut batch[..i] {
@@ -50,7 +50,7 @@ impl Disk {
         }
         let through = batch.last()?.write;
         for persist in &batch {
-            self.apply(persist);
+            self.apply_write(persist);
         }
         let released = batch.into_iter().flat_map(|p| p.then.release()).collect();
         Some((through, released))
@@ -59,13 +59,13 @@ impl Disk {
     /// Simulates a power failure. The first `keep` pending writes are on the disk, although this was never confirmed.
     /// The others are lost.
     pub(crate) fn crash(&mut self, keep: usize) {
-        for persist in self.take(keep) {
-            self.apply(&persist);
+        for persist in self.take_pending(keep) {
+            self.apply_write(&persist);
         }
-        self.pending.clear();
+        self.pending_writes.clear();
     }
 
-    /// Returns the state that a start finds, with the last `tail` entries in memory.
+    /// Returns the state that a node recovers at startup, with the last `tail` entries in memory.
     pub(crate) fn recover(&self, tail: usize) -> Recovered {
         let mut terms: Vec<LogId> = Vec::new();
         for entry in &self.log {
@@ -118,12 +118,12 @@ impl Disk {
         Ok(entries)
     }
 
-    fn take(&mut self, count: usize) -> Vec<Persist> {
-        let count = count.min(self.pending.len());
-        self.pending.drain(..count).collect()
+    fn take_pending(&mut self, count: usize) -> Vec<Persist> {
+        let count = count.min(self.pending_writes.len());
+        self.pending_writes.drain(..count).collect()
     }
 
-    fn apply(&mut self, persist: &Persist) {
+    fn apply_write(&mut self, persist: &Persist) {
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
         }

@@ -9,7 +9,7 @@ use raft_core::{
 
 use super::disk::Disk;
 
-pub(crate) fn id(term: u64, index: u64) -> LogId {
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn config(voters: u64) -> Config {
     config
 }
 
-/// Returns a disk with an entry of each of `terms`.
+/// Returns a disk whose log has one entry for each term in `terms`.
 pub(crate) fn disk(term: u64, vote: Option<u64>, terms: &[u64]) -> Disk {
     let mut disk = Disk::default();
     disk.hard_state = HardState {
@@ -48,35 +48,35 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn with(config: Config, disk: &Disk) -> Self {
+    pub(crate) fn with_config(config: Config, disk: &Disk) -> Self {
         Self {
             raft: Raft::new(config, disk.recover(usize::MAX)).unwrap(),
             last_write: WriteId(0),
         }
     }
 
-    /// Creates one of three nodes, in `term`, with an entry of each of `terms`.
+    /// Creates node 1 of a three-node cluster. It is in `term`, and its log has one entry for each term in `terms`.
     pub(crate) fn new(term: u64, vote: Option<u64>, terms: &[u64]) -> Self {
-        Self::with(config(3), &disk(term, vote, terms))
+        Self::with_config(config(3), &disk(term, vote, terms))
     }
 
-    /// Creates the leader of the next term. Its own writes are not durable yet.
+    /// Creates a node that has won the election for `term + 1`. Its writes as the leader are not durable yet.
     pub(crate) fn leader(config: Config, term: u64, terms: &[u64]) -> Self {
         let voters = config.initial.voters.len() as u64;
-        let mut node = Self::with(config, &disk(term, None, terms));
+        let mut node = Self::with_config(config, &disk(term, None, terms));
         let term = Term(term + 1);
         node.step(Input::Campaign);
         for peer in 2..=voters {
             let granted = true;
-            node.open(
+            node.receive_open(
                 peer,
                 OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
             );
         }
-        node.persisted();
+        node.confirm_writes();
         for peer in 2..=voters {
             let granted = true;
-            node.durable(
+            node.receive_durable(
                 peer,
                 DurableMessage::VoteResponse(VoteResponse { term, granted }),
             );
@@ -102,20 +102,20 @@ impl Node {
         self.step(Input::Received(Envelope { from, to, message }))
     }
 
-    pub(crate) fn open(&mut self, from: u64, message: OpenMessage) -> Vec<Effect> {
+    pub(crate) fn receive_open(&mut self, from: u64, message: OpenMessage) -> Vec<Effect> {
         self.receive(from, message)
     }
 
-    pub(crate) fn durable(&mut self, from: u64, message: DurableMessage) -> Vec<Effect> {
+    pub(crate) fn receive_durable(&mut self, from: u64, message: DurableMessage) -> Vec<Effect> {
         self.receive(from, message)
     }
 
-    pub(crate) fn persisted(&mut self) -> Vec<Effect> {
+    pub(crate) fn confirm_writes(&mut self) -> Vec<Effect> {
         let through = self.last_write;
         self.step(Input::Persisted { through })
     }
 
-    pub(crate) fn append(
+    pub(crate) fn receive_append(
         &mut self,
         from: u64,
         term: u64,
@@ -129,33 +129,37 @@ impl Node {
             entries: entries.into(),
             commit: LogIndex(commit),
         };
-        self.open(from, OpenMessage::AppendEntries(message))
+        self.receive_open(from, OpenMessage::AppendEntries(message))
     }
 
     pub(crate) fn acknowledge(&mut self, from: u64, matched: u64) -> Vec<Effect> {
         let outcome = AppendOutcome::Accepted {
             matched: LogIndex(matched),
         };
-        self.answer(from, outcome)
+        self.receive_append_response(from, outcome)
     }
 
-    pub(crate) fn refuse(&mut self, from: u64, prev: u64, hint: LogId) -> Vec<Effect> {
+    pub(crate) fn receive_rejection(&mut self, from: u64, prev: u64, hint: LogId) -> Vec<Effect> {
         let prev = LogIndex(prev);
-        self.answer(from, AppendOutcome::Rejected { prev, hint })
+        self.receive_append_response(from, AppendOutcome::Rejected { prev, hint })
     }
 
-    pub(crate) fn answer(&mut self, from: u64, outcome: AppendOutcome) -> Vec<Effect> {
+    pub(crate) fn receive_append_response(
+        &mut self,
+        from: u64,
+        outcome: AppendOutcome,
+    ) -> Vec<Effect> {
         let term = self.raft.term();
         let response = AppendResponse { term, outcome };
-        self.durable(from, DurableMessage::AppendResponse(response))
+        self.receive_durable(from, DurableMessage::AppendResponse(response))
     }
 
-    pub(crate) fn commit(&self) -> u64 {
+    pub(crate) fn commit_index(&self) -> u64 {
         self.raft.status().commit.0
     }
 }
 
-pub(crate) fn withheld(effects: &[Effect]) -> Vec<DurableMessage> {
+pub(crate) fn messages_awaiting_disk(effects: &[Effect]) -> Vec<DurableMessage> {
     let persists = effects.iter().filter_map(|effect| match effect {
         Effect::Persist(persist) => Some(persist.then.peek()),
         _ => None,
@@ -163,7 +167,7 @@ pub(crate) fn withheld(effects: &[Effect]) -> Vec<DurableMessage> {
     persists.flatten().map(|(_, m)| m.clone()).collect()
 }
 
-pub(crate) fn sent(effects: &[Effect]) -> Vec<OpenMessage> {
+pub(crate) fn sent_messages(effects: &[Effect]) -> Vec<OpenMessage> {
     let sends = effects.iter().filter_map(|effect| match effect {
         Effect::Send { message, .. } => Some(message.clone()),
         _ => None,
@@ -171,15 +175,15 @@ pub(crate) fn sent(effects: &[Effect]) -> Vec<OpenMessage> {
     sends.collect()
 }
 
-pub(crate) fn outcome(effects: &[Effect]) -> AppendOutcome {
-    match &withheld(effects)[..] {
+pub(crate) fn append_outcome(effects: &[Effect]) -> AppendOutcome {
+    match &messages_awaiting_disk(effects)[..] {
         [DurableMessage::AppendResponse(m)] => m.outcome.clone(),
         other => panic!("{other:?}"),
     }
 }
 
-pub(crate) fn vote(effects: &[Effect]) -> Option<bool> {
-    match &withheld(effects)[..] {
+pub(crate) fn vote_granted(effects: &[Effect]) -> Option<bool> {
+    match &messages_awaiting_disk(effects)[..] {
         [DurableMessage::VoteResponse(m)] => Some(m.granted),
         [] => None,
         other => panic!("{other:?}"),

@@ -7,8 +7,8 @@ use raft_core::{
     Status,
 };
 
-/// `2@1 "text"`: index, term, command.
-pub(crate) fn entry(entry: &Entry) -> String {
+/// Formats an entry as `2@1 "text"`: its index, term and command.
+pub(crate) fn format_entry(entry: &Entry) -> String {
     match entry.kind {
         EntryKind::Noop => format!("{} noop", entry.id),
         EntryKind::Birth => format!("{} birth", entry.id),
@@ -20,35 +20,35 @@ pub(crate) fn entry(entry: &Entry) -> String {
     }
 }
 
-/// Returns all entries, or `nothing`.
-pub(crate) fn entries(entries: &[Entry]) -> String {
+/// Formats all entries, or returns `nothing` if there are none.
+pub(crate) fn format_entries(entries: &[Entry]) -> String {
     if entries.is_empty() {
         return "nothing".into();
     }
-    let entries: Vec<_> = entries.iter().map(entry).collect();
+    let entries: Vec<_> = entries.iter().map(format_entry).collect();
     entries.join(", ")
 }
 
-/// Returns the complete content of a message.
-pub(crate) fn message(message: &Message) -> String {
+/// Formats a message with all of its fields.
+pub(crate) fn format_message(message: &Message) -> String {
     match message {
-        Message::Open(message) => open(message),
-        Message::Durable(message) => durable(message),
+        Message::Open(message) => format_open_message(message),
+        Message::Durable(message) => format_durable_message(message),
     }
 }
 
-fn verdict(granted: bool) -> &'static str {
+fn format_granted(granted: bool) -> &'static str {
     if granted { "granted" } else { "refused" }
 }
 
-/// Returns a message that can be sent at once.
-pub(crate) fn open(message: &OpenMessage) -> String {
+/// Formats a message that is sent without waiting for a disk write.
+pub(crate) fn format_open_message(message: &OpenMessage) -> String {
     match message {
         OpenMessage::AppendEntries(m) => format!(
             "AppendEntries term {}, after {}: {}; commit {}",
             m.term,
             m.prev,
-            entries(&m.entries),
+            format_entries(&m.entries),
             m.commit
         ),
         OpenMessage::Heartbeat(m) => format!(
@@ -62,17 +62,19 @@ pub(crate) fn open(message: &OpenMessage) -> String {
             format!("HeartbeatResponse term {}, round {}", m.term, m.round)
         }
         OpenMessage::TimeoutNow(m) => format!("TimeoutNow term {}", m.term),
-        OpenMessage::ReadIndex(m) => format!("ReadIndex term {}, {}", m.term, batch(&m.batch)),
+        OpenMessage::ReadIndex(m) => {
+            format!("ReadIndex term {}, {}", m.term, format_batch(&m.batch))
+        }
         OpenMessage::ReadIndexResponse(m) => match m.index {
             Some(index) => format!(
                 "ReadIndexResponse term {}, {}: index {index}",
                 m.term,
-                batch(&m.batch)
+                format_batch(&m.batch)
             ),
             None => format!(
                 "ReadIndexResponse term {}, {}: not now",
                 m.term,
-                batch(&m.batch)
+                format_batch(&m.batch)
             ),
         },
         OpenMessage::CommitAdvanced(m) => {
@@ -83,39 +85,51 @@ pub(crate) fn open(message: &OpenMessage) -> String {
             format!("PreVote term {}, last {}{transfer}", m.term, m.last)
         }
         OpenMessage::PreVoteResponse(m) => {
-            format!("PreVoteResponse term {}, {}", m.term, verdict(m.granted))
+            format!(
+                "PreVoteResponse term {}, {}",
+                m.term,
+                format_granted(m.granted)
+            )
         }
     }
 }
 
-fn batch(batch: &ReadBatch) -> String {
+fn format_batch(batch: &ReadBatch) -> String {
     format!("batch {} of start {}", batch.number, batch.start)
 }
 
-/// Returns what a snapshot covers.
-pub(crate) fn snapshot(snapshot: &SnapshotMeta) -> String {
+/// Formats the metadata of a snapshot.
+pub(crate) fn format_snapshot(snapshot: &SnapshotMeta) -> String {
     format!("through {} ({})", snapshot.last, snapshot.configuration)
 }
 
-/// Returns a message that accompanies a file.
-pub(crate) fn install(m: &InstallSnapshot) -> String {
-    format!("InstallSnapshot term {}, {}", m.term, snapshot(&m.snapshot))
+/// Formats the InstallSnapshot message that accompanies a snapshot file.
+pub(crate) fn format_install_snapshot(m: &InstallSnapshot) -> String {
+    format!(
+        "InstallSnapshot term {}, {}",
+        m.term,
+        format_snapshot(&m.snapshot)
+    )
 }
 
-fn reads(reads: &[ReadId]) -> String {
+fn format_reads(reads: &[ReadId]) -> String {
     let reads: Vec<_> = reads.iter().map(ReadId::to_string).collect();
     reads.join(" ")
 }
 
-/// Returns a message that waits for a disk.
-pub(crate) fn durable(message: &DurableMessage) -> String {
+/// Formats a message that is sent only after a disk write.
+pub(crate) fn format_durable_message(message: &DurableMessage) -> String {
     match message {
         DurableMessage::RequestVote(m) => {
             let transfer = if m.transfer { ", transfer" } else { "" };
             format!("RequestVote term {}, last {}{transfer}", m.term, m.last)
         }
         DurableMessage::VoteResponse(m) => {
-            format!("VoteResponse term {}, {}", m.term, verdict(m.granted))
+            format!(
+                "VoteResponse term {}, {}",
+                m.term,
+                format_granted(m.granted)
+            )
         }
         DurableMessage::AppendResponse(m) => match m.outcome {
             AppendOutcome::Accepted { matched } => {
@@ -131,8 +145,8 @@ pub(crate) fn durable(message: &DurableMessage) -> String {
     }
 }
 
-/// Returns what a write changes.
-pub(crate) fn write(persist: &Persist) -> String {
+/// Formats the changes that a disk write makes.
+pub(crate) fn format_write(persist: &Persist) -> String {
     let mut parts = Vec::new();
     if let Some(hard_state) = persist.hard_state {
         let vote = hard_state
@@ -153,7 +167,7 @@ pub(crate) fn write(persist: &Persist) -> String {
         parts.push(format!("cut from {from}"));
     }
     if !persist.append.is_empty() {
-        parts.push(format!("append {}", entries(&persist.append)));
+        parts.push(format!("append {}", format_entries(&persist.append)));
     }
     if parts.is_empty() {
         parts.push("nothing".into());
@@ -161,28 +175,35 @@ pub(crate) fn write(persist: &Persist) -> String {
     format!("writes #{}: {}", persist.write, parts.join("; "))
 }
 
-/// Returns an effect of `node`, in one or more lines.
-pub(crate) fn effect(node: NodeId, effect: &Effect) -> Vec<String> {
+/// Formats an effect of `node` as one or more lines.
+pub(crate) fn format_effect(node: NodeId, effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
             let withheld = persist.then.peek().iter();
-            let withheld = withheld
-                .map(|(to, message)| format!("  withholds {node}->{to} {}", durable(message)));
-            let first = format!("{node} {}", write(persist));
+            let withheld = withheld.map(|(to, message)| {
+                format!(
+                    "  withholds {node}->{to} {}",
+                    format_durable_message(message)
+                )
+            });
+            let first = format!("{node} {}", format_write(persist));
             return std::iter::once(first).chain(withheld).collect();
         }
-        Effect::Send { to, message } => format!("{node}->{to} {}", open(message)),
+        Effect::Send { to, message } => format!("{node}->{to} {}", format_open_message(message)),
         Effect::Commit(commit) => {
             format!(
                 "{node} commits through {}: {}",
                 commit.through,
-                entries(&commit.entries)
+                format_entries(&commit.entries)
             )
         }
         Effect::SendSnapshot { to, message } => {
-            format!("{node}->{to} sends a file: {}", install(message))
+            format!(
+                "{node}->{to} sends a file: {}",
+                format_install_snapshot(message)
+            )
         }
-        Effect::Restore(meta) => format!("{node} restores the snapshot {}", snapshot(meta)),
+        Effect::Restore(meta) => format!("{node} restores the snapshot {}", format_snapshot(meta)),
         Effect::ReadReady(ready) => {
             let lease = ready.lease_until_ticks;
             let lease = lease.map_or(String::new(), |until| {
@@ -190,12 +211,12 @@ pub(crate) fn effect(node: NodeId, effect: &Effect) -> Vec<String> {
             });
             format!(
                 "{node} may answer reads {} at {}{lease}",
-                reads(&ready.reads),
+                format_reads(&ready.reads),
                 ready.index
             )
         }
         Effect::ReadFailed { reads: ids, reason } => {
-            format!("{node} cannot answer reads {}: {reason}", reads(ids))
+            format!("{node} cannot answer reads {}: {reason}", format_reads(ids))
         }
         Effect::ConfigurationChanged(configuration) => format!("{node} goes by {configuration}"),
         Effect::TransferEnded { to } => format!("{node} ends the transfer to {to}"),
@@ -229,8 +250,8 @@ pub(crate) fn effect(node: NodeId, effect: &Effect) -> Vec<String> {
     }]
 }
 
-/// Returns the nodes with which a node exchanges messages, what it knows about them, and how much of this is committed.
-pub(crate) fn members(raft: &Raft) -> Vec<String> {
+/// Formats a node's view of the membership: its peers, what it knows about them, and how much of that is committed.
+pub(crate) fn format_members(raft: &Raft) -> Vec<String> {
     let list = |ids: &mut dyn Iterator<Item = NodeId>| {
         let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
         if ids.is_empty() {
@@ -265,8 +286,8 @@ pub(crate) fn members(raft: &Raft) -> Vec<String> {
     lines
 }
 
-/// Returns the status of a node, with a line for each of its followers.
-pub(crate) fn status(status: &Status) -> Vec<String> {
+/// Formats the status of a node, with a line for each of its followers.
+pub(crate) fn format_status(status: &Status) -> Vec<String> {
     let name = |id: Option<NodeId>| id.map_or("nobody".into(), |id: NodeId| id.to_string());
     let first = format!(
         "{}: {}, term {}, vote {}, leader {}, last {}, durable {}, commit {}, handed out {}",

@@ -22,7 +22,7 @@ pub enum AddressProblem {
     /// The address is a URL.
     #[error("is a URL: write {0}")]
     Url(
-        /// What to write instead.
+        /// The suggested address to use instead of the URL.
         String,
     ),
     /// The address contains a placeholder like `${POD}`.
@@ -59,7 +59,7 @@ impl AddressProblem {
             SocketAddr::V6(at) if at.ip().is_unicast_link_local() && at.scope_id() == 0 => {
                 Some(Self::LinkLocal)
             }
-            at => Self::check_host(at.ip()),
+            at => Self::check_ip(at.ip()),
         }
     }
 
@@ -80,7 +80,7 @@ impl AddressProblem {
     }
 
     /// Returns why other nodes cannot connect to a host with the address `ip`.
-    pub(crate) fn check_host(ip: IpAddr) -> Option<Self> {
+    pub(crate) fn check_ip(ip: IpAddr) -> Option<Self> {
         let ip = ip.to_canonical();
         let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
         match ip {

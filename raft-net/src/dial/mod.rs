@@ -18,11 +18,11 @@ use std::time::Duration;
 use raft_core::NodeId;
 use tokio::time::timeout;
 
-use crate::handshake::{HandshakeError, confirm, read_welcome, write_frame};
+use crate::handshake::{HandshakeError, read_welcome, send_confirm, write_frame};
 use crate::local::{Purpose, Registration, Side};
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::transport::in_process::{self, is_within_process};
-use crate::transport::socket::configure;
+use crate::transport::socket::configure_socket;
 use crate::transport::stream::Stream;
 use crate::{DialError, DisconnectReason, FrameDecoder, Limits, LocalNode, PeerHello, Refusal};
 use names::{PendingLookup, Resolver};
@@ -41,7 +41,7 @@ pub use names::LookupError;
 pub async fn look_up(address: &str, limit: Duration) -> Result<Vec<SocketAddr>, LookupError> {
     let mut lookup = start_lookup(address);
     let found = timeout(limit, lookup.result()).await;
-    match found.unwrap_or_else(|_| Err(LookupError::slow(address, limit))) {
+    match found.unwrap_or_else(|_| Err(LookupError::timed_out(address, limit))) {
         Err(_) if !lookup.last_addresses.is_empty() => Ok(lookup.last_addresses),
         found => found,
     }
@@ -73,11 +73,11 @@ pub(crate) async fn dial(address: &str, limits: &Limits) -> Result<Stream, DialE
             address: address.to_owned(),
             limit,
         })?;
-        Stream::Process(pipe.map_err(failed)?)
+        Stream::InProcess(pipe.map_err(failed)?)
     } else {
         Stream::Plain(connect(address, start_lookup(address), limit).await?)
     };
-    configure(&stream, limits).map_err(failed)?;
+    configure_socket(&stream, limits).map_err(failed)?;
     Ok(stream)
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn connect_peer(
     purpose: Purpose,
     local: &LocalNode,
     limits: &Limits,
-    closer: &Closer,
+    closer: &CloseHandle,
 ) -> Result<Connection, ConnectionError> {
     let dialled = closer.run(dial(address, limits)).await;
     let dialled = dialled.map_err(ConnectionError::Lost)?;
@@ -129,14 +129,14 @@ pub(crate) async fn connect_peer(
         let hello = local.handshake_info(peer).encode(purpose.hello(), limits);
         write_frame(&mut stream, hello).await?;
         let theirs = read_welcome(&mut stream, &mut decoder).await?;
-        confirm(&mut stream, theirs.extra.nonce, limits).await?;
+        send_confirm(&mut stream, theirs.extra.nonce, limits).await?;
         let certificate = stream.peer_certificate();
         match local.register(Side::Dialled(peer), purpose, &theirs, certificate, closer) {
             Ok(registration) => Ok(Connection {
                 stream,
                 decoder,
                 registration,
-                hello: theirs.hello(),
+                hello: theirs.to_peer_hello(),
             }),
             Err(refusal) => {
                 // If the refusal cannot be sent, the other node only sees a closed connection.

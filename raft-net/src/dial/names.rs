@@ -49,13 +49,13 @@ pub enum LookupError {
     Slow {
         /// The host name, without the port.
         host: String,
-        /// The timeout that was exceeded.
+        /// The lookup timeout that was exceeded.
         limit: Duration,
     },
 }
 
 impl LookupError {
-    pub(crate) fn slow(name: &str, limit: Duration) -> Self {
+    pub(crate) fn timed_out(name: &str, limit: Duration) -> Self {
         let host = host(name).to_owned();
         Self::Slow { host, limit }
     }
@@ -76,12 +76,12 @@ impl From<LookupError> for io::Error {
 pub(crate) type LookupResult = Result<Vec<SocketAddr>, LookupError>;
 
 /// Looks up the addresses of a name (`host:port`). It can block.
-type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type LookupFn = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// A resolver with a cache of the names that it has looked up. Clones share the cache.
 #[derive(Clone)]
 pub(crate) struct Resolver {
-    lookup: Arc<Lookup>,
+    lookup: Arc<LookupFn>,
     names: Arc<Mutex<BTreeMap<String, NameState>>>,
 }
 
@@ -90,9 +90,9 @@ struct NameState {
     /// The addresses from the last successful lookup.
     last_addresses: Vec<SocketAddr>,
     /// Receives the result of the running lookup. The channel holds `None` until the lookup finishes.
-    running: Option<watch::Receiver<Option<LookupResult>>>,
+    running_lookup: Option<watch::Receiver<Option<LookupResult>>>,
     /// A result for which no caller was waiting, and the time at which it arrived.
-    unused: Option<(Instant, LookupResult)>,
+    unused_result: Option<(Instant, LookupResult)>,
 }
 
 /// A lookup that is running or has ended.
@@ -128,13 +128,13 @@ impl Resolver {
 
     /// Returns the resolver of this process, which asks the operating system.
     pub(crate) fn system() -> Self {
-        static SYSTEM: LazyLock<Resolver> =
+        static SYSTEM_RESOLVER: LazyLock<Resolver> =
             LazyLock::new(|| Resolver::new(|name| Ok(name.to_socket_addrs()?.collect())));
         #[cfg(test)]
         if let Some(names) = TEST_RESOLVER.with_borrow(Clone::clone) {
             return names;
         }
-        SYSTEM.clone()
+        SYSTEM_RESOLVER.clone()
     }
 
     /// Starts the lookup of `name` (`host:port`), unless it is running already.
@@ -145,13 +145,13 @@ impl Resolver {
                 result: watch::channel(Some(found)).1,
             };
         }
-        let mut names = self.names();
+        let mut names = self.lock_names();
         if names.len() >= MAX_NAMES && !names.contains_key(name) {
-            names.retain(|_, name| name.running.is_some());
+            names.retain(|_, name| name.running_lookup.is_some());
         }
         let entry = names.entry(name.to_owned()).or_default();
         let last_addresses = entry.last_addresses.clone();
-        if let Some((at, found)) = entry.unused.take()
+        if let Some((at, found)) = entry.unused_result.take()
             && at.elapsed() < UNUSED_RESULT_TIMEOUT
         {
             let result = watch::channel(Some(found)).1;
@@ -161,7 +161,7 @@ impl Resolver {
             };
         }
         // If the lookup has panicked, its channel is closed.
-        if let Some(running) = &entry.running
+        if let Some(running) = &entry.running_lookup
             && running.has_changed().is_ok()
         {
             let result = running.clone();
@@ -171,7 +171,7 @@ impl Resolver {
             };
         }
         let (sender, result) = watch::channel(None);
-        entry.running = Some(result.clone());
+        entry.running_lookup = Some(result.clone());
         drop(names);
         let (this, owned) = (self.clone(), name.to_owned());
         let thread = thread::Builder::new().name("raft-lookup".to_owned());
@@ -180,8 +180,8 @@ impl Resolver {
             this.finish_lookup(&owned, found, &sender);
         });
         if let Err(error) = started {
-            if let Some(entry) = self.names().get_mut(name) {
-                entry.running = None;
+            if let Some(entry) = self.lock_names().get_mut(name) {
+                entry.running_lookup = None;
             }
             let why = format!("cannot start a thread for the lookup: {error}");
             let host = host(name).to_owned();
@@ -234,20 +234,20 @@ impl Resolver {
         found: LookupResult,
         sender: &watch::Sender<Option<LookupResult>>,
     ) {
-        let mut names = self.names();
+        let mut names = self.lock_names();
         if let Some(entry) = names.get_mut(name) {
-            entry.running = None;
+            entry.running_lookup = None;
             if let Ok(addresses) = &found {
                 entry.last_addresses.clone_from(addresses);
             }
             if sender.receiver_count() == 0 {
-                entry.unused = Some((Instant::now(), found.clone()));
+                entry.unused_result = Some((Instant::now(), found.clone()));
             }
         }
         sender.send_replace(Some(found));
     }
 
-    fn names(&self) -> MutexGuard<'_, BTreeMap<String, NameState>> {
+    fn lock_names(&self) -> MutexGuard<'_, BTreeMap<String, NameState>> {
         lock(&self.names)
     }
 }
@@ -277,7 +277,7 @@ mod tests {
 
     use super::*;
 
-    /// A resolver that waits for the result that the test sends.
+    /// Returns a resolver whose lookups block until the test sends their result.
     fn controlled_resolver() -> (
         Resolver,
         mpsc::Sender<io::Result<Vec<SocketAddr>>>,
@@ -299,7 +299,7 @@ mod tests {
 
     /// Waits until no lookup of `name` is running.
     async fn wait_until_idle(names: &Resolver, name: &str) {
-        while names.names()[name].running.is_some() {
+        while names.lock_names()[name].running_lookup.is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

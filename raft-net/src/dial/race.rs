@@ -50,7 +50,7 @@ pub(crate) fn record_handshake(address: SocketAddr, has_succeeded: bool) {
 
 /// The state of the attempts to connect to the addresses of one name.
 struct ConnectAttempts {
-    limit: Duration,
+    timeout: Duration,
     /// The addresses that were not tried yet.
     untried: VecDeque<SocketAddr>,
     /// The addresses that were tried, with the error if the attempt has failed.
@@ -66,7 +66,7 @@ pub(crate) async fn connect(
 ) -> Result<TcpStream, DialError> {
     let last_addresses = std::mem::take(&mut lookup.last_addresses);
     let mut race = ConnectAttempts {
-        limit,
+        timeout: limit,
         untried: VecDeque::new(),
         tried: Vec::new(),
     };
@@ -77,8 +77,8 @@ pub(crate) async fn connect(
     let mut is_slow = false;
     loop {
         if attempts.is_empty() && race.untried.is_empty() && (found.is_some() || is_slow) {
-            let found = found.unwrap_or_else(|| Err(LookupError::slow(target, limit)));
-            return Err(race.error(target, found.err()));
+            let found = found.unwrap_or_else(|| Err(LookupError::timed_out(target, limit)));
+            return Err(race.into_error(target, found.err()));
         }
         let may_start = !race.untried.is_empty();
         let falls_back = !may_start && race.tried.is_empty() && !last_addresses.is_empty();
@@ -102,7 +102,7 @@ pub(crate) async fn connect(
             () = sleep_until(next_at), if may_start => {
                 if let Some(address) = race.untried.pop_front() {
                     race.tried.push((address, None));
-                    attempts.push(attempt(address, limit));
+                    attempts.push(try_connect(address, limit));
                     next_at = Instant::now() + ATTEMPT_DELAY;
                 }
             }
@@ -115,7 +115,7 @@ pub(crate) async fn connect(
 }
 
 /// Tries to connect to an address.
-async fn attempt(address: SocketAddr, limit: Duration) -> (SocketAddr, io::Result<TcpStream>) {
+async fn try_connect(address: SocketAddr, limit: Duration) -> (SocketAddr, io::Result<TcpStream>) {
     let connect = async {
         let socket = TcpStream::connect(address).await?;
         // If nothing listens on a local port, a socket can connect to itself, which would keep the port occupied.
@@ -145,8 +145,8 @@ impl ConnectAttempts {
         }
     }
 
-    /// Returns why there is no connection.
-    fn error(self, target: &str, lookup: Option<LookupError>) -> DialError {
+    /// Builds the error that explains why all connection attempts failed.
+    fn into_error(self, target: &str, lookup: Option<LookupError>) -> DialError {
         let address = target.to_owned();
         let failures = self.tried.into_iter();
         let mut failures: Vec<_> = failures.filter_map(|(at, why)| Some((at, why?))).collect();
@@ -157,7 +157,7 @@ impl ConnectAttempts {
             (None, 0) => io::ErrorKind::NotFound.into(),
             (Some(error), 0) => error.into(),
             (None, _) if all(io::ErrorKind::TimedOut) => {
-                let limit = self.limit;
+                let limit = self.timeout;
                 return DialError::TimedOut { address, limit };
             }
             (None, 1) => failures.remove(0).1,

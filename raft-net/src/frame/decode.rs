@@ -88,7 +88,7 @@ impl FrameDecoder {
         if self.buffer.len() < frame_len {
             return Ok(None);
         }
-        header.verify(&self.buffer[..frame_len])?;
+        header.verify_checksum(&self.buffer[..frame_len])?;
         let body = if frame_len <= MAX_COPIED_LEN {
             let body = Bytes::copy_from_slice(&self.buffer[HEADER_LEN..frame_len]);
             self.buffer.advance(frame_len);

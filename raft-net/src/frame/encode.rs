@@ -9,14 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_core::{AppendEntries, Message, OpenMessage};
 
-use super::field::{Field, put_body};
+use super::field::{Field, encode_array};
 use super::header::{HEADER_LEN, Header};
 use super::{Frame, FrameKind, Outgoing};
 use crate::limits::{FRAME_OVERHEAD_LEN, ITEMS_MAX, Limits, MAX_SNAPSHOT_FRAME_LEN};
 use crate::{EncodeError, ForwardOutcome, INQUIRY_ANSWER_LEN_MAX, PeerSender};
 
 /// Frames of up to this many bytes are encoded into a reused buffer, and then copied to an exactly sized allocation.
-const MAX_SCRATCH_LEN: usize = 8 << 10;
+const MAX_SCRATCH_BUFFER_LEN: usize = 8 << 10;
 /// The maximum encoded size in bytes of an entry, a proposal or an answer, excluding its payload.
 const ITEM_OVERHEAD_LEN: usize = 40;
 
@@ -39,15 +39,15 @@ impl EncodedFrame {
         self.kind
     }
 
-    /// The rest of the frame after the first `written` bytes.
-    pub(crate) fn rest(&self, written: usize) -> Self {
+    /// Returns the part of the frame that remains after its first `written` bytes.
+    pub(crate) fn remainder(&self, written: usize) -> Self {
         Self {
             kind: self.kind,
             bytes: self.bytes.slice(written..),
         }
     }
 
-    /// The header and the body.
+    /// Returns the encoded frame: its header followed by its body.
     #[must_use]
     pub fn as_bytes(&self) -> &Bytes {
         &self.bytes
@@ -56,17 +56,17 @@ impl EncodedFrame {
 
 /// A summary of a frame's contents, used to estimate the frame's length.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FrameContent {
+pub(crate) struct FrameSummary {
     pub(crate) kind: FrameKind,
     /// The number of entries, proposals or answers, or 1 in other frames.
-    items: usize,
+    item_count: usize,
     /// The total length of the items' payloads, in bytes.
     payload_len: usize,
 }
 
-impl FrameContent {
-    fn of(frame: &Frame) -> Self {
-        let (items, payload_len) = match frame {
+impl FrameSummary {
+    fn from_frame(frame: &Frame) -> Self {
+        let (item_count, payload_len) = match frame {
             Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) => {
                 let entries = &message.entries;
                 (
@@ -91,30 +91,30 @@ impl FrameContent {
         };
         Self {
             kind: frame.kind(),
-            items,
+            item_count,
             payload_len,
         }
     }
 
     /// Returns a tight upper bound on the length of the frame, in bytes.
-    pub(crate) fn len_max(&self) -> usize {
-        HEADER_LEN + self.payload_len + (self.items + 1) * ITEM_OVERHEAD_LEN
+    pub(crate) fn max_encoded_len(&self) -> usize {
+        HEADER_LEN + self.payload_len + (self.item_count + 1) * ITEM_OVERHEAD_LEN
     }
 }
 
 /// Fails if the receiver would reject the frame. Receivers in the same process have the same limits.
-pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<FrameContent, EncodeError> {
-    let content = FrameContent::of(frame);
-    let items = content.items;
+pub(crate) fn check(frame: &Frame, frame_len_max: usize) -> Result<FrameSummary, EncodeError> {
+    let content = FrameSummary::from_frame(frame);
+    let items = content.item_count;
     if items > ITEMS_MAX {
         return Err(EncodeError::TooManyItems { items });
     }
-    check_len(content.payload_len + HEADER_LEN, frame_len_max)?;
+    check_frame_len(content.payload_len + HEADER_LEN, frame_len_max)?;
     frame.check_fields()?;
     Ok(content)
 }
 
-fn check_len(len: usize, max: usize) -> Result<(), EncodeError> {
+fn check_frame_len(len: usize, max: usize) -> Result<(), EncodeError> {
     if len > max {
         return Err(EncodeError::TooLong { len, max });
     }
@@ -125,31 +125,31 @@ fn check_len(len: usize, max: usize) -> Result<(), EncodeError> {
 #[derive(Debug)]
 pub struct FrameEncoder {
     frame_len_max: usize,
-    scratch: Vec<u8>,
+    scratch_buffer: Vec<u8>,
     last_append: Option<(AppendEntries, EncodedFrame)>,
 }
 
 impl FrameEncoder {
-    /// Creates an encoder that observes `limits`.
+    /// Creates an encoder that enforces the frame length limit in `limits`.
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
-        Self::with_max(limits.frame_len_max.min(u32::MAX as usize))
+        Self::with_max_frame_len(limits.frame_len_max.min(u32::MAX as usize))
     }
 
-    /// Creates an encoder for inquiries.
+    /// Creates an encoder for inquiries (single requests between nodes that need not be peers).
     pub(crate) fn for_inquiries() -> Self {
-        Self::with_max(INQUIRY_ANSWER_LEN_MAX + FRAME_OVERHEAD_LEN)
+        Self::with_max_frame_len(INQUIRY_ANSWER_LEN_MAX + FRAME_OVERHEAD_LEN)
     }
 
     /// Creates an encoder for a snapshot connection.
     pub(crate) fn for_snapshots() -> Self {
-        Self::with_max(MAX_SNAPSHOT_FRAME_LEN)
+        Self::with_max_frame_len(MAX_SNAPSHOT_FRAME_LEN)
     }
 
-    fn with_max(frame_len_max: usize) -> Self {
+    fn with_max_frame_len(frame_len_max: usize) -> Self {
         Self {
             frame_len_max,
-            scratch: Vec::new(),
+            scratch_buffer: Vec::new(),
             last_append: None,
         }
     }
@@ -163,7 +163,7 @@ impl FrameEncoder {
     /// The receiver would reject the frame.
     pub fn encode(&mut self, frame: &Frame) -> Result<EncodedFrame, EncodeError> {
         let Frame::Raft(Message::Open(OpenMessage::AppendEntries(message))) = frame else {
-            return self.encode_new(frame);
+            return self.encode_uncached(frame);
         };
         if let Some((last, encoded)) = &self.last_append
             && Arc::ptr_eq(&last.entries, &message.entries)
@@ -171,14 +171,14 @@ impl FrameEncoder {
         {
             return Ok(encoded.clone());
         }
-        let encoded = self.encode_new(frame)?;
+        let encoded = self.encode_uncached(frame)?;
         self.last_append = Some((message.clone(), encoded.clone()));
         Ok(encoded)
     }
 
-    fn encode_new(&mut self, frame: &Frame) -> Result<EncodedFrame, EncodeError> {
+    fn encode_uncached(&mut self, frame: &Frame) -> Result<EncodedFrame, EncodeError> {
         let content = check(frame, self.frame_len_max)?;
-        self.write(content, |body| frame.put(body))
+        self.write_frame(content, |body| frame.put(body))
     }
 
     /// Encodes `frame` for one peer. If the peer is in this process, the frame is left unencoded.
@@ -186,7 +186,7 @@ impl FrameEncoder {
     /// # Errors
     /// The same as for [`encode`](Self::encode), even if the peer is in this process.
     pub fn encode_for(&mut self, to: &PeerSender, frame: Frame) -> Result<Outgoing, EncodeError> {
-        if !to.is_within_process() {
+        if !to.is_in_process() {
             return Ok(self.encode(&frame)?.into());
         }
         let content = check(&frame, self.frame_len_max)?;
@@ -202,20 +202,20 @@ impl FrameEncoder {
         payload_len: usize,
     ) -> Result<EncodedFrame, EncodeError> {
         fields.check(kind)?;
-        let content = FrameContent {
+        let content = FrameSummary {
             kind,
-            items: 1,
+            item_count: 1,
             payload_len,
         };
-        self.write(content, |body| put_body(fields, body))
+        self.write_frame(content, |body| encode_array(fields, body))
     }
 
-    fn write(
+    fn write_frame(
         &mut self,
-        content: FrameContent,
+        content: FrameSummary,
         put: impl FnOnce(&mut Vec<u8>) -> Result<(), EncodeError>,
     ) -> Result<EncodedFrame, EncodeError> {
-        let (kind, len_max) = (content.kind, content.len_max());
+        let (kind, len_max) = (content.kind, content.max_encoded_len());
         let write = |frame: &mut Vec<u8>| {
             frame.clear();
             frame.resize(HEADER_LEN, 0);
@@ -223,15 +223,15 @@ impl FrameEncoder {
             Header::write(frame, kind);
             Ok::<_, EncodeError>(())
         };
-        let bytes = if len_max <= MAX_SCRATCH_LEN {
-            write(&mut self.scratch)?;
-            Bytes::copy_from_slice(&self.scratch)
+        let bytes = if len_max <= MAX_SCRATCH_BUFFER_LEN {
+            write(&mut self.scratch_buffer)?;
+            Bytes::copy_from_slice(&self.scratch_buffer)
         } else {
             let mut frame = Vec::with_capacity(len_max);
             write(&mut frame)?;
             Bytes::from(frame)
         };
-        check_len(bytes.len(), self.frame_len_max)?;
+        check_frame_len(bytes.len(), self.frame_len_max)?;
         Ok(EncodedFrame { kind, bytes })
     }
 }

@@ -1,4 +1,4 @@
-//! `AppendEntries` and its response.
+//! The wire encoding of `AppendEntries` and its response.
 //!
 //! The body of an `AppendEntries` is `[term, prev.term, prev.index, commit, entries]`, and an entry is
 //! `[term, kind, data]`. Entry indexes are derived from `prev`. Each outcome of a response has its own frame kind.
@@ -12,14 +12,16 @@ use raft_core::{
     LogIndex, Message, OpenMessage, Term,
 };
 
-use super::field::{Field, Reader, Scalar, put_array_len, put_body, put_list, take_body};
+use super::field::{
+    Field, Reader, Scalar, decode_array, encode_array, write_array_len, write_list,
+};
 use crate::{DecodeError, EncodeError, FrameKind, ITEMS_MAX};
 
 const MESSAGE_FIELDS: usize = 5;
-const ENTRY_FIELDS: usize = 3;
+const ENTRY_FIELD_COUNT: usize = 3;
 
 /// Fails if the receiver would reject the message.
-pub(super) fn check(message: &AppendEntries) -> Result<(), EncodeError> {
+pub(super) fn check_append(message: &AppendEntries) -> Result<(), EncodeError> {
     let AppendEntries {
         term, prev, commit, ..
     } = message;
@@ -39,22 +41,22 @@ pub(super) fn check(message: &AppendEntries) -> Result<(), EncodeError> {
     Ok(())
 }
 
-pub(super) fn put(message: &AppendEntries, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-    put_array_len(MESSAGE_FIELDS, body);
+pub(super) fn encode(message: &AppendEntries, body: &mut Vec<u8>) -> Result<(), EncodeError> {
+    write_array_len(MESSAGE_FIELDS, body);
     (message.term, message.prev, message.commit).put(body)?;
-    put_list(&message.entries, body, |entry, body| {
-        put_array_len(ENTRY_FIELDS, body);
+    write_list(&message.entries, body, |entry, body| {
+        write_array_len(ENTRY_FIELD_COUNT, body);
         (entry.id.term, entry.kind as u8).put(body)?;
         entry.data.put(body)
     })
 }
 
-pub(super) fn take(body: &mut Reader<'_>) -> Result<Message, DecodeError> {
-    body.begin_fields(MESSAGE_FIELDS)?;
+pub(super) fn decode_append(body: &mut Reader<'_>) -> Result<Message, DecodeError> {
+    body.expect_array_len(MESSAGE_FIELDS)?;
     let (term, prev, commit): (Term, LogId, LogIndex) = Field::take(body)?;
     let mut previous = prev;
-    let entries = body.list(ITEMS_MAX, |body| {
-        let (entry_term, number, data) = body.fields()?;
+    let entries = body.read_list(ITEMS_MAX, |body| {
+        let (entry_term, number, data) = body.read_fields()?;
         let index = LogIndex::decode(previous.index.0 + 1)?;
         let id = LogId::new(entry_term, index);
         if !(previous.term..=term).contains(&id.term) {
@@ -96,22 +98,22 @@ pub(super) fn check_response(response: &AppendResponse) -> Result<(), EncodeErro
     }
 }
 
-pub(super) fn put_response(
+pub(super) fn encode_response(
     response: &AppendResponse,
     body: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     match response.outcome {
-        AppendOutcome::Accepted { matched } => put_body(&(response.term, matched), body),
-        AppendOutcome::Rejected { prev, hint } => put_body(&(response.term, prev, hint), body),
+        AppendOutcome::Accepted { matched } => encode_array(&(response.term, matched), body),
+        AppendOutcome::Rejected { prev, hint } => encode_array(&(response.term, prev, hint), body),
     }
 }
 
-pub(super) fn take_response(kind: FrameKind, body: &Bytes) -> Result<Message, DecodeError> {
+pub(super) fn decode_response(kind: FrameKind, body: &Bytes) -> Result<Message, DecodeError> {
     let (term, outcome) = if kind == FrameKind::AppendAccepted {
-        let (term, matched) = take_body(kind, body)?;
+        let (term, matched) = decode_array(kind, body)?;
         (term, AppendOutcome::Accepted { matched })
     } else {
-        let (term, prev, hint) = take_body(kind, body)?;
+        let (term, prev, hint) = decode_array(kind, body)?;
         (term, AppendOutcome::Rejected { prev, hint })
     };
     Ok(DurableMessage::AppendResponse(AppendResponse { term, outcome }).into())

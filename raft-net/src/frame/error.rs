@@ -13,19 +13,19 @@ pub enum EncodeError {
     TooLong {
         /// The length of the frame, in bytes.
         len: usize,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of a frame, in bytes.
         max: usize,
     },
     /// The frame contains more than [`ITEMS_MAX`](crate::ITEMS_MAX) entries, proposals or answers.
     #[error("the frame contains {items} items, but the limit is {max}", max = ITEMS_MAX)]
     TooManyItems {
-        /// The number of items.
+        /// The number of entries, proposals or answers in the frame.
         items: usize,
     },
     /// This node's member list is too long for a handshake.
     #[error("the list of peers names {members} nodes, but the limit is {max}", max = MEMBERS_MAX)]
     TooManyMembers {
-        /// The number of members.
+        /// The number of members in this node's list.
         members: usize,
     },
     /// This node's handshake, which lists all members, exceeds
@@ -34,23 +34,23 @@ pub enum EncodeError {
         "the handshake with the {members} nodes of the list of peers has {len} bytes, but the limit is {max}"
     )]
     IntroductionTooLong {
-        /// The number of members.
+        /// The number of members that the handshake lists.
         members: usize,
         /// The length of the frame, in bytes.
         len: usize,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of a handshake frame, in bytes.
         max: usize,
     },
     /// The address that this node advertises is invalid.
     #[error("the advertised address {address:?} is invalid: it must be host:port with at most {max} bytes", max = ADDRESS_LEN_MAX)]
     Address {
-        /// The address (`host:port`) as it was given.
+        /// The invalid advertised address.
         address: String,
     },
     /// The entries of an AppendEntries are not consecutive, or their terms decrease or exceed the term of the message.
     #[error("entry {index} does not follow the previous one")]
     NotARun {
-        /// The index of the first such entry.
+        /// The index of the first entry that is out of sequence or has an invalid term.
         index: LogIndex,
     },
     /// A term, an index or a round is 2^63 or more.
@@ -72,10 +72,10 @@ pub enum EncodeError {
         kind: FrameKind,
         /// The length of the data, in bytes.
         len: usize,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of the data, in bytes.
         max: usize,
     },
-    /// No leader can offer this snapshot, or its chunks have an invalid length.
+    /// The snapshot offer is invalid: no correct leader could send it, or its chunk length is out of range.
     #[error("the offer of the snapshot is invalid: {why}")]
     Offer {
         /// What is wrong with the offer.
@@ -97,16 +97,16 @@ pub enum DecodeError {
     Version {
         /// The version in the header.
         found: u8,
-        /// The version of the kind, which is 0 for frames of the handshake.
+        /// The protocol version that introduced this frame kind, or 0 for handshake frames.
         expected: u8,
     },
     /// This version does not know the frame kind, and did not announce support for it in the handshake.
     #[error("unknown frame kind {number}")]
     Kind {
-        /// The number of the kind.
+        /// The unknown frame kind number from the header.
         number: u8,
     },
-    /// A frame of this kind is not allowed here.
+    /// A frame of this kind is not allowed on this connection, or at this stage of it.
     #[error("a frame of kind {kind:?} is not allowed here")]
     OutOfPlace {
         /// The kind of the frame.
@@ -121,7 +121,7 @@ pub enum DecodeError {
     /// The group id in the header is not 0.
     #[error("unknown group {group}")]
     Group {
-        /// The id of the group.
+        /// The group id that was found in the header.
         group: u64,
     },
     /// The header announces a longer frame than allowed.
@@ -129,7 +129,7 @@ pub enum DecodeError {
     TooLong {
         /// The announced length of the whole frame, in bytes.
         len: u64,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of a frame, in bytes.
         max: usize,
     },
     /// The frame was corrupted in transit.
@@ -145,7 +145,7 @@ pub enum DecodeError {
     Body {
         /// The kind of the frame.
         kind: FrameKind,
-        /// The error in the body.
+        /// The error from decoding the MessagePack body.
         source: rmp_serde::decode::Error,
     },
     /// The frame has extra bytes after its body.
@@ -165,7 +165,7 @@ pub enum DecodeError {
     /// This version does not know the kind of a log entry.
     #[error("entry {index} has the unknown kind {number}")]
     EntryKind {
-        /// The number of the kind.
+        /// The unknown entry kind number.
         number: u8,
         /// The index of the entry.
         index: LogIndex,
@@ -195,7 +195,7 @@ pub enum DecodeError {
         kind: FrameKind,
         /// The length of the data, in bytes.
         len: usize,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of the data, in bytes.
         max: usize,
     },
     /// The address that the sender advertises is invalid.
@@ -212,7 +212,7 @@ pub enum DecodeError {
 macro_rules! names {
     ($($error:ident $name:literal)*) => {
         impl DecodeError {
-            /// All results of [`name`](Self::name).
+            /// Every string that [`name`](Self::name) can return.
             #[doc(hidden)]
             pub const NAMES: &[&str] = &[$($name),*];
 

@@ -52,11 +52,11 @@ pub(crate) trait Field: Sized {
 }
 
 /// Implements [`Field`] for a struct that is encoded as its fields, in this order. A struct whose fields are the whole
-/// body of a frame is written with [`put_body`] and read with [`take_body`].
+/// body of a frame is written with [`encode_array`] and read with [`decode_array`].
 macro_rules! body {
     ($type:ty { $($field:ident),* $(,)? }) => {
         impl $crate::frame::field::Field for $type {
-            const LEN: usize = 0 $(+ $crate::frame::field::len_of(|body: &Self| &body.$field))*;
+            const LEN: usize = 0 $(+ $crate::frame::field::field_len(|body: &Self| &body.$field))*;
 
             fn check(&self, kind: $crate::FrameKind) -> Result<(), $crate::EncodeError> {
                 $($crate::frame::field::Field::check(&self.$field, kind)?;)*
@@ -81,19 +81,19 @@ macro_rules! body {
 pub(crate) use body;
 
 /// Returns [`Field::LEN`] of the field that `_field` selects. It lets [`body!`] infer the types of the fields.
-pub(crate) const fn len_of<T, F: Field>(_field: fn(&T) -> &F) -> usize {
+pub(crate) const fn field_len<T, F: Field>(_field: fn(&T) -> &F) -> usize {
     F::LEN
 }
 
-/// Appends a body with the fields of `fields`.
-pub(crate) fn put_body<T: Field>(fields: &T, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-    put_array_len(T::LEN, body);
+/// Encodes `fields` as a MessagePack array, and appends the array to `body`.
+pub(crate) fn encode_array<T: Field>(fields: &T, body: &mut Vec<u8>) -> Result<(), EncodeError> {
+    write_array_len(T::LEN, body);
     fields.put(body)
 }
 
 /// Reads a body that consists of the fields of a `T`.
-pub(crate) fn take_body<T: Field>(kind: FrameKind, body: &Bytes) -> Result<T, DecodeError> {
-    Reader::read_all(kind, body, Reader::fields)
+pub(crate) fn decode_array<T: Field>(kind: FrameKind, body: &Bytes) -> Result<T, DecodeError> {
+    Reader::read_all(kind, body, Reader::read_fields)
 }
 
 /// The first byte of a MessagePack array with less than 16 elements. The lower four bits are the length.
@@ -102,16 +102,16 @@ const FIXED_ARRAY: u8 = 0x90;
 const ARRAY_16: u8 = 0xdc;
 /// The first byte of an array whose length follows in 32 bits. This crate reads such arrays, but writes none.
 const ARRAY_32: u8 = 0xdd;
-const NIL: u8 = 0xc0;
-/// The first bytes of binary data whose length follows in 8 to 32 bits.
+const NIL_MARKER: u8 = 0xc0;
+/// The first of the MessagePack markers for binary data, whose length follows in 8, 16 or 32 bits.
 const BIN_8: u8 = 0xc4;
 const BIN_32: u8 = 0xc6;
-/// The first bytes of unsigned numbers with 8 to 64 bits.
+/// The first of the MessagePack markers for unsigned integers of 8, 16, 32 or 64 bits.
 const UINT_8: u8 = 0xcc;
 const UINT_64: u8 = 0xcf;
 
 /// Appends the header of an array. The limits of all lists are below 2^16.
-pub(crate) fn put_array_len(len: usize, body: &mut Vec<u8>) {
+pub(crate) fn write_array_len(len: usize, body: &mut Vec<u8>) {
     if len < 16 {
         body.push(FIXED_ARRAY | len as u8);
     } else {
@@ -121,12 +121,12 @@ pub(crate) fn put_array_len(len: usize, body: &mut Vec<u8>) {
 }
 
 /// Appends an array with one element for each item.
-pub(crate) fn put_list<T>(
+pub(crate) fn write_list<T>(
     items: &[T],
     body: &mut Vec<u8>,
     put: impl Fn(&T, &mut Vec<u8>) -> Result<(), EncodeError>,
 ) -> Result<(), EncodeError> {
-    put_array_len(items.len(), body);
+    write_array_len(items.len(), body);
     items.iter().try_for_each(|item| put(item, body))
 }
 
@@ -155,45 +155,45 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the header of an array, and returns its length.
-    pub(crate) fn array_len(&mut self) -> Result<usize, DecodeError> {
+    pub(crate) fn read_array_len(&mut self) -> Result<usize, DecodeError> {
         let len = match self.rest.try_get_u8() {
             Ok(first @ FIXED_ARRAY..=0x9f) => Some(usize::from(first & 0x0f)),
             Ok(ARRAY_16) => self.rest.try_get_u16().ok().map(usize::from),
             Ok(ARRAY_32) => self.rest.try_get_u32().ok().map(|len| len as usize),
             _ => None,
         };
-        len.ok_or_else(|| self.invalid("expected an array"))
+        len.ok_or_else(|| self.body_error("expected an array"))
     }
 
     /// Fails if an array that should have `len` elements has another length.
     pub(crate) fn check_field_count(&self, len: usize, found: usize) -> Result<(), DecodeError> {
         if found != len {
-            return Err(self.invalid(format_args!("expected {len} fields, found {found}")));
+            return Err(self.body_error(format_args!("expected {len} fields, found {found}")));
         }
         Ok(())
     }
 
     /// Reads the header of an array that must have `len` elements.
-    pub(crate) fn begin_fields(&mut self, len: usize) -> Result<(), DecodeError> {
-        let found = self.array_len()?;
+    pub(crate) fn expect_array_len(&mut self, len: usize) -> Result<(), DecodeError> {
+        let found = self.read_array_len()?;
         self.check_field_count(len, found)
     }
 
     /// Reads an array that consists of the fields of a `T`.
-    pub(crate) fn fields<T: Field>(&mut self) -> Result<T, DecodeError> {
-        self.begin_fields(T::LEN)?;
+    pub(crate) fn read_fields<T: Field>(&mut self) -> Result<T, DecodeError> {
+        self.expect_array_len(T::LEN)?;
         T::take(self)
     }
 
     /// Reads an array of at most `max` items.
-    pub(crate) fn list<T>(
+    pub(crate) fn read_list<T>(
         &mut self,
         max: usize,
         mut take: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
-        let len = self.array_len()?;
+        let len = self.read_array_len()?;
         if len > max {
-            return Err(self.invalid(format_args!("expected at most {max} items, found {len}")));
+            return Err(self.body_error(format_args!("expected at most {max} items, found {len}")));
         }
         let mut items = Vec::with_capacity(len.min(MAX_RESERVED_ITEMS));
         for _ in 0..len {
@@ -204,27 +204,27 @@ impl<'a> Reader<'a> {
 
     /// Reads a number, a flag or an id. Unsigned numbers avoid the general deserializer, which allocates a buffer.
     #[inline]
-    fn value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+    fn read_value<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
         let value = match self
-            .number_after(UINT_8..=UINT_64)
-            .or_else(|| self.small_number())
+            .read_marked_number(UINT_8..=UINT_64)
+            .or_else(|| self.read_fixint())
         {
             Some(number) => T::deserialize(number.into_deserializer()),
             None => T::deserialize(&mut Deserializer::new(&mut self.rest)),
         };
-        value.map_err(|error| self.invalid(error))
+        value.map_err(|error| self.body_error(error))
     }
 
-    /// Reads the next byte if it is a number by itself.
+    /// Reads the next byte if it is a MessagePack positive fixint (a number encoded in a single byte).
     #[inline]
-    fn small_number(&mut self) -> Option<u64> {
+    fn read_fixint(&mut self) -> Option<u64> {
         self.rest.first().filter(|byte| **byte < 0x80)?;
         Some(self.rest.get_u8().into())
     }
 
     /// Reads the next byte if it is one of `markers`, and the number after it, which has 1, 2, 4 or 8 bytes.
     #[inline]
-    fn number_after(&mut self, markers: RangeInclusive<u8>) -> Option<u64> {
+    fn read_marked_number(&mut self, markers: RangeInclusive<u8>) -> Option<u64> {
         let (marker, rest) = self
             .rest
             .split_first()
@@ -240,22 +240,23 @@ impl<'a> Reader<'a> {
 
     /// Reads binary data, without copying it.
     #[inline]
-    fn binary(&mut self) -> Result<&'a [u8], DecodeError> {
-        let Some(len) = self.number_after(BIN_8..=BIN_32) else {
+    fn read_binary(&mut self) -> Result<&'a [u8], DecodeError> {
+        let Some(len) = self.read_marked_number(BIN_8..=BIN_32) else {
             return self
-                .borrowed_value()
+                .read_borrowed()
                 .map(|data: &serde_bytes::Bytes| &**data);
         };
         let data = self.rest.split_off(..len as usize);
-        data.ok_or_else(|| self.invalid("the data is incomplete"))
+        data.ok_or_else(|| self.body_error("the data is incomplete"))
     }
 
     /// Reads a string or binary data, without copying it.
-    pub(crate) fn borrowed_value<T: Deserialize<'a> + AsRef<[u8]>>(
+    pub(crate) fn read_borrowed<T: Deserialize<'a> + AsRef<[u8]>>(
         &mut self,
     ) -> Result<T, DecodeError> {
-        let value: T = rmp_serde::from_slice(self.rest).map_err(|error| self.invalid(error))?;
-        // The deserializer does not report its position, but the value is a slice of `rest` and ends there.
+        let value: T = rmp_serde::from_slice(self.rest).map_err(|error| self.body_error(error))?;
+        // The deserializer does not report its position, but the value is a slice of `rest`, so its end gives the
+        // position.
         let end = value.as_ref().as_ptr_range().end.addr() - self.rest.as_ptr().addr();
         self.rest.advance(end);
         Ok(value)
@@ -263,14 +264,14 @@ impl<'a> Reader<'a> {
 
     /// Returns the error for an invalid body. `why` may quote received data, so it is truncated to fit a log line.
     #[cold]
-    pub(crate) fn invalid(&self, why: impl Display) -> DecodeError {
+    pub(crate) fn body_error(&self, why: impl Display) -> DecodeError {
         let (kind, source) = (self.kind, Error::Syntax(sanitize_text(&why.to_string())));
         DecodeError::Body { kind, source }
     }
 }
 
 /// Appends a MessagePack value to `body`.
-pub(crate) fn put_value(
+pub(crate) fn write_value(
     value: &(impl Serialize + ?Sized),
     body: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
@@ -279,7 +280,7 @@ pub(crate) fn put_value(
 
 /// A field that is a single number or id, and can be optional.
 pub(crate) trait Scalar: Copy {
-    /// The type that is encoded.
+    /// The type that represents this value on the wire.
     type Encoded: Serialize + DeserializeOwned;
 
     fn encode(self) -> Self::Encoded;
@@ -299,11 +300,11 @@ impl<T: Scalar> Field for T {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_value(&self.encode(), body)
+        write_value(&self.encode(), body)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        T::decode(body.value()?)
+        T::decode(body.read_value()?)
     }
 }
 
@@ -316,11 +317,11 @@ impl<T: Scalar> Field for Option<T> {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_value(&self.map(T::encode), body)
+        write_value(&self.map(T::encode), body)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match body.rest.strip_prefix(&[NIL]) {
+        match body.rest.strip_prefix(&[NIL_MARKER]) {
             Some(rest) => body.rest = rest,
             None => return T::take(body).map(Some),
         }
@@ -351,34 +352,34 @@ scalars! {
     u8 as u8: |number| number, Ok;
     u32 as u32: |number| number, Ok;
     u64 as u64: |number| number, Ok;
-    u128 as ByteArray<16>: to_bytes, |bytes| Ok(from_bytes(bytes));
+    u128 as ByteArray<16>: u128_to_bytes, |bytes| Ok(u128_from_bytes(bytes));
     NodeId as u64: |id: Self| id.0, |id| Ok(Self(id));
-    ClusterId as ByteArray<16>: |id: Self| to_bytes(id.0), |id| Ok(Self(from_bytes(id)));
-    Incarnation as ByteArray<16>: |id: Self| to_bytes(id.0), |id| Ok(Self(from_bytes(id)));
-    Term as u64: |term: Self| term.0, |term| in_range("term", term).map(Self);
-    LogIndex as u64: |index: Self| index.0, |index| in_range("index", index).map(Self);
-    Round as u64: |round: Self| round.0, |round| in_range("round", round).map(Self);
+    ClusterId as ByteArray<16>: |id: Self| u128_to_bytes(id.0), |id| Ok(Self(u128_from_bytes(id)));
+    Incarnation as ByteArray<16>: |id: Self| u128_to_bytes(id.0), |id| Ok(Self(u128_from_bytes(id)));
+    Term as u64: |term: Self| term.0, |term| check_range("term", term).map(Self);
+    LogIndex as u64: |index: Self| index.0, |index| check_range("index", index).map(Self);
+    Round as u64: |round: Self| round.0, |round| check_range("round", round).map(Self);
 }
 
 body!(LogId { term, index });
 body!(ReadBatch { start, number });
 
-fn to_bytes(number: u128) -> ByteArray<16> {
+fn u128_to_bytes(number: u128) -> ByteArray<16> {
     ByteArray::new(number.to_be_bytes())
 }
 
-fn from_bytes(bytes: ByteArray<16>) -> u128 {
+fn u128_from_bytes(bytes: ByteArray<16>) -> u128 {
     u128::from_be_bytes(bytes.into_array())
 }
 
-fn in_range(what: &'static str, number: u64) -> Result<u64, DecodeError> {
+fn check_range(what: &'static str, number: u64) -> Result<u64, DecodeError> {
     if number > MAX_NUMBER {
         return Err(DecodeError::Number { what, number });
     }
     Ok(number)
 }
 
-/// Data that this crate does not interpret. Some kinds of frames have their own limit for it.
+/// A payload that this crate does not interpret. Some frame kinds have their own limit for its length.
 impl Field for Bytes {
     const LEN: usize = 1;
 
@@ -391,11 +392,11 @@ impl Field for Bytes {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_value(serde_bytes::Bytes::new(self), body)
+        write_value(serde_bytes::Bytes::new(self), body)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let data = body.binary()?;
+        let data = body.read_binary()?;
         let (kind, len, max) = (body.kind, data.len(), body.kind.data_len_max());
         if len > max {
             return Err(DecodeError::Payload { kind, len, max });
@@ -440,7 +441,7 @@ tuples! {
     (A, B, C, D, E,)
 }
 
-/// The ids of members.
+/// A list of member ids is encoded as a single field.
 impl Field for Vec<NodeId> {
     const LEN: usize = 1;
 
@@ -453,11 +454,11 @@ impl Field for Vec<NodeId> {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_list(self, body, NodeId::put)
+        write_list(self, body, NodeId::put)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        body.list(MEMBERS_MAX, NodeId::take)
+        body.read_list(MEMBERS_MAX, NodeId::take)
     }
 }
 
@@ -466,11 +467,11 @@ impl Field for String {
     const LEN: usize = 1;
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_value(self.as_str(), body)
+        write_value(self.as_str(), body)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(sanitize_text(body.borrowed_value()?))
+        Ok(sanitize_text(body.read_borrowed()?))
     }
 }
 
@@ -479,12 +480,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_array_header_is_read() {
+    fn every_array_header_format_is_decoded() {
         for header in [&[0x91][..], &[0xdc, 0, 1], &[0xdd, 0, 0, 0, 1]] {
             let array = [header, &[7]].concat().into();
-            assert_eq!(take_body(FrameKind::Ping, &array).ok(), Some((7_u64,)));
+            assert_eq!(decode_array(FrameKind::Ping, &array).ok(), Some((7_u64,)));
         }
         let map = Bytes::from_static(&[0x81, 1, 2]);
-        assert!(take_body::<(u64,)>(FrameKind::Ping, &map).is_err());
+        assert!(decode_array::<(u64,)>(FrameKind::Ping, &map).is_err());
     }
 }

@@ -24,7 +24,7 @@ const KIND_OFFSET: usize = 5;
 /// The offset of the checksum.
 pub(crate) const CRC_OFFSET: usize = 20;
 
-/// A valid header.
+/// A frame header that has been parsed and validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) kind: FrameKind,
@@ -73,7 +73,7 @@ impl Header {
     }
 
     /// Checks whether `frame`, the header with its body, has the right checksum.
-    pub(crate) fn verify(&self, frame: &[u8]) -> Result<(), DecodeError> {
+    pub(crate) fn verify_checksum(&self, frame: &[u8]) -> Result<(), DecodeError> {
         let (found, expected) = (checksum(frame), self.crc);
         if found != expected {
             return Err(DecodeError::Checksum { found, expected });

@@ -14,7 +14,7 @@ use raft_core::{
     PreVoteResponse, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow, VoteResponse,
 };
 
-use super::field::{Field, Reader, body, put_body, put_list, take_body};
+use super::field::{Field, Reader, body, decode_array, encode_array, write_list};
 use super::header::{HANDSHAKE_VERSION, MIN_VERSION};
 use super::{Frame, MANAGE_LEN_MAX, MANAGED_LEN_MAX, entries, proposals};
 use crate::{DecodeError, EncodeError, INQUIRY_ANSWER_LEN_MAX, INQUIRY_LEN_MAX, ITEMS_MAX};
@@ -29,7 +29,7 @@ macro_rules! kinds {
         }
 
         impl FrameKind {
-            /// All kinds.
+            /// Every frame kind that this version knows.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             pub(super) fn from_number(number: u8) -> Option<Self> {
@@ -45,7 +45,7 @@ macro_rules! kinds {
 kinds! {
     /// Begins the main connection to a peer.
     Hello = 1,
-    /// Accepts a hello.
+    /// Accepts a connection, in response to one of the hello frames.
     Welcome = 2,
     /// Ends the handshake, or the connection, with a [`Refusal`](crate::Refusal).
     Refuse = 3,
@@ -55,53 +55,53 @@ kinds! {
     UrgentHello = 5,
     /// Echoes the nonce of a `Welcome`.
     Confirm = 6,
-    /// A request between nodes that need not be peers. See [`inquire`](crate::inquire()).
+    /// An inquiry: a single request between nodes that need not be peers. See [`inquire`](crate::inquire()).
     Visit = 7,
     /// Checks whether the peer still responds.
     Ping = 8,
     /// Answers a `Ping`, on the same connection.
     Pong = 9,
-    /// Answers a `Visit`.
+    /// Answers an inquiry (a `Visit` frame).
     VisitAnswer = 10,
-    /// [`raft_core::AppendEntries`].
+    /// Carries a [`raft_core::AppendEntries`].
     AppendEntries = 16,
-    /// [`raft_core::Heartbeat`].
+    /// Carries a [`raft_core::Heartbeat`].
     Heartbeat = 17,
-    /// [`raft_core::HeartbeatResponse`].
+    /// Carries a [`raft_core::HeartbeatResponse`].
     HeartbeatResponse = 18,
-    /// [`raft_core::CommitAdvanced`].
+    /// Carries a [`raft_core::CommitAdvanced`].
     CommitAdvanced = 19,
-    /// [`raft_core::PreVote`].
+    /// Carries a [`raft_core::PreVote`].
     PreVote = 20,
-    /// [`raft_core::PreVoteResponse`].
+    /// Carries a [`raft_core::PreVoteResponse`].
     PreVoteResponse = 21,
-    /// [`raft_core::TimeoutNow`].
+    /// Carries a [`raft_core::TimeoutNow`].
     TimeoutNow = 22,
-    /// [`raft_core::ReadIndex`].
+    /// Carries a [`raft_core::ReadIndex`].
     ReadIndex = 23,
-    /// [`raft_core::ReadIndexResponse`].
+    /// Carries a [`raft_core::ReadIndexResponse`].
     ReadIndexResponse = 24,
-    /// [`raft_core::RequestVote`].
+    /// Carries a [`raft_core::RequestVote`].
     RequestVote = 32,
-    /// [`raft_core::VoteResponse`].
+    /// Carries a [`raft_core::VoteResponse`].
     VoteResponse = 33,
-    /// [`raft_core::AppendResponse`] whose outcome is `Accepted`.
+    /// Carries a [`raft_core::AppendResponse`] whose outcome is `Accepted`.
     AppendAccepted = 34,
-    /// [`raft_core::AppendResponse`] whose outcome is `Rejected`.
+    /// Carries a [`raft_core::AppendResponse`] whose outcome is `Rejected`.
     AppendRejected = 35,
-    /// [`Frame::Forward`](crate::Frame::Forward).
+    /// Carries proposals that a follower forwards ([`Frame::Forward`](crate::Frame::Forward)).
     Forward = 48,
-    /// [`Frame::Answers`](crate::Frame::Answers).
+    /// Carries the answers to forwarded proposals ([`Frame::Answers`](crate::Frame::Answers)).
     Answers = 49,
-    /// [`Frame::Digest`](crate::Frame::Digest).
+    /// Carries a digest of the applied commands ([`Frame::Digest`](crate::Frame::Digest)).
     Digest = 50,
-    /// [`Frame::Manage`](crate::Frame::Manage).
+    /// Carries an administrative request ([`Frame::Manage`](crate::Frame::Manage)).
     Manage = 51,
-    /// [`Frame::Managed`](crate::Frame::Managed).
+    /// Carries the answer to an administrative request ([`Frame::Managed`](crate::Frame::Managed)).
     Managed = 52,
     /// Offers a snapshot ([`SnapshotOffer`](crate::SnapshotOffer)).
     SnapshotOffer = 64,
-    /// Accepts an offer, and names the first chunk that the receiver needs.
+    /// Accepts a snapshot offer, and names the first chunk that the receiver needs.
     SnapshotWanted = 65,
     /// A chunk of a snapshot.
     SnapshotChunk = 66,
@@ -162,8 +162,8 @@ impl FrameKind {
     }
 }
 
-/// Generates the encoding of frames from their fields. A message has the same name in `raft-core` and as a kind of
-/// frame.
+/// Generates the encoder and the decoder of frames from lists of their fields. Each message type in `raft-core` has the
+/// same name as its frame kind.
 macro_rules! frames {
     (
         OpenMessage { $($open:ident $open_fields:tt)* }
@@ -198,7 +198,7 @@ macro_rules! frames {
                         $($field.check(kind)?;)*
                         Ok(())
                     })*
-                    Self::Raft(Message::Open(OpenMessage::AppendEntries(message))) => entries::check(message),
+                    Self::Raft(Message::Open(OpenMessage::AppendEntries(message))) => entries::check_append(message),
                     Self::Raft(Message::Durable(DurableMessage::AppendResponse(message))) => {
                         entries::check_response(message)
                     }
@@ -210,36 +210,36 @@ macro_rules! frames {
             /// Appends the body of the frame to `body`.
             pub(super) fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
                 match self {
-                    $(Self::Raft(Message::Open(OpenMessage::$open(message))) => put_body(message, body),)*
-                    $(Self::Raft(Message::Durable(DurableMessage::$durable(message))) => put_body(message, body),)*
-                    $(Self::$frame { $($field),* } => put_body(&($($field.clone()),*), body),)*
-                    Self::Raft(Message::Open(OpenMessage::AppendEntries(message))) => entries::put(message, body),
+                    $(Self::Raft(Message::Open(OpenMessage::$open(message))) => encode_array(message, body),)*
+                    $(Self::Raft(Message::Durable(DurableMessage::$durable(message))) => encode_array(message, body),)*
+                    $(Self::$frame { $($field),* } => encode_array(&($($field.clone()),*), body),)*
+                    Self::Raft(Message::Open(OpenMessage::AppendEntries(message))) => entries::encode(message, body),
                     Self::Raft(Message::Durable(DurableMessage::AppendResponse(message))) => {
-                        entries::put_response(message, body)
+                        entries::encode_response(message, body)
                     }
-                    Self::Forward(proposals) => put_list(proposals, body, put_body),
-                    Self::Answers(answers) => put_list(answers, body, proposals::put_answer),
+                    Self::Forward(proposals) => write_list(proposals, body, encode_array),
+                    Self::Answers(answers) => write_list(answers, body, proposals::encode_answer),
                 }
             }
 
             /// Decodes the body of a frame that an established connection can carry.
             pub(crate) fn take(kind: FrameKind, body: &Bytes) -> Result<Self, DecodeError> {
                 Ok(match kind {
-                    $(FrameKind::$open => Self::Raft(OpenMessage::$open(take_body(kind, body)?).into()),)*
-                    $(FrameKind::$durable => Self::Raft(DurableMessage::$durable(take_body(kind, body)?).into()),)*
+                    $(FrameKind::$open => Self::Raft(OpenMessage::$open(decode_array(kind, body)?).into()),)*
+                    $(FrameKind::$durable => Self::Raft(DurableMessage::$durable(decode_array(kind, body)?).into()),)*
                     $(FrameKind::$frame => {
-                        let ($($field),*) = take_body(kind, body)?;
+                        let ($($field),*) = decode_array(kind, body)?;
                         Self::$frame { $($field),* }
                     })*
-                    FrameKind::AppendEntries => Self::Raft(Reader::read_all(kind, body, entries::take)?),
+                    FrameKind::AppendEntries => Self::Raft(Reader::read_all(kind, body, entries::decode_append)?),
                     FrameKind::AppendAccepted | FrameKind::AppendRejected => {
-                        Self::Raft(entries::take_response(kind, body)?)
+                        Self::Raft(entries::decode_response(kind, body)?)
                     }
                     FrameKind::Forward => {
-                        Self::Forward(Reader::read_all(kind, body, |reader| reader.list(ITEMS_MAX, Reader::fields))?)
+                        Self::Forward(Reader::read_all(kind, body, |reader| reader.read_list(ITEMS_MAX, Reader::read_fields))?)
                     }
                     FrameKind::Answers => {
-                        let answers = |reader: &mut Reader<'_>| reader.list(ITEMS_MAX, proposals::take_answer);
+                        let answers = |reader: &mut Reader<'_>| reader.read_list(ITEMS_MAX, proposals::decode_answer);
                         Self::Answers(Reader::read_all(kind, body, answers)?)
                     }
                     FrameKind::Hello

@@ -23,7 +23,7 @@ use raft_core::{LogIndex, Message, NodeId, Term};
 
 pub use decode::FrameDecoder;
 pub(crate) use decode::RawFrame;
-pub(crate) use encode::FrameContent;
+pub(crate) use encode::FrameSummary;
 #[cfg(test)]
 pub(crate) use encode::check;
 pub use encode::{EncodedFrame, FrameEncoder};
@@ -43,7 +43,7 @@ pub const MANAGED_LEN_MAX: usize = 256 << 10;
 /// A frame on an established connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// A message of the protocol.
+    /// A Raft protocol message.
     Raft(Message),
     /// Proposals that a follower forwards to the leader. At most [`ITEMS_MAX`](crate::ITEMS_MAX).
     Forward(Vec<Forwarded>),
@@ -99,23 +99,23 @@ pub struct Answer {
 pub enum ForwardOutcome {
     /// The proposal was committed and applied.
     Committed {
-        /// The index of its log entry.
+        /// The index of the proposal's log entry.
         index: LogIndex,
-        /// The term of its log entry.
+        /// The term of the proposal's log entry.
         term: Term,
         /// The response of the leader's state machine.
         response: Bytes,
     },
     /// The proposal was committed, but the state machine refused it, so it had no effect.
     Refused {
-        /// The index of its log entry.
+        /// The index of the proposal's log entry.
         index: LogIndex,
-        /// The term of its log entry.
+        /// The term of the proposal's log entry.
         term: Term,
         /// The reason, as UTF-8 text of at most [`REASON_LEN_MAX`] bytes.
         reason: Bytes,
     },
-    /// The proposal was committed, but not applied at this index because of the state of its session.
+    /// The proposal was committed, but not applied at this index because of the state of its client session.
     NotApplied {
         /// Why the proposal was not applied.
         why: NotApplied,
@@ -145,14 +145,14 @@ pub enum NotApplied {
     AnswerForgotten {
         /// The index of the log entry that was applied.
         index: LogIndex,
-        /// The term of that entry.
+        /// The term of the log entry that was applied.
         term: Term,
     },
     /// The proposal was cancelled before it was applied, and will never be applied.
     Cancelled {
-        /// The index of the log entry that cancelled it.
+        /// The index of the log entry that cancelled the proposal.
         index: LogIndex,
-        /// The term of that entry.
+        /// The term of the log entry that cancelled the proposal.
         term: Term,
     },
     /// The session no longer exists. The proposal may have been applied earlier.

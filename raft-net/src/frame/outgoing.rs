@@ -4,35 +4,35 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use super::FrameContent;
+use super::FrameSummary;
 use crate::peer::queue::Queue;
 use crate::{EncodedFrame, Frame, FrameKind};
 
-/// A frame for one peer. It counts about equally against the queue's byte limit whether or not it is encoded.
+/// A frame to send to one peer. Encoded and unencoded frames count about the same against the queue's byte limit.
 #[derive(Debug)]
 pub struct Outgoing {
-    pub(crate) encoding: Encoding,
+    pub(crate) encoding: FrameRepr,
     pub(crate) len: usize,
     pub(crate) kind: FrameKind,
 }
 
 #[derive(Debug)]
-pub(crate) enum Encoding {
+pub(crate) enum FrameRepr {
     Encoded(EncodedFrame),
-    /// Used for a peer in this process.
+    /// The frame is left unencoded, because the peer is in this process.
     Unencoded(Frame),
 }
 
 impl Outgoing {
     pub(crate) fn within_process(
         frame: Frame,
-        content: FrameContent,
+        content: FrameSummary,
         frame_len_max: usize,
     ) -> Self {
         Self {
-            encoding: Encoding::Unencoded(frame),
-            // The estimate can exceed the limit even if the real length does not.
-            len: content.len_max().min(frame_len_max),
+            encoding: FrameRepr::Unencoded(frame),
+            // The estimated length can exceed the frame length limit even if the real length does not.
+            len: content.max_encoded_len().min(frame_len_max),
             kind: content.kind,
         }
     }
@@ -43,24 +43,25 @@ impl From<EncodedFrame> for Outgoing {
         Self {
             len: frame.len(),
             kind: frame.kind(),
-            encoding: Encoding::Encoded(frame),
+            encoding: FrameRepr::Encoded(frame),
         }
     }
 }
 
-/// A frame in transit to a peer in this process. It counts as queued until it is [taken](Self::take).
+/// A frame in transit to a peer in this process. It counts as queued until it is [received](Self::receive).
 #[derive(Debug)]
 pub(crate) struct InProcessFrame {
     pub(crate) frame: Frame,
     pub(crate) len: usize,
-    /// The queue whose limits the frame counts against. `connection` is the number of the connection that sent it.
+    /// The queue whose limits the frame counts against. `connection_number` identifies the connection that sent it.
     pub(crate) queue: Arc<Queue>,
-    pub(crate) connection: u64,
+    pub(crate) connection_number: u64,
 }
 
 impl InProcessFrame {
-    pub(crate) fn take(self) -> Frame {
-        self.queue.received_in_process(self.connection, self.len);
+    pub(crate) fn receive(self) -> Frame {
+        self.queue
+            .record_in_process_receipt(self.connection_number, self.len);
         self.frame
     }
 }

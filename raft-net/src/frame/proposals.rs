@@ -4,7 +4,7 @@
 //!
 //! Invariant: the number of an outcome, or of a reason why a proposal was not applied, never changes its meaning.
 
-use super::field::{Field, Reader, body, put_array_len};
+use super::field::{Field, Reader, body, write_array_len};
 use super::{Answer, ForwardOutcome, Forwarded, NotApplied, REASON_LEN_MAX};
 use crate::{DecodeError, EncodeError, FrameKind};
 
@@ -42,7 +42,7 @@ macro_rules! variants {
             fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
                 match u8::take(body)? {
                     $($number => Ok(Self::$variant { $($field: Field::take(body)?),* }),)*
-                    number => Err(body.invalid(format_args!("unknown {} {number}", stringify!($type)))),
+                    number => Err(body.body_error(format_args!("unknown {} {number}", stringify!($type)))),
                 }
             }
         }
@@ -78,14 +78,14 @@ pub(super) fn check_answer(answer: &Answer) -> Result<(), EncodeError> {
     }
 }
 
-pub(super) fn put_answer(answer: &Answer, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-    put_array_len(1 + answer.outcome.element_count(), body);
+pub(super) fn encode_answer(answer: &Answer, body: &mut Vec<u8>) -> Result<(), EncodeError> {
+    write_array_len(1 + answer.outcome.element_count(), body);
     answer.request.put(body)?;
     answer.outcome.put(body)
 }
 
-pub(super) fn take_answer(body: &mut Reader<'_>) -> Result<Answer, DecodeError> {
-    let found = body.array_len()?;
+pub(super) fn decode_answer(body: &mut Reader<'_>) -> Result<Answer, DecodeError> {
+    let found = body.read_array_len()?;
     let (request, outcome): (u64, ForwardOutcome) = Field::take(body)?;
     body.check_field_count(1 + outcome.element_count(), found)?;
     match invalid_reason_len(&outcome) {

@@ -2,17 +2,18 @@
 
 use raft_core::{Config, Effect, Envelope, Input, Message, NodeId, Raft, Recovered, Violation};
 
-use super::{Choices, Pieces, fix_checksums, raw};
+use super::{FragmentedStream, FuzzInput, fix_checksums, raw_frame};
 use crate::frame::RawFrame;
-use crate::frame::field::take_body;
+use crate::frame::field::decode_array;
 use crate::frame::header::HEADER_LEN;
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
     DecodeError, EncodeError, Frame, FrameDecoder, FrameEncoder, FrameKind, Limits, inquiry,
 };
 
-/// The number of piece lengths at the start of the input.
-const PIECE_COUNT: usize = 7;
+/// The number of bytes at the start of the fuzzer's input that give the sizes of the pieces into which the stream is
+/// split.
+const PIECE_LENGTH_COUNT: usize = 7;
 /// The capacity in bytes that a buffer may have regardless of how much was received.
 const BASE_BUFFER_LEN: usize = 64 << 10;
 
@@ -22,7 +23,8 @@ const BASE_BUFFER_LEN: usize = 64 << 10;
 /// Bit 0 of the first byte says whether the checksums are corrected, and bit 1 whether the decoder is for a handshake.
 /// The lengths of the pieces follow, and then the stream.
 pub fn frame_pieces(data: &[u8]) {
-    let Some(([flags, lengths @ ..], stream)) = data.split_first_chunk::<{ 1 + PIECE_COUNT }>()
+    let Some(([flags, lengths @ ..], stream)) =
+        data.split_first_chunk::<{ 1 + PIECE_LENGTH_COUNT }>()
     else {
         return;
     };
@@ -34,10 +36,10 @@ pub fn frame_pieces(data: &[u8]) {
         0 => FrameDecoder::new(&Limits::default()),
         _ => FrameDecoder::for_handshake(&Limits::default()),
     };
-    let whole = read(decoder(), Pieces::new(&stream, &[]), usize::MAX);
-    let pieces = read(
+    let whole = decode_stream(decoder(), FragmentedStream::new(&stream, &[]), usize::MAX);
+    let pieces = decode_stream(
         decoder(),
-        Pieces::new(&stream, lengths),
+        FragmentedStream::new(&stream, lengths),
         usize::from(u8::MAX),
     );
     assert_eq!(whole, pieces, "in pieces it is something else");
@@ -50,12 +52,16 @@ struct DecodedStream {
     error: Option<String>,
 }
 
-fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> DecodedStream {
+fn decode_stream(
+    mut decoder: FrameDecoder,
+    mut stream: FragmentedStream<'_>,
+    piece_max: usize,
+) -> DecodedStream {
     let (mut frames, mut fed) = (Vec::new(), 0);
     loop {
         let piece = match piece_max {
             usize::MAX => std::mem::take(&mut stream.bytes),
-            max => stream.next(max),
+            max => stream.next_piece(max),
         };
         if piece.is_empty() {
             let error = None;
@@ -85,9 +91,11 @@ fn read(mut decoder: FrameDecoder, mut stream: Pieces<'_>, piece_max: usize) -> 
 ///
 /// The first byte is the number of the kind. The rest is the body.
 pub fn message(data: &[u8]) {
-    let mut choices = Choices(data);
-    let Some(kind) = choices.kind() else { return };
-    let frame = raw(kind, choices.0);
+    let mut choices = FuzzInput(data);
+    let Some(kind) = choices.next_kind() else {
+        return;
+    };
+    let frame = raw_frame(kind, choices.0);
     if let Ok(decoded) = Frame::take(kind, &frame.body) {
         assert!(!kind.is_handshake());
         check_round_trip(&decoded);
@@ -96,15 +104,15 @@ pub fn message(data: &[u8]) {
         }
     }
     if matches!(kind, FrameKind::Ping | FrameKind::Pong | FrameKind::Confirm) {
-        let _ = take_body::<(u64,)>(kind, &frame.body);
+        let _ = decode_array::<(u64,)>(kind, &frame.body);
     }
     if matches!(kind, FrameKind::Visit | FrameKind::VisitAnswer)
-        && let Ok(data) = inquiry::decode(&frame)
+        && let Ok(data) = inquiry::decode_inquiry_frame(&frame)
     {
         let again = inquiry::encode(kind, &data);
         let again = again.expect("what was decoded can be encoded");
-        let body = raw(kind, &again.as_bytes()[HEADER_LEN..]);
-        assert_eq!(inquiry::decode(&body).ok(), Some(data));
+        let body = raw_frame(kind, &again.as_bytes()[HEADER_LEN..]);
+        assert_eq!(inquiry::decode_inquiry_frame(&body).ok(), Some(data));
     }
     if let Ok(decoded) = SnapshotFrame::decode(&frame) {
         check_snapshot_round_trip(&decoded);

@@ -6,12 +6,12 @@ use futures_util::FutureExt;
 use raft_core::{ClusterId, Incarnation, LogId, LogIndex, NodeId, Term};
 use tokio_util::sync::CancellationToken;
 
-use super::{Choices, Pieces, framed};
+use super::{FragmentedStream, FuzzInput, encode_frame};
 use crate::frame::RawFrame;
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::{Address, Extra, HandshakeInfo, read_frame};
 use crate::local::{MAX_PROVISIONAL_PEERS, Purpose, Registration, Side};
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::{
     Abilities, Claim, DisconnectReason, DiskState, FrameDecoder, FrameKind, KnownMember, Limits,
     LocalNode, Refusal,
@@ -19,7 +19,7 @@ use crate::{
 
 const LOCAL_ID: NodeId = NodeId(1);
 const CLUSTER: ClusterId = ClusterId(7);
-const KINDS: [FrameKind; 5] = [
+const HANDSHAKE_KINDS: [FrameKind; 5] = [
     FrameKind::Hello,
     FrameKind::UrgentHello,
     FrameKind::SnapshotHello,
@@ -29,20 +29,22 @@ const KINDS: [FrameKind; 5] = [
 /// The maximum number of open connections. Above the limit, the oldest one is closed.
 const MAX_OPEN_CONNECTIONS: usize = 12;
 
-/// Runs handshakes against one node, interleaved with claims from its peers. Checks that decoded frames can be encoded
-/// again, that every refusal can be sent, and that only known nodes are accepted.
+/// Runs handshakes against one node, interleaved with its peers' claims about what their disks contain. Checks that
+/// decoded frames can be encoded again, that every refusal can be sent, and that only known nodes are accepted.
 pub fn handshake(data: &[u8]) {
-    let mut choices = Choices(data);
-    let Some(flags) = choices.byte() else { return };
+    let mut choices = FuzzInput(data);
+    let Some(flags) = choices.next_byte() else {
+        return;
+    };
     let mut node = Node::new(flags);
-    while let Some(what) = choices.byte() {
-        if node.step(what, &mut choices).is_none() {
+    while let Some(what) = choices.next_byte() {
+        if node.run_action(what, &mut choices).is_none() {
             return;
         }
     }
 }
 
-fn known(incarnation: Option<Incarnation>) -> KnownMember {
+fn known_member(incarnation: Option<Incarnation>) -> KnownMember {
     KnownMember {
         incarnation,
         address: String::new(),
@@ -55,7 +57,7 @@ struct OpenConnection {
     side: Side,
     purpose: Purpose,
     peer: NodeId,
-    closer: Closer,
+    closer: CloseHandle,
     _registration: Registration,
 }
 
@@ -64,14 +66,15 @@ struct Node {
     cluster: Option<ClusterId>,
     members: BTreeMap<NodeId, KnownMember>,
     highest_id: NodeId,
-    open: Vec<OpenConnection>,
+    open_connections: Vec<OpenConnection>,
     limits: Limits,
 }
 
 impl Node {
     fn new(flags: u8) -> Self {
         let cluster = (flags & 1 != 0).then_some(CLUSTER);
-        let known = |id: u64| known((flags >> id & 1 != 0).then_some(Incarnation(id.into())));
+        let known =
+            |id: u64| known_member((flags >> id & 1 != 0).then_some(Incarnation(id.into())));
         let members: BTreeMap<_, _> = (1..=4).map(|id| (NodeId(id), known(id))).collect();
         let held = DiskState {
             term: Term(3),
@@ -83,44 +86,46 @@ impl Node {
             cluster,
             members,
             highest_id: NodeId(0),
-            open: Vec::new(),
+            open_connections: Vec::new(),
             limits: Limits::default(),
         }
     }
 
-    /// Performs an action, or returns `None` if there are no choices left.
-    fn step(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
+    /// Performs the action that `what` selects. Returns `None` if the fuzzer's input is exhausted.
+    fn run_action(&mut self, what: u8, choices: &mut FuzzInput<'_>) -> Option<()> {
         match what {
             0..128 => {
-                let kind = KINDS[usize::from(what) % KINDS.len()];
-                let (lengths, body) = (choices.bytes()?, choices.bytes()?);
-                self.receive(&framed(kind, body), lengths, what >= 64, choices);
+                let kind = HANDSHAKE_KINDS[usize::from(what) % HANDSHAKE_KINDS.len()];
+                let (lengths, body) = (choices.next_bytes()?, choices.next_bytes()?);
+                self.receive(&encode_frame(kind, body), lengths, what >= 64, choices);
             }
             128..224 => {
-                let kind = KINDS[usize::from(what) % 4];
+                let kind = HANDSHAKE_KINDS[usize::from(what) % 4];
                 let introduction = handshake_info(choices)?;
                 let frame = introduction.encode(kind, &self.limits);
                 let frame = frame.expect("a short list of members");
                 self.receive(frame.as_bytes(), &[], what >= 192, choices);
             }
-            224..232 => self.claims(choices)?,
-            232..236 => self
-                .local
-                .committed(Term(choices.number()?), LogIndex(choices.number()?)),
+            224..232 => self.record_peer_claim(choices)?,
+            232..236 => self.local.committed(
+                Term(choices.next_number()?),
+                LogIndex(choices.next_number()?),
+            ),
             236..240 => {
                 let lost = self.local.take_lost();
-                assert!(lost.iter().all(|id| self.knows(*id)));
+                assert!(lost.iter().all(|id| self.is_known_peer(*id)));
             }
             240..244 => {
                 let ids = (1..=4).filter(|id| what & 3 != (*id & 3) as u8 || *id == LOCAL_ID.0);
-                let members = ids.map(|id| (NodeId(id), known(Some(Incarnation(id.into())))));
+                let members =
+                    ids.map(|id| (NodeId(id), known_member(Some(Incarnation(id.into())))));
                 self.members = members.collect();
                 self.highest_id = NodeId(if what & 1 == 0 { 4 } else { 2 });
                 self.local
                     .set_members(self.members.clone(), self.highest_id);
-                for open in &self.open {
+                for open in &self.open_connections {
                     let stays = open.closer.closed().now_or_never().is_none();
-                    assert!(!stays || self.knows(open.peer));
+                    assert!(!stays || self.is_known_peer(open.peer));
                 }
             }
             244..248 => {
@@ -128,37 +133,43 @@ impl Node {
                 self.local.set_cluster(CLUSTER);
             }
             248.. => {
-                let at = usize::from(what - 248) % self.open.len().max(1);
-                if at < self.open.len() {
-                    self.open.remove(at);
+                let at = usize::from(what - 248) % self.open_connections.len().max(1);
+                if at < self.open_connections.len() {
+                    self.open_connections.remove(at);
                 }
             }
         }
         Some(())
     }
 
-    fn claims(&self, choices: &mut Choices<'_>) -> Option<()> {
-        let (peer, starts) = (NodeId(choices.number()?), choices.number()?);
+    fn record_peer_claim(&self, choices: &mut FuzzInput<'_>) -> Option<()> {
+        let (peer, starts) = (NodeId(choices.next_number()?), choices.next_number()?);
         let claim = Claim {
-            term: Term(choices.number()?),
-            through: LogIndex(choices.number()?),
+            term: Term(choices.next_number()?),
+            through: LogIndex(choices.next_number()?),
         };
         let counts = self.local.witness(peer, starts, Some(claim));
-        assert!(!counts || self.knows(peer));
+        assert!(!counts || self.is_known_peer(peer));
         Some(())
     }
 
-    /// Whether `peer` is a member, or a provisional peer with a connection.
-    fn knows(&self, peer: NodeId) -> bool {
+    /// Whether `peer` is a member, or a connected node that may be a member that this node does not know yet.
+    fn is_known_peer(&self, peer: NodeId) -> bool {
         let is_provisional = self.cluster.is_some() && peer > self.highest_id;
         self.members.contains_key(&peer)
-            || is_provisional && self.open.iter().any(|open| open.peer == peer)
+            || is_provisional && self.open_connections.iter().any(|open| open.peer == peer)
     }
 
-    /// Receives `bytes` from a connection, in pieces of these lengths.
-    fn receive(&mut self, bytes: &[u8], lengths: &[u8], dialled: bool, choices: &mut Choices<'_>) {
+    /// Receives `bytes` from a connection, in pieces whose sizes are given by `lengths`.
+    fn receive(
+        &mut self,
+        bytes: &[u8],
+        lengths: &[u8],
+        dialled: bool,
+        choices: &mut FuzzInput<'_>,
+    ) {
         let mut decoder = FrameDecoder::for_handshake(&self.limits);
-        let mut stream = Pieces::new(bytes, lengths);
+        let mut stream = FragmentedStream::new(bytes, lengths);
         let read = read_frame(&mut stream, &mut decoder).now_or_never();
         let room = decoder.buffer_mut().capacity();
         assert!(room <= 3 * self.limits.handshake_frame_len_max, "{room}");
@@ -171,21 +182,22 @@ impl Node {
             Ok(frame) => {
                 let kind = frame.kind;
                 let introduction = match HandshakeInfo::decode(&frame) {
-                    Ok(introduction) if KINDS.contains(&kind) => introduction,
+                    Ok(introduction) if HANDSHAKE_KINDS.contains(&kind) => introduction,
                     Ok(_) => return,
                     Err(error) => return self.check_refusal(&Refusal::malformed(&error)),
                 };
                 let again = introduction.encode(kind, &self.limits);
-                let again = self.frame(again.expect("it came in such a frame").as_bytes());
+                let again =
+                    self.decode_raw_frame(again.expect("it came in such a frame").as_bytes());
                 let again = HandshakeInfo::decode(&again);
                 assert_eq!(again.ok().as_ref(), Some(&introduction));
-                let asked = NodeId(u64::from(choices.byte().unwrap_or(2)));
+                let asked = NodeId(u64::from(choices.next_byte().unwrap_or(2)));
                 let side = if dialled {
                     Side::Dialled(asked)
                 } else {
                     Side::Accepted
                 };
-                self.register(side, kind, &introduction);
+                self.register_connection(side, kind, &introduction);
             }
             Err(DisconnectReason::Malformed(error)) => {
                 self.check_refusal(&Refusal::malformed(&error))
@@ -194,9 +206,9 @@ impl Node {
         }
     }
 
-    fn register(&mut self, side: Side, kind: FrameKind, theirs: &HandshakeInfo) {
-        let purpose = Purpose::of(kind).unwrap_or(Purpose::Main);
-        let closer = Closer::child_of(&CancellationToken::new());
+    fn register_connection(&mut self, side: Side, kind: FrameKind, theirs: &HandshakeInfo) {
+        let purpose = Purpose::from_hello_kind(kind).unwrap_or(Purpose::Main);
+        let closer = CloseHandle::child_of(&CancellationToken::new());
         let registration = match self.local.register(side, purpose, theirs, None, &closer) {
             Ok(registration) => registration,
             Err(refusal) => return self.check_refusal(&refusal),
@@ -214,31 +226,31 @@ impl Node {
             let replaced = |open: &OpenConnection| {
                 open.side == side && open.peer == from && open.purpose == purpose
             };
-            let mut replaced = self.open.iter().filter(|open| replaced(open));
+            let mut replaced = self.open_connections.iter().filter(|open| replaced(open));
             assert!(replaced.all(|open| open.closer.closed().now_or_never().is_some()));
         }
-        self.open.push(OpenConnection {
+        self.open_connections.push(OpenConnection {
             side,
             purpose,
             peer: from,
             closer,
             _registration: registration,
         });
-        assert!(self.knows(from));
-        let guests = self.open.iter().map(|open| open.peer);
+        assert!(self.is_known_peer(from));
+        let guests = self.open_connections.iter().map(|open| open.peer);
         let guests = guests.filter(|peer| !self.members.contains_key(peer));
         let admitted = guests.collect::<BTreeSet<_>>().len();
-        // Up to four members may have become provisional peers.
+        // Up to four former members may still be connected, and now count as provisional (not yet known) peers.
         assert!(self.members.contains_key(&from) || admitted <= MAX_PROVISIONAL_PEERS + 4);
-        if self.open.len() > MAX_OPEN_CONNECTIONS {
-            self.open.remove(0);
+        if self.open_connections.len() > MAX_OPEN_CONNECTIONS {
+            self.open_connections.remove(0);
         }
     }
 
     /// Checks that the refusal fits in a handshake frame and can be decoded.
     fn check_refusal(&self, refusal: &Refusal) {
         let frame = refusal.encode(&self.limits).expect("a refusal is short");
-        let read = Refusal::decode(&self.frame(frame.as_bytes()));
+        let read = Refusal::decode(&self.decode_raw_frame(frame.as_bytes()));
         self.check_refusal_round_trip(&read.expect("a refusal can be read"));
     }
 
@@ -247,7 +259,8 @@ impl Node {
     fn check_refusal_round_trip(&self, refusal: &Refusal) {
         let turned = |refusal: &Refusal| {
             let frame = refusal.encode(&self.limits).expect("a refusal is short");
-            Refusal::decode(&self.frame(frame.as_bytes())).expect("a refusal can be read")
+            Refusal::decode(&self.decode_raw_frame(frame.as_bytes()))
+                .expect("a refusal can be read")
         };
         let back = turned(&turned(refusal));
         if matches!(refusal, Refusal::Other { .. }) {
@@ -256,7 +269,7 @@ impl Node {
         assert_eq!(&back, refusal);
     }
 
-    fn frame(&self, bytes: &[u8]) -> RawFrame {
+    fn decode_raw_frame(&self, bytes: &[u8]) -> RawFrame {
         let mut decoder = FrameDecoder::for_handshake(&self.limits);
         decoder.feed(bytes);
         let frame = decoder.next_raw().expect("our own frame");
@@ -264,49 +277,49 @@ impl Node {
     }
 }
 
-/// Generates handshake contents that have a chance of being valid.
-fn handshake_info(choices: &mut Choices<'_>) -> Option<HandshakeInfo> {
+/// Generates handshake contents from the fuzzer's input. They are often valid, but not always.
+fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
     let incarnation = |number: u64| Incarnation(number.into());
-    let (flags, from) = (choices.byte()?, choices.number()?);
-    let (listed, run) = (choices.byte()?, choices.number()?);
+    let (flags, from) = (choices.next_byte()?, choices.next_number()?);
+    let (listed, run) = (choices.next_byte()?, choices.next_number()?);
     Some(HandshakeInfo {
         version_min: if flags & 1 != 0 {
-            choices.byte()?
+            choices.next_byte()?
         } else {
             MIN_VERSION
         },
         version_max: if flags & 2 != 0 {
-            choices.byte()?
+            choices.next_byte()?
         } else {
             MAX_VERSION
         },
         cluster: match flags & 12 {
             0 => None,
-            4 => Some(ClusterId(choices.number()?.into())),
+            4 => Some(ClusterId(choices.next_number()?.into())),
             _ => Some(CLUSTER),
         },
         from: NodeId(from),
         to: if flags & 16 != 0 {
-            NodeId(choices.number()?)
+            NodeId(choices.next_number()?)
         } else {
             LOCAL_ID
         },
         incarnation: incarnation(if flags & 32 != 0 {
-            choices.number()?
+            choices.next_number()?
         } else {
             from
         }),
-        starts: choices.number()?,
-        run,
-        known: match flags & 64 {
+        start_count: choices.next_number()?,
+        process_nonce: run,
+        expected_incarnation: match flags & 64 {
             0 => None,
-            _ => Some(incarnation(choices.number()?)),
+            _ => Some(incarnation(choices.next_number()?)),
         },
-        held: DiskState {
-            term: Term(choices.number()? >> 1),
+        disk_state: DiskState {
+            term: Term(choices.next_number()? >> 1),
             last: LogId::new(
-                Term(choices.number()? >> 1),
-                LogIndex(choices.number()? >> 1),
+                Term(choices.next_number()? >> 1),
+                LogIndex(choices.next_number()? >> 1),
             ),
         },
         members: match listed {

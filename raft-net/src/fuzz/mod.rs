@@ -21,18 +21,18 @@ use crate::frame::RawFrame;
 use crate::frame::header::{CRC_OFFSET, HEADER_LEN, Header, checksum};
 
 /// The fuzzer's input, from which a target reads its choices.
-pub(crate) struct Choices<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FuzzInput<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Choices<'a> {
-    pub(crate) fn byte(&mut self) -> Option<u8> {
+impl<'a> FuzzInput<'a> {
+    pub(crate) fn next_byte(&mut self) -> Option<u8> {
         let (byte, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(*byte)
     }
 
-    /// A number that is usually small, and sometimes near the limits of 63 and 64 bits.
-    pub(crate) fn number(&mut self) -> Option<u64> {
-        Some(match self.byte()? {
+    /// Reads a number that is usually small, and sometimes near the limits of 63 and 64 bits.
+    pub(crate) fn next_number(&mut self) -> Option<u64> {
+        Some(match self.next_byte()? {
             255 => u64::MAX,
             254 => 1 << 63,
             253 => (1 << 63) - 1,
@@ -41,15 +41,15 @@ impl<'a> Choices<'a> {
     }
 
     /// Reads a number from the input, and returns the frame kind with that number.
-    pub(crate) fn kind(&mut self) -> Option<FrameKind> {
-        let number = self.byte()?;
+    pub(crate) fn next_kind(&mut self) -> Option<FrameKind> {
+        let number = self.next_byte()?;
         let mut kinds = FrameKind::ALL.iter().copied();
         kinds.find(|kind| *kind as u8 == number)
     }
 
     /// Reads a byte string with a two-byte length prefix. If the input is too short, returns all remaining bytes.
-    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
-        let len = usize::from(u16::from_be_bytes([self.byte()?, self.byte()?]));
+    pub(crate) fn next_bytes(&mut self) -> Option<&'a [u8]> {
+        let len = usize::from(u16::from_be_bytes([self.next_byte()?, self.next_byte()?]));
         let (bytes, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         Some(bytes)
@@ -70,16 +70,16 @@ fn fix_checksums(stream: &mut [u8]) {
     }
 }
 
-/// An encoded frame of this kind.
-pub(crate) fn framed(kind: FrameKind, body: &[u8]) -> Vec<u8> {
+/// Encodes a frame with the given kind and body.
+pub(crate) fn encode_frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; HEADER_LEN];
     frame.extend_from_slice(body);
     Header::write(&mut frame, kind);
     frame
 }
 
-/// A frame with a decoded header.
-fn raw(kind: FrameKind, body: &[u8]) -> RawFrame {
+/// Returns a [`RawFrame`] with the given kind and body.
+fn raw_frame(kind: FrameKind, body: &[u8]) -> RawFrame {
     RawFrame {
         kind,
         body: Bytes::copy_from_slice(body),
@@ -87,25 +87,27 @@ fn raw(kind: FrameKind, body: &[u8]) -> RawFrame {
 }
 
 /// A fake connection that returns `bytes` in pieces, cycling through `lengths` for the piece sizes.
-struct Pieces<'a> {
+struct FragmentedStream<'a> {
     bytes: &'a [u8],
     lengths: &'a [u8],
-    next: usize,
+    next_length_index: usize,
 }
 
-impl<'a> Pieces<'a> {
+impl<'a> FragmentedStream<'a> {
     fn new(bytes: &'a [u8], lengths: &'a [u8]) -> Self {
         Self {
             bytes,
             lengths,
-            next: 0,
+            next_length_index: 0,
         }
     }
 
     /// Returns the next piece of at most `max` bytes, or an empty slice at the end of the stream.
-    fn next(&mut self, max: usize) -> &'a [u8] {
-        let length = self.lengths.get(self.next % self.lengths.len().max(1));
-        self.next += 1;
+    fn next_piece(&mut self, max: usize) -> &'a [u8] {
+        let length = self
+            .lengths
+            .get(self.next_length_index % self.lengths.len().max(1));
+        self.next_length_index += 1;
         let length = length.map_or(1, |length| usize::from(*length).max(1));
         let (piece, rest) = self.bytes.split_at(length.min(max).min(self.bytes.len()));
         self.bytes = rest;
@@ -113,13 +115,13 @@ impl<'a> Pieces<'a> {
     }
 }
 
-impl AsyncRead for Pieces<'_> {
+impl AsyncRead for FragmentedStream<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
-        let piece = self.next(buffer.remaining());
+        let piece = self.next_piece(buffer.remaining());
         buffer.put_slice(piece);
         Poll::Ready(Ok(()))
     }

@@ -39,7 +39,7 @@ impl Abilities {
         self.features & features == features
     }
 
-    /// Appends the fields to `extra`.
+    /// Appends the encoded abilities to `extra`, the extensible last field of a handshake.
     pub(crate) fn encode(&self, extra: &mut Vec<u8>) {
         extra.put_u64(self.features);
         extra.put_u32(self.machine_version);
@@ -49,7 +49,7 @@ impl Abilities {
         }
     }
 
-    /// Reads as many fields as `extra` has.
+    /// Decodes the abilities from a handshake's `extra` field. Missing fields get their default values.
     pub(crate) fn decode(mut extra: &[u8]) -> Self {
         let mut abilities = Self::default();
         let mut read = || {

@@ -1,4 +1,4 @@
-//! What a node sends about itself in a hello or a `Welcome`.
+//! The information about itself that a node sends in a hello or a `Welcome` frame.
 //!
 //! Invariant: the format is the same in all protocol versions. Later versions can add data at the end of [`Extra`],
 //! which older ones ignore.
@@ -9,30 +9,30 @@ use raft_core::{ClusterId, Incarnation, NodeId};
 
 use super::Abilities;
 use crate::frame::RawFrame;
-use crate::frame::field::{Field, Reader, body, put_value, take_body};
+use crate::frame::field::{Field, Reader, body, decode_array, write_value};
 use crate::{
     DecodeError, DiskState, EncodeError, EncodedFrame, FrameEncoder, FrameKind, Limits, PeerHello,
 };
 
-/// What a node sends about itself.
+/// The information about itself that a node sends in a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HandshakeInfo {
     pub(crate) version_min: u8,
     pub(crate) version_max: u8,
-    /// `None` until the cluster has formed.
+    /// The id of the sender's cluster, or `None` until the cluster has formed.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) from: NodeId,
     /// The intended receiver.
     pub(crate) to: NodeId,
     pub(crate) incarnation: Incarnation,
     /// The number of times the sender has started with its data folder.
-    pub(crate) starts: u64,
+    pub(crate) start_count: u64,
     /// A random number that identifies the sender's process.
-    pub(crate) run: u64,
-    /// The incarnation that the sender expects the receiver to have.
-    pub(crate) known: Option<Incarnation>,
+    pub(crate) process_nonce: u64,
+    /// The data folder id that the sender expects the receiver to have.
+    pub(crate) expected_incarnation: Option<Incarnation>,
     /// What the sender's disk contained when its process started.
-    pub(crate) held: DiskState,
+    pub(crate) disk_state: DiskState,
     /// The members that the sender knows, including itself, in ascending order.
     pub(crate) members: Vec<NodeId>,
     /// The address at which other nodes can reach the sender. It can be empty.
@@ -47,10 +47,10 @@ body!(HandshakeInfo {
     from,
     to,
     incarnation,
-    starts,
-    run,
-    known,
-    held,
+    start_count,
+    process_nonce,
+    expected_incarnation,
+    disk_state,
     members,
     address,
     extra,
@@ -73,11 +73,11 @@ impl Field for Address {
     }
 
     fn put(&self, body: &mut Vec<u8>) -> Result<(), EncodeError> {
-        put_value(&self.0, body)
+        write_value(&self.0, body)
     }
 
     fn take(body: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let address: &str = body.borrowed_value()?;
+        let address: &str = body.read_borrowed()?;
         if !is_address(address) {
             let len = address.len();
             return Err(DecodeError::Address { len });
@@ -86,7 +86,7 @@ impl Field for Address {
     }
 }
 
-/// The last field of an [`HandshakeInfo`]. It does not use MessagePack inside, so that later versions can append to it.
+/// The last field of a [`HandshakeInfo`]. It does not use MessagePack inside, so that later versions can append to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extra {
     /// In a `Welcome`, the random number that the other side must echo. In a hello, it is 0.
@@ -95,7 +95,7 @@ pub(crate) struct Extra {
 }
 
 impl Extra {
-    /// Trailing fields with their default value are left out.
+    /// Encodes the nonce and the abilities. Trailing fields that have their default value are omitted.
     fn encode(&self) -> Vec<u8> {
         let mut extra = Vec::new();
         if *self != Self::default() {
@@ -128,12 +128,12 @@ impl Field for Extra {
 }
 
 impl HandshakeInfo {
-    pub(crate) fn hello(&self) -> PeerHello {
+    pub(crate) fn to_peer_hello(&self) -> PeerHello {
         PeerHello {
             incarnation: self.incarnation,
-            starts: self.starts,
+            starts: self.start_count,
             cluster: self.cluster,
-            held: self.held,
+            held: self.disk_state,
             address: self.address.0.clone(),
         }
     }
@@ -154,6 +154,6 @@ impl HandshakeInfo {
     }
 
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
-        take_body(frame.kind, &frame.body)
+        decode_array(frame.kind, &frame.body)
     }
 }

@@ -31,14 +31,14 @@ pub use abilities::Abilities;
 pub(crate) use introduction::{Address, Extra, HandshakeInfo};
 
 use crate::frame::RawFrame;
-use crate::frame::field::take_body;
+use crate::frame::field::decode_array;
 use crate::{
     DecodeError, DisconnectReason, EncodeError, EncodedFrame, FrameDecoder, FrameEncoder,
     FrameKind, Limits, Refusal,
 };
 
 /// The maximum number of bytes per read during a handshake.
-const READ_LEN: usize = 512;
+const MAX_READ_LEN: usize = 512;
 
 /// Why a handshake failed.
 #[derive(Debug)]
@@ -82,8 +82,8 @@ pub(crate) async fn read_frame(
         if let Some(frame) = decoder.next_raw()? {
             return Ok(frame);
         }
-        decoder.buffer_mut().reserve(READ_LEN);
-        let mut piece = decoder.buffer_mut().limit(READ_LEN);
+        decoder.buffer_mut().reserve(MAX_READ_LEN);
+        let mut piece = decoder.buffer_mut().limit(MAX_READ_LEN);
         if stream.read_buf(&mut piece).await? == 0 {
             return Err(DisconnectReason::Closed);
         }
@@ -104,7 +104,7 @@ pub(crate) async fn read_welcome(
 }
 
 /// Echoes the nonce of a `Welcome`.
-pub(crate) async fn confirm(
+pub(crate) async fn send_confirm(
     stream: &mut (impl AsyncWrite + Unpin),
     nonce: u64,
     limits: &Limits,
@@ -124,7 +124,7 @@ pub(crate) async fn read_confirm(
     if kind != FrameKind::Confirm {
         return Err(DecodeError::OutOfPlace { kind }.into());
     }
-    let (returned,): (u64,) = take_body(kind, &frame.body)?;
+    let (returned,): (u64,) = decode_array(kind, &frame.body)?;
     if returned != nonce {
         return Err(HandshakeError::Refused(Refusal::Replayed));
     }

@@ -16,19 +16,19 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::limiter::{ConnectionLimiter, ConnectionPermit};
-use super::sockets::{OpenSockets, Sockets};
+use super::sockets::{RegisteredSockets, Sockets};
 use crate::handshake::{HandshakeError, HandshakeInfo, read_frame};
-use crate::inquiry::{Inquiries, Response};
+use crate::inquiry::{InquiryDispatcher, Response};
 use crate::local::Purpose;
 use crate::log_limit::LogRateLimiter;
 use crate::tls::TlsHandshakeError;
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::transport::in_process::{IN_PROCESS_ADDRESS, InProcessListener};
 use crate::transport::stream::{Stream, begins_with_tls};
 use crate::{DecodeError, DisconnectReason, FrameDecoder, FrameKind, Limits, Refusal, Tls};
 
 /// How long to wait after `accept` has failed, for example because there are too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long connections may take to end after a stop, before their tasks are dropped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,21 +47,21 @@ impl Socket {
         })
     }
 
-    fn open(self) -> io::Result<OpenSocket> {
+    fn register(self) -> io::Result<RegisteredSocket> {
         Ok(match self {
-            Self::Tcp(sockets) => OpenSocket::Tcp(sockets.open()?),
-            Self::InProcess(listener) => OpenSocket::InProcess(listener),
+            Self::Tcp(sockets) => RegisteredSocket::Tcp(sockets.register()?),
+            Self::InProcess(listener) => RegisteredSocket::InProcess(listener),
         })
     }
 }
 
 /// A listening socket that is registered with this thread's runtime.
-enum OpenSocket {
-    Tcp(OpenSockets),
+enum RegisteredSocket {
+    Tcp(RegisteredSockets),
     InProcess(Arc<InProcessListener>),
 }
 
-impl OpenSocket {
+impl RegisteredSocket {
     async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Self::Tcp(sockets) => {
@@ -70,7 +70,7 @@ impl OpenSocket {
             }
             Self::InProcess(listener) => {
                 let pipe = listener.accept().await?;
-                Ok((Stream::Process(pipe), IN_PROCESS_ADDRESS))
+                Ok((Stream::InProcess(pipe), IN_PROCESS_ADDRESS))
             }
         }
     }
@@ -95,7 +95,7 @@ pub(crate) trait ConnectionHandler: 'static {
         self: Arc<Self>,
         stream: Stream,
         remote: SocketAddr,
-        closer: Closer,
+        closer: CloseHandle,
         permit: ConnectionPermit,
     );
 }
@@ -106,7 +106,7 @@ pub(crate) async fn accept(
     handler: &Arc<impl ConnectionHandler>,
     stop: &CancellationToken,
 ) -> io::Result<()> {
-    let socket = socket.open()?;
+    let socket = socket.register()?;
     let limiter = ConnectionLimiter::default();
     let mut tasks = JoinSet::new();
     let mut log_limiter = LogRateLimiter::default();
@@ -125,7 +125,7 @@ pub(crate) async fn accept(
                     handler.refuse(Some(stream), remote);
                     continue;
                 }
-                let closer = Closer::child_of(stop);
+                let closer = CloseHandle::child_of(stop);
                 let permit = limiter.register(address, closer.clone());
                 let span = tracing::info_span!("accepted", %remote);
                 let task = Arc::clone(handler).serve(stream, remote, closer, permit);
@@ -138,13 +138,13 @@ pub(crate) async fn accept(
                 }
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = tokio::time::sleep(ACCEPT_PAUSE) => {}
+                    () = tokio::time::sleep(ACCEPT_RETRY_DELAY) => {}
                 }
             }
         }
     }
     drop(socket);
-    // Cancelling `stop` has triggered the `Closer` of each task, so the tasks end by themselves.
+    // Cancelling `stop` has triggered the `CloseHandle` of each task, so the tasks end by themselves.
     let all = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
         tasks.shutdown().await;
@@ -153,9 +153,9 @@ pub(crate) async fn accept(
 }
 
 /// Checks the TLS files regularly, if this node uses TLS.
-pub(crate) async fn watch_files(tls: Option<&Tls>) -> std::convert::Infallible {
+pub(crate) async fn watch_tls_files(tls: Option<&Tls>) -> std::convert::Infallible {
     match tls {
-        Some(tls) => tls.watch().await,
+        Some(tls) => tls.watch_files().await,
         None => std::future::pending().await,
     }
 }
@@ -163,7 +163,7 @@ pub(crate) async fn watch_files(tls: Option<&Tls>) -> std::convert::Infallible {
 /// The first frame of an accepted connection.
 pub(super) enum FirstFrame {
     Hello(Purpose, Box<HandshakeInfo>),
-    /// An inquiry, with the response of this node.
+    /// An inquiry (a single request that needs no handshake), with this node's response.
     Inquiry(Response),
 }
 
@@ -176,7 +176,7 @@ pub(super) async fn read_first_frame<'a>(
     slot: &'a mut Option<Stream>,
     decoder: &mut FrameDecoder,
     tls: Option<&Tls>,
-    inquiries: &Inquiries,
+    inquiries: &InquiryDispatcher,
     remote: SocketAddr,
 ) -> Result<(&'a mut Stream, FirstFrame), HandshakeError> {
     let stream = match (tls, slot.take()) {
@@ -188,7 +188,7 @@ pub(super) async fn read_first_frame<'a>(
             }
             Err(TlsHandshakeError::Failed(error)) => return Err(error),
         },
-        (Some(_), Some(stream @ Stream::Process(_))) => {
+        (Some(_), Some(stream @ Stream::InProcess(_))) => {
             *slot = Some(stream);
             return Err(HandshakeError::Refused(Refusal::TlsWanted));
         }
@@ -204,10 +204,10 @@ pub(super) async fn read_first_frame<'a>(
     let first = match frame.kind {
         FrameKind::Visit => {
             let certificate = stream.peer_certificate();
-            FirstFrame::Inquiry(inquiries.receive(&frame, remote, certificate).await?)
+            FirstFrame::Inquiry(inquiries.dispatch(&frame, remote, certificate).await?)
         }
         kind => {
-            let purpose = Purpose::of(kind).ok_or(DecodeError::OutOfPlace { kind })?;
+            let purpose = Purpose::from_hello_kind(kind).ok_or(DecodeError::OutOfPlace { kind })?;
             FirstFrame::Hello(purpose, HandshakeInfo::decode(&frame)?.into())
         }
     };

@@ -1,4 +1,5 @@
-//! What all connections of peers to this node share: the recipients of their frames, the statistics and the log.
+//! The state that all incoming peer connections share: the recipients of their frames, the statistics and the log
+//! limiters.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -14,11 +15,11 @@ use raft_core::NodeId;
 use super::accept::{ConnectionHandler, refuse_at_once};
 use super::connection::Connection;
 use super::limiter::ConnectionPermit;
-use crate::inquiry::Inquiries;
+use crate::inquiry::InquiryDispatcher;
 use crate::local::Purpose;
 use crate::log_limit::{LogRateLimiter, RepeatFilter};
 use crate::snapshot::IncomingTransfers;
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::transport::stream::Stream;
 use crate::util::lock;
 use crate::{
@@ -32,14 +33,14 @@ pub(crate) struct Acceptor {
     pub(crate) local: LocalNode,
     pub(crate) limits: Limits,
     pub(crate) events: Recipient<PeerEvent>,
-    pub(super) inbound: Recipient<Inbound>,
-    pub(super) inquiries: Inquiries,
+    pub(super) frame_recipient: Recipient<Inbound>,
+    pub(super) inquiries: InquiryDispatcher,
     pub(crate) incoming_transfers: Arc<IncomingTransfers>,
     stats: Mutex<ListenerStats>,
     /// One log limiter per refusal reason, so that many refusals for one reason do not hide other reasons.
     refusal_log: Mutex<BTreeMap<u8, (LogRateLimiter, RepeatFilter)>>,
     /// One log limiter per peer, because a peer may reconnect repeatedly.
-    peer_log: Mutex<BTreeMap<NodeId, LogRateLimiter>>,
+    peer_log_limiters: Mutex<BTreeMap<NodeId, LogRateLimiter>>,
 }
 
 impl Acceptor {
@@ -54,21 +55,21 @@ impl Acceptor {
             local,
             limits,
             events: recipients.events,
-            inbound: recipients.inbound,
-            inquiries: Inquiries::to_node(recipients.visits),
+            frame_recipient: recipients.inbound,
+            inquiries: InquiryDispatcher::to_node(recipients.visits),
             incoming_transfers: Arc::new(incoming_transfers),
             stats: Mutex::default(),
             refusal_log: Mutex::default(),
-            peer_log: Mutex::default(),
+            peer_log_limiters: Mutex::default(),
         }
     }
 
     /// Returns `None` if a log line about the connections of `peer` must be suppressed. Otherwise, returns how many
     /// were suppressed before it.
     pub(super) fn allow_log(&self, peer: NodeId) -> Option<u64> {
-        let mut limiters = lock(&self.peer_log);
+        let mut limiters = lock(&self.peer_log_limiters);
         if !limiters.contains_key(&peer) {
-            limiters.retain(|peer, _| self.local.knows(*peer));
+            limiters.retain(|peer, _| self.local.is_known_node(*peer));
         }
         limiters.entry(peer).or_default().allow(Instant::now())
     }
@@ -95,7 +96,8 @@ impl Acceptor {
                 reason,
                 Refusal::NotMe { .. } | Refusal::Joining | Refusal::Removed { .. }
             ) {
-                // The other node does not know about a recent change yet.
+                // These refusals are expected while one node does not know about a recent membership change, so they
+                // are not warnings.
                 tracing::info!(peer, %remote, %reason, suppressed, "refused a connection");
             } else {
                 tracing::warn!(peer, %remote, %reason, suppressed, "refused a connection");
@@ -156,14 +158,14 @@ impl ConnectionHandler for Acceptor {
         self: Arc<Self>,
         stream: Stream,
         remote: SocketAddr,
-        closer: Closer,
+        closer: CloseHandle,
         permit: ConnectionPermit,
     ) {
         let connection = Connection {
             acceptor: &self,
             remote,
             closer: &closer,
-            established: Cell::new(None),
+            established_peer: Cell::new(None),
         };
         let run = AssertUnwindSafe(connection.run(stream, permit)).catch_unwind();
         let reason = run.await.unwrap_or(DisconnectReason::Panicked);
@@ -171,7 +173,7 @@ impl ConnectionHandler for Acceptor {
             self.stats().panicked += 1;
             tracing::error!("the connection's task panicked");
         }
-        if let Some((peer, purpose)) = connection.established.get() {
+        if let Some((peer, purpose)) = connection.established_peer.get() {
             self.record_close(peer, purpose, reason);
         }
     }

@@ -17,8 +17,8 @@ use crate::handshake::{HandshakeError, HandshakeInfo, read_confirm, write_frame}
 use crate::inquiry::Response;
 use crate::local::{Purpose, Registration, Side};
 use crate::snapshot::IncomingSnapshot;
-use crate::transport::close::Closer;
-use crate::transport::socket::{MAX_DRAIN_LEN, configure, write_final_frame};
+use crate::transport::close::CloseHandle;
+use crate::transport::socket::{MAX_DRAIN_LEN, configure_socket, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::util::random_u64;
 use crate::{DisconnectReason, FrameDecoder, FrameKind, PeerEvent};
@@ -29,9 +29,9 @@ const URGENT_END_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct Connection<'a> {
     pub(super) acceptor: &'a Acceptor,
     pub(super) remote: SocketAddr,
-    pub(super) closer: &'a Closer,
+    pub(super) closer: &'a CloseHandle,
     /// The peer and the purpose, once the connection is established.
-    pub(super) established: Cell<Option<(NodeId, Purpose)>>,
+    pub(super) established_peer: Cell<Option<(NodeId, Purpose)>>,
 }
 
 /// The result of a successful handshake, or of an inquiry.
@@ -58,7 +58,7 @@ impl Connection<'_> {
     pub(super) async fn run(&self, stream: Stream, permit: ConnectionPermit) -> DisconnectReason {
         let acceptor = self.acceptor;
         let limits = &acceptor.limits;
-        if let Err(error) = configure(&stream, limits) {
+        if let Err(error) = configure_socket(&stream, limits) {
             return error.into();
         }
         let mut decoder = FrameDecoder::for_handshake(limits);
@@ -75,7 +75,7 @@ impl Connection<'_> {
         };
         match (outcome, slot) {
             (Ok(HandshakeOutcome::Peer(registration, purpose, theirs)), Some(stream)) => {
-                if !permit.establish() {
+                if !permit.mark_established() {
                     return DisconnectReason::Evicted;
                 }
                 self.serve(stream, decoder, registration, purpose, &theirs)
@@ -126,7 +126,7 @@ impl Connection<'_> {
         Ok(HandshakeOutcome::Peer(registration, purpose, theirs))
     }
 
-    /// Closes a connection that was not established, and tells the other side the reason if possible.
+    /// Closes a connection that was not established, and sends the reason to the other side if possible.
     async fn refuse(&self, stream: Option<Stream>, failure: HandshakeFailure) -> DisconnectReason {
         let acceptor = self.acceptor;
         let refusal = match failure.error.into_refusal() {
@@ -167,7 +167,7 @@ impl Connection<'_> {
         if purpose == Purpose::Snapshot {
             let incoming = IncomingSnapshot {
                 from: theirs.from,
-                starts: theirs.starts,
+                start_count: theirs.start_count,
                 stream,
                 decoder,
                 closer: self.closer.clone(),
@@ -178,8 +178,8 @@ impl Connection<'_> {
             return reason;
         }
         decoder.set_frame_len_max(acceptor.limits.frame_len_max);
-        let (peer, hello) = (theirs.from, theirs.hello());
-        self.established.set(Some((peer, purpose)));
+        let (peer, hello) = (theirs.from, theirs.to_peer_hello());
+        self.established_peer.set(Some((peer, purpose)));
         let is_main = purpose == Purpose::Main;
         if is_main {
             acceptor.stats().accepted += 1;
@@ -195,7 +195,7 @@ impl Connection<'_> {
                 let accepted = PeerEvent::Accepted { peer, hello };
                 let _ = acceptor.events.send(accepted).await;
             }
-            self.receive(&mut stream, &mut decoder, theirs).await
+            self.receive_frames(&mut stream, &mut decoder, theirs).await
         };
         let ended = self.closer.run(frames).await.flatten();
         let reason = ended.err().unwrap_or(DisconnectReason::Stopped);
@@ -206,7 +206,8 @@ impl Connection<'_> {
     }
 
     /// Waits for the urgent connection to end after the peer has closed its main connection. The remaining urgent
-    /// frames must be delivered before the close is reported, or a late heartbeat would make a dead leader look alive.
+    /// frames must be delivered before the close is reported, or a late heartbeat would make a dead leader appear to be
+    /// running.
     async fn wait_for_urgent_end(&self, peer: NodeId) {
         let Some(ended) = self.acceptor.local.urgent_connection_ended(peer) else {
             return;

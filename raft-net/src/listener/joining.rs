@@ -18,13 +18,13 @@ use tracing::Instrument;
 
 use super::accept::{
     ConnectionHandler, FirstFrame, accept, read_first_frame, refuse_at_once, timeout_error,
-    watch_files,
+    watch_tls_files,
 };
 use super::limiter::ConnectionPermit;
 use crate::handshake::HandshakeError;
-use crate::inquiry::{Inquiries, Response};
-use crate::transport::close::Closer;
-use crate::transport::socket::{MAX_DRAIN_LEN, configure, write_final_frame};
+use crate::inquiry::{InquiryDispatcher, Response};
+use crate::transport::close::CloseHandle;
+use crate::transport::socket::{MAX_DRAIN_LEN, configure_socket, write_final_frame};
 use crate::transport::stream::Stream;
 use crate::{
     BoundListener, DisconnectReason, FrameDecoder, Inquiry, Limits, ListenError, Refusal, Tls,
@@ -39,7 +39,7 @@ pub struct ConnectionAttempt {
     pub to: NodeId,
     /// The cluster of the member, if it has formed.
     pub cluster: Option<ClusterId>,
-    /// The data folder that the member expects this node to have.
+    /// The id of the data folder that the member expects this node to have.
     pub known: Option<Incarnation>,
     /// The address from which the member has connected.
     pub remote: SocketAddr,
@@ -48,9 +48,9 @@ pub struct ConnectionAttempt {
 /// Accepts connections to a node that has no id yet. When it is dropped, the socket is closed.
 #[derive(Debug)]
 pub struct JoiningListener {
-    bound: BoundListener,
-    stop: DropGuard,
-    accepting: JoinHandle<()>,
+    bound_listener: BoundListener,
+    stop_guard: DropGuard,
+    accept_task: JoinHandle<()>,
 }
 
 impl BoundListener {
@@ -77,8 +77,8 @@ impl BoundListener {
         let handler = Arc::new(JoiningNode {
             tls: tls.clone(),
             limits,
-            inquiries: Inquiries::to_joining_node(inquiries),
-            attempts,
+            inquiries: InquiryDispatcher::to_joining_node(inquiries),
+            attempt_sender: attempts,
         });
         let accepting = async move {
             tokio::select! {
@@ -86,14 +86,14 @@ impl BoundListener {
                 ended = accept(socket, &handler, &stopped) => if let Err(error) = ended {
                     tracing::error!(%error, "cannot accept connections");
                 },
-                never = watch_files(tls.as_ref()) => match never {},
+                never = watch_tls_files(tls.as_ref()) => match never {},
             }
         };
         let span = tracing::info_span!("joining", at = %self.local_addr);
         Ok(JoiningListener {
-            bound: self,
-            stop: stop.drop_guard(),
-            accepting: actix_rt::spawn(accepting.instrument(span)),
+            bound_listener: self,
+            stop_guard: stop.drop_guard(),
+            accept_task: actix_rt::spawn(accepting.instrument(span)),
         })
     }
 }
@@ -101,10 +101,10 @@ impl BoundListener {
 impl JoiningListener {
     /// Closes all connections, and returns the socket. New connections wait in its backlog.
     pub async fn stop(self) -> BoundListener {
-        self.stop.disarm().cancel();
-        // If the task has panicked, it has ended, too.
-        let _ = self.accepting.await;
-        self.bound
+        self.stop_guard.disarm().cancel();
+        // A join error can be ignored: a task that has panicked has ended, too.
+        let _ = self.accept_task.await;
+        self.bound_listener
     }
 }
 
@@ -112,13 +112,13 @@ impl JoiningListener {
 struct JoiningNode {
     tls: Option<Tls>,
     limits: Limits,
-    inquiries: Inquiries,
-    attempts: mpsc::Sender<ConnectionAttempt>,
+    inquiries: InquiryDispatcher,
+    attempt_sender: mpsc::Sender<ConnectionAttempt>,
 }
 
 impl JoiningNode {
     /// Waits for the first frame, and for the response if it is an inquiry. For `slot`, see [`read_first_frame`].
-    async fn receive(
+    async fn receive_inquiry(
         &self,
         slot: &mut Option<Stream>,
         decoder: &mut FrameDecoder,
@@ -130,11 +130,11 @@ impl JoiningNode {
             FirstFrame::Hello(_, theirs) => theirs,
         };
         // If the channel is full, this attempt is not reported, but the member tries again.
-        let _ = self.attempts.try_send(ConnectionAttempt {
+        let _ = self.attempt_sender.try_send(ConnectionAttempt {
             from: theirs.from,
             to: theirs.to,
             cluster: theirs.cluster,
-            known: theirs.known,
+            known: theirs.expected_incarnation,
             remote,
         });
         Err(HandshakeError::Refused(Refusal::Joining))
@@ -180,16 +180,16 @@ impl ConnectionHandler for JoiningNode {
         self: Arc<Self>,
         stream: Stream,
         remote: SocketAddr,
-        closer: Closer,
+        closer: CloseHandle,
         permit: ConnectionPermit,
     ) {
-        if configure(&stream, &self.limits).is_err() {
+        if configure_socket(&stream, &self.limits).is_err() {
             return; // The connection is closed already.
         }
         let mut decoder = FrameDecoder::for_handshake(&self.limits);
         let mut slot = Some(stream);
         let limit = self.limits.handshake_timeout;
-        let receive = timeout(limit, self.receive(&mut slot, &mut decoder, remote));
+        let receive = timeout(limit, self.receive_inquiry(&mut slot, &mut decoder, remote));
         let received = match closer.run(receive).await {
             Ok(received) => received.unwrap_or_else(|_| Err(timeout_error(&self.limits))),
             Err(DisconnectReason::Evicted) => return self.refuse(slot, remote),

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::Limits;
-use crate::transport::close::{CloseReason, Closer};
+use crate::transport::close::{CloseHandle, CloseReason};
 use crate::util::lock;
 
 /// Counts the accepted connections of a listener. Clones share the counts.
@@ -20,21 +20,21 @@ pub(crate) struct ConnectionLimiter(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// The connections in their handshake, the oldest first.
-    handshakes: BTreeMap<u64, Closer>,
+    handshakes: BTreeMap<u64, CloseHandle>,
     /// All connections that were not evicted, with the address of the other side.
     connections: BTreeMap<u64, IpAddr>,
     /// The number of entries in `connections` for each address.
-    per_address: BTreeMap<IpAddr, usize>,
+    count_per_address: BTreeMap<IpAddr, usize>,
     next_id: u64,
 }
 
 impl ConnectionLimiter {
-    /// Makes room for a connection from `address`, in addition to `connections` existing ones. If necessary, this
+    /// Makes room for a connection from `address`, when `connections` connections already exist. If necessary, this
     /// closes the oldest handshake of the address with the most handshakes. Returns `false` if all connections are
     /// established.
     pub(crate) fn make_room(&self, address: IpAddr, connections: usize, limits: &Limits) -> bool {
-        let state = &mut *self.state();
-        let of_address = state.per_address.get(&address).copied().unwrap_or(0);
+        let state = &mut *self.lock_state();
+        let of_address = state.count_per_address.get(&address).copied().unwrap_or(0);
         if of_address >= limits.connections_per_address_max {
             let mut handshakes = state.handshakes.keys();
             let oldest = handshakes.find(|id| state.connections.get(id) == Some(&address));
@@ -49,20 +49,20 @@ impl ConnectionLimiter {
     }
 
     /// Counts a connection until the permit is dropped.
-    pub(crate) fn register(&self, address: IpAddr, closer: Closer) -> ConnectionPermit {
-        let mut state = self.state();
+    pub(crate) fn register(&self, address: IpAddr, closer: CloseHandle) -> ConnectionPermit {
+        let mut state = self.lock_state();
         let id = state.next_id;
         state.next_id += 1;
         state.handshakes.insert(id, closer);
         state.connections.insert(id, address);
-        *state.per_address.entry(address).or_default() += 1;
+        *state.count_per_address.entry(address).or_default() += 1;
         ConnectionPermit {
             limiter: self.clone(),
             id,
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }
 }
@@ -94,16 +94,16 @@ impl State {
         let Some(address) = self.connections.remove(&id) else {
             return;
         };
-        if let Some(count) = self.per_address.get_mut(&address) {
+        if let Some(count) = self.count_per_address.get_mut(&address) {
             *count -= 1;
             if *count == 0 {
-                self.per_address.remove(&address);
+                self.count_per_address.remove(&address);
             }
         }
     }
 }
 
-/// Counts as one connection until it is dropped.
+/// A permit for one connection. It counts against the connection limits until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     limiter: ConnectionLimiter,
@@ -112,15 +112,15 @@ pub(crate) struct ConnectionPermit {
 
 impl ConnectionPermit {
     /// Protects the connection from eviction after its handshake. Returns `false` if it was evicted before.
-    pub(crate) fn establish(&self) -> bool {
-        let mut state = self.limiter.state();
+    pub(crate) fn mark_established(&self) -> bool {
+        let mut state = self.limiter.lock_state();
         state.handshakes.remove(&self.id).is_some()
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.limiter.state().remove(self.id);
+        self.limiter.lock_state().remove(self.id);
     }
 }
 
@@ -133,16 +133,16 @@ mod tests {
 
     struct Connection {
         permit: ConnectionPermit,
-        closer: Closer,
+        closer: CloseHandle,
     }
 
-    fn address(last: u8) -> IpAddr {
+    fn test_ip(last: u8) -> IpAddr {
         IpAddr::from([10, 0, 0, last])
     }
 
     fn connect(limiter: &ConnectionLimiter, last: u8) -> Connection {
-        let closer = Closer::child_of(&CancellationToken::new());
-        let permit = limiter.register(address(last), closer.clone());
+        let closer = CloseHandle::child_of(&CancellationToken::new());
+        let permit = limiter.register(test_ip(last), closer.clone());
         Connection { permit, closer }
     }
 
@@ -159,22 +159,25 @@ mod tests {
         let limiter = ConnectionLimiter::default();
         let other = connect(&limiter, 2);
         let own: Vec<_> = (0..3).map(|_| connect(&limiter, 1)).collect();
-        assert!(own[0].permit.establish());
-        assert!(limiter.make_room(address(1), 4, &limits));
+        assert!(own[0].permit.mark_established());
+        assert!(limiter.make_room(test_ip(1), 4, &limits));
         let closed: Vec<_> = own.iter().map(is_closed).collect();
         assert_eq!(closed, [false, true, false]);
-        assert!(!own[1].permit.establish(), "it was evicted");
+        assert!(!own[1].permit.mark_established(), "it was evicted");
         let newer = connect(&limiter, 1);
-        assert!(newer.permit.establish() && own[2].permit.establish());
+        assert!(newer.permit.mark_established() && own[2].permit.mark_established());
         assert!(
-            !limiter.make_room(address(1), 5, &limits),
+            !limiter.make_room(test_ip(1), 5, &limits),
             "all are established"
         );
-        assert!(limiter.make_room(address(2), 5, &limits) && !is_closed(&other));
+        assert!(limiter.make_room(test_ip(2), 5, &limits) && !is_closed(&other));
         drop(newer);
-        assert!(limiter.make_room(address(1), 4, &limits));
+        assert!(limiter.make_room(test_ip(1), 4, &limits));
         drop((own, other));
-        assert!(limiter.state().per_address.is_empty() && limiter.state().connections.is_empty());
+        assert!(
+            limiter.lock_state().count_per_address.is_empty()
+                && limiter.lock_state().connections.is_empty()
+        );
     }
 
     #[test]
@@ -186,7 +189,7 @@ mod tests {
         let limiter = ConnectionLimiter::default();
         let single = connect(&limiter, 9);
         let many: Vec<_> = (0..3).map(|_| connect(&limiter, 1)).collect();
-        assert!(limiter.make_room(address(7), 4, &limits));
+        assert!(limiter.make_room(test_ip(7), 4, &limits));
         assert!(is_closed(&many[0]) && !is_closed(&many[1]) && !is_closed(&single));
     }
 }

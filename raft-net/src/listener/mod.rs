@@ -35,7 +35,7 @@ use crate::{
     DisconnectReason, Inbound, Inquiry, Limits, LocalNode, PeerEvent, ReceptionStats,
     SnapshotArrived, SnapshotReceiver, Tls, TlsStats,
 };
-use accept::{Socket, accept, watch_files};
+use accept::{Socket, accept, watch_tls_files};
 use acceptor::Acceptor;
 use sockets::Sockets;
 
@@ -65,13 +65,13 @@ pub enum ListenError {
 /// The actors that receive a listener's frames, events, snapshots and inquiries.
 #[derive(Clone, Debug)]
 pub struct Recipients {
-    /// Frames from peers. If the actor stops, the connections are closed.
+    /// Receives the frames from peers. If this actor stops, the connections are closed.
     pub inbound: Recipient<Inbound>,
-    /// Changes of connections.
+    /// Receives the changes in the state of connections.
     pub events: Recipient<PeerEvent>,
-    /// Snapshots that were received completely.
+    /// Is notified of each snapshot that was received completely.
     pub arrived: Recipient<SnapshotArrived>,
-    /// Requests from nodes that need not be peers.
+    /// Receives inquiries: single requests from nodes that need not be peers.
     pub visits: Recipient<Inquiry>,
 }
 
@@ -108,8 +108,8 @@ impl BoundListener {
             socket: Some(self.socket),
             local_addr: self.local_addr,
             acceptor,
-            stop,
-            ended,
+            stop_token: stop,
+            ended_token: ended,
         })
     }
 }
@@ -119,8 +119,8 @@ pub struct Listener {
     socket: Option<Socket>,
     local_addr: SocketAddr,
     acceptor: Arc<Acceptor>,
-    stop: CancellationToken,
-    ended: CancellationToken,
+    stop_token: CancellationToken,
+    ended_token: CancellationToken,
 }
 
 impl Listener {
@@ -164,8 +164,8 @@ impl Actor for Listener {
         let Some(socket) = self.socket.take() else {
             return;
         };
-        let (acceptor, stop) = (Arc::clone(&self.acceptor), self.stop.clone());
-        let ended = self.ended.clone().drop_guard();
+        let (acceptor, stop) = (Arc::clone(&self.acceptor), self.stop_token.clone());
+        let ended = self.ended_token.clone().drop_guard();
         let span =
             tracing::info_span!("listen", node = %acceptor.local.node(), at = %self.local_addr);
         let task = async move {
@@ -187,7 +187,7 @@ impl Actor for Listener {
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        self.stop.cancel();
+        self.stop_token.cancel();
     }
 }
 
@@ -202,9 +202,9 @@ impl Handler<StopListener> for Listener {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: StopListener, ctx: &mut Self::Context) -> Self::Result {
-        self.stop.cancel();
+        self.stop_token.cancel();
         ctx.stop();
-        let ended = self.ended.clone();
+        let ended = self.ended_token.clone();
         Box::pin(async move { ended.cancelled().await })
     }
 }
@@ -265,8 +265,8 @@ async fn run(socket: Socket, acceptor: &Arc<Acceptor>, stop: &CancellationToken)
     tokio::select! {
         biased;
         ended = accept(socket, acceptor, stop) => ended?,
-        never = acceptor.incoming_transfers.interrupted.expire() => match never {},
-        never = watch_files(acceptor.local.tls()) => match never {},
+        never = acceptor.incoming_transfers.interrupted.discard_expired() => match never {},
+        never = watch_tls_files(acceptor.local.tls()) => match never {},
     }
     acceptor.incoming_transfers.interrupted.close().await;
     Ok(())

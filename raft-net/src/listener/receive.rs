@@ -13,10 +13,10 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Sleep, sleep};
 
 use super::connection::Connection;
-use crate::frame::field::take_body;
+use crate::frame::field::decode_array;
 use crate::frame::outgoing::{InProcessFrame, InProcessReceiver};
 use crate::handshake::HandshakeInfo;
-use crate::transport::socket::write_both;
+use crate::transport::socket::write_two_buffers;
 use crate::transport::stream::Stream;
 use crate::{
     DisconnectReason, Frame, FrameDecoder, FrameEncoder, FrameKind, Inbound, Limits, Refusal,
@@ -34,12 +34,12 @@ const MIN_FREE_LEN: usize = 2 << 10;
 struct Batch {
     frames: Vec<Frame>,
     /// The number of the last ping. A peer sends no new ping until the previous one has been answered.
-    ping: Option<u64>,
+    last_ping: Option<u64>,
 }
 
 impl Connection<'_> {
     /// Delivers frames and answers pings until the connection ends.
-    pub(super) async fn receive(
+    pub(super) async fn receive_frames(
         &self,
         stream: &mut Stream,
         decoder: &mut FrameDecoder,
@@ -48,7 +48,7 @@ impl Connection<'_> {
         let limits = &self.acceptor.limits;
         let mut encoder = FrameEncoder::new(limits);
         let mut in_process = match stream {
-            Stream::Process(pipe) => pipe.take_receiver(),
+            Stream::InProcess(pipe) => pipe.take_receiver(),
             Stream::Plain(_) | Stream::Tls(_) => None,
         };
         let mut read_len = MIN_READ_LEN;
@@ -68,9 +68,9 @@ impl Connection<'_> {
                     biased;
                     // The stream is polled first, so that a flood of in-process frames cannot delay pings.
                     read = stream.read_buf(buffer) => break read?,
-                    Some(first) = next_in_process(&mut in_process) => {
-                        let frames = self.batch_in_process(first, &mut in_process);
-                        self.deliver(theirs, frames).await?;
+                    Some(first) = next_in_process_frame(&mut in_process) => {
+                        let frames = self.collect_in_process_batch(first, &mut in_process);
+                        self.deliver_batch(theirs, frames).await?;
                         since = Instant::now();
                     }
                     () = &mut idle => check_idle(idle.as_mut(), since, limits)?,
@@ -78,8 +78,8 @@ impl Connection<'_> {
             };
             if read == 0 {
                 while let Some(first) = in_process.as_mut().and_then(|more| more.try_recv().ok()) {
-                    let frames = self.batch_in_process(first, &mut in_process);
-                    self.deliver(theirs, frames).await?;
+                    let frames = self.collect_in_process_batch(first, &mut in_process);
+                    self.deliver_batch(theirs, frames).await?;
                 }
                 return Err(DisconnectReason::Closed);
             }
@@ -102,12 +102,13 @@ impl Connection<'_> {
         loop {
             let mut batch = Batch::default();
             let decoded = self.decode_batch(decoder, &mut batch);
-            let answered = match batch.ping {
+            let answered = match batch.last_ping {
                 Some(ping) => self.answer_ping(stream, encoder, ping).await,
                 None => Ok(()),
             };
-            // These frames are valid, even if the next one is invalid or the pong was not sent.
-            self.deliver(theirs, batch.frames).await?;
+            // The frames decoded so far are valid, so they are delivered even if the next frame is invalid or the pong
+            // was not sent.
+            self.deliver_batch(theirs, batch.frames).await?;
             answered?;
             if !decoded? {
                 return Ok(());
@@ -126,14 +127,14 @@ impl Connection<'_> {
         let pong = encoder.encode_body(FrameKind::Pong, &(ping,), 0);
         let pong = pong.map_err(io::Error::other)?;
         let stall_timeout = self.acceptor.limits.stall_timeout;
-        match write_both(stream, pong.as_bytes(), &[], stall_timeout).await {
+        match write_two_buffers(stream, pong.as_bytes(), &[], stall_timeout).await {
             Err(reason) if !reason.is_reset() => Err(reason),
             _ => Ok(()),
         }
     }
 
     /// Delivers a batch, and waits until it was handled.
-    async fn deliver(
+    async fn deliver_batch(
         &self,
         theirs: &HandshakeInfo,
         frames: Vec<Frame>,
@@ -143,14 +144,14 @@ impl Connection<'_> {
         }
         let inbound = Inbound {
             from: theirs.from,
-            starts: theirs.starts,
+            starts: theirs.start_count,
             frames,
         };
-        let handled = self.acceptor.inbound.send(inbound).await;
+        let handled = self.acceptor.frame_recipient.send(inbound).await;
         handled.map_err(|_| DisconnectReason::ReceiverGone)
     }
 
-    /// Decodes received frames up to the limits of a batch. Returns whether there may be more.
+    /// Decodes received frames into `batch`, up to the batch limits. Returns whether the decoder may hold more frames.
     fn decode_batch(
         &self,
         decoder: &mut FrameDecoder,
@@ -172,8 +173,8 @@ impl Connection<'_> {
                         return Err(DisconnectReason::Refused(Refusal::decode(&raw)?));
                     }
                     FrameKind::Ping => {
-                        let (number,) = take_body(raw.kind, &raw.body)?;
-                        batch.ping = Some(number);
+                        let (number,) = decode_array(raw.kind, &raw.body)?;
+                        batch.last_ping = Some(number);
                         ping_bytes += raw.frame_len();
                     }
                     _ => {
@@ -186,13 +187,13 @@ impl Connection<'_> {
         };
         let decoded = decode();
         if !batch.frames.is_empty() {
-            self.count_batch(batch.frames.len(), bytes);
+            self.record_batch_stats(batch.frames.len(), bytes);
         }
         decoded
     }
 
     /// Takes frames from a peer in this process, up to the limits of a batch.
-    fn batch_in_process(
+    fn collect_in_process_batch(
         &self,
         first: InProcessFrame,
         more: &mut Option<InProcessReceiver>,
@@ -204,17 +205,17 @@ impl Connection<'_> {
         let mut next = Some(first);
         while let Some(frame) = next {
             bytes += frame.len;
-            frames.push(frame.take());
+            frames.push(frame.receive());
             let is_full =
                 frames.len() >= limits.batch_frames_max || bytes >= limits.batch_bytes_max;
             let more = more.as_mut().filter(|_| !is_full);
             next = more.and_then(|more| more.try_recv().ok());
         }
-        self.count_batch(frames.len(), bytes);
+        self.record_batch_stats(frames.len(), bytes);
         frames
     }
 
-    fn count_batch(&self, frames: usize, bytes: usize) {
+    fn record_batch_stats(&self, frames: usize, bytes: usize) {
         let mut stats = self.acceptor.stats();
         stats.batches += 1;
         stats.frames += frames as u64;
@@ -224,8 +225,8 @@ impl Connection<'_> {
     #[cfg(test)]
     fn panic_if_requested(&self) {
         use crate::local::Purpose;
-        if matches!(self.established.get(), Some((_, Purpose::Main))) {
-            crate::tests::panic_if_requested(crate::tests::Panic::Read);
+        if matches!(self.established_peer.get(), Some((_, Purpose::Main))) {
+            crate::tests::panic_if_requested(crate::tests::PanicPoint::Read);
         }
     }
 }
@@ -243,8 +244,8 @@ fn check_idle(
     Ok(())
 }
 
-/// Waits for the next frame from a peer in this process, or forever if the peer is in another one.
-async fn next_in_process(receiver: &mut Option<InProcessReceiver>) -> Option<InProcessFrame> {
+/// Waits for the next frame from a peer in this process. If the peer is in another process, this never returns.
+async fn next_in_process_frame(receiver: &mut Option<InProcessReceiver>) -> Option<InProcessFrame> {
     match receiver {
         Some(receiver) => receiver.recv().await,
         None => None,

@@ -17,7 +17,7 @@ use crate::dial::names::Resolver;
 
 /// The maximum number of attempts to find a free port. With port 0, the operating system chooses a port for the first
 /// address. If that port is in use at another address, binding starts again with a new port.
-const MAX_PORT_CHOICES: usize = 8;
+const MAX_BIND_ATTEMPTS: usize = 8;
 /// The error code if the operating system does not support IPv6. The standard library has no `ErrorKind` for it.
 const EAFNOSUPPORT: i32 = 97;
 
@@ -39,7 +39,7 @@ impl Sockets {
         let is_name = address.parse::<SocketAddr>().is_err();
         let addresses = names.look_up(address)?;
         let unusable = |address: &SocketAddr| {
-            let problem = AddressProblem::check_host(address.ip())?;
+            let problem = AddressProblem::check_ip(address.ip())?;
             let address = *address;
             Some(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -52,7 +52,7 @@ impl Sockets {
             return Err(error);
         }
         let has_port_zero = addresses.iter().any(|address| address.port() == 0);
-        for _ in 1..MAX_PORT_CHOICES {
+        for _ in 1..MAX_BIND_ATTEMPTS {
             match Self::bind_all(&addresses) {
                 Err(error) if has_port_zero && error.kind() == io::ErrorKind::AddrInUse => {}
                 bound => return bound,
@@ -74,7 +74,7 @@ impl Sockets {
                     socket.set_nonblocking(true)?;
                     sockets.push(socket);
                 }
-                Err(error) if is_not_local(&error) => {
+                Err(error) if is_address_unavailable(&error) => {
                     tracing::debug!(%address, %error, "not an address of this host");
                     not_local = Some(error);
                 }
@@ -106,36 +106,36 @@ impl Sockets {
     }
 
     /// Adds the sockets to the runtime of this thread.
-    pub(crate) fn open(self) -> io::Result<OpenSockets> {
+    pub(crate) fn register(self) -> io::Result<RegisteredSockets> {
         let sockets = self.0.into_iter().map(tokio::net::TcpListener::from_std);
-        Ok(OpenSockets {
+        Ok(RegisteredSockets {
             sockets: sockets.collect::<io::Result<_>>()?,
-            next: Cell::new(0),
+            next_socket_index: Cell::new(0),
         })
     }
 }
 
 /// Whether the error means that this host does not have the address.
-fn is_not_local(error: &io::Error) -> bool {
+fn is_address_unavailable(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(EAFNOSUPPORT)
 }
 
-/// Sockets that accept connections.
+/// Listening sockets that are registered with a runtime, and can accept connections.
 #[derive(Debug)]
-pub(crate) struct OpenSockets {
+pub(crate) struct RegisteredSockets {
     sockets: Vec<tokio::net::TcpListener>,
     /// The index of the socket that is polled first.
-    next: Cell<usize>,
+    next_socket_index: Cell<usize>,
 }
 
-impl OpenSockets {
+impl RegisteredSockets {
     /// Waits for the next connection. If the future is dropped, no connection is lost.
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         poll_fn(|cx| {
             let len = self.sockets.len();
-            for at in (0..len).map(|offset| (self.next.get() + offset) % len) {
+            for at in (0..len).map(|offset| (self.next_socket_index.get() + offset) % len) {
                 if let Poll::Ready(accepted) = self.sockets[at].poll_accept(cx) {
-                    self.next.set(at + 1);
+                    self.next_socket_index.set(at + 1);
                     return Poll::Ready(accepted);
                 }
             }
@@ -151,17 +151,17 @@ mod tests {
 
     use super::*;
 
-    fn resolving_to(addresses: &[&str]) -> Resolver {
+    fn fixed_resolver(addresses: &[&str]) -> Resolver {
         let addresses: Vec<_> = addresses.iter().map(|at| at.parse().unwrap()).collect();
         Resolver::new(move |_| Ok(addresses.clone()))
     }
 
     #[actix_rt::test]
     async fn a_node_listens_on_all_addresses_of_a_name() {
-        let names = resolving_to(&["127.0.0.1:0", "127.0.0.2:0", "127.0.0.3:0"]);
+        let names = fixed_resolver(&["127.0.0.1:0", "127.0.0.2:0", "127.0.0.3:0"]);
         let sockets = Sockets::bind("three.example:0", &names).unwrap();
         let port = sockets.local_addr().unwrap().port();
-        let open = sockets.open().unwrap();
+        let open = sockets.register().unwrap();
         for last in [3, 1, 2] {
             let client = Client::connect(SocketAddr::from(([127, 0, 0, last], port))).unwrap();
             let (_, remote) = open.accept().await.unwrap();
@@ -173,23 +173,23 @@ mod tests {
     fn an_address_in_use_is_an_error_even_if_others_are_free() {
         let used = TcpListener::bind("127.0.0.2:0").unwrap();
         let port = used.local_addr().unwrap().port();
-        let names = resolving_to(&[&format!("127.0.0.1:{port}"), &format!("127.0.0.2:{port}")]);
+        let names = fixed_resolver(&[&format!("127.0.0.1:{port}"), &format!("127.0.0.2:{port}")]);
         let error = Sockets::bind("two.example:1", &names).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
     fn addresses_of_other_hosts_are_ignored() {
-        let names = resolving_to(&["[::2]:0", "127.0.0.1:0"]);
+        let names = fixed_resolver(&["[::2]:0", "127.0.0.1:0"]);
         let sockets = Sockets::bind("two.example:0", &names).unwrap();
         assert!(sockets.local_addr().unwrap().ip().is_loopback());
-        let error = Sockets::bind("one.example:0", &resolving_to(&["[::2]:0"])).unwrap_err();
-        assert!(is_not_local(&error), "{error}");
+        let error = Sockets::bind("one.example:0", &fixed_resolver(&["[::2]:0"])).unwrap_err();
+        assert!(is_address_unavailable(&error), "{error}");
     }
 
     #[test]
     fn names_that_resolve_to_a_wildcard_address_are_rejected() {
-        let names = resolving_to(&["0.0.0.0:0"]);
+        let names = fixed_resolver(&["0.0.0.0:0"]);
         let error = Sockets::bind("any.example:0", &names).unwrap_err();
         assert!(
             error

@@ -1,5 +1,5 @@
-//! The established connections: which of them must be closed when something changes, and what is forgotten when they
-//! end.
+//! Tracks the established connections: which ones to close when the membership or a peer changes, and which state to
+//! drop when they end.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{LocalNode, State};
 use crate::handshake::HandshakeInfo;
-use crate::transport::close::{CloseReason, Closer};
+use crate::transport::close::{CloseHandle, CloseReason};
 use crate::{FrameKind, PeerHello, Refusal};
 
 /// An established connection.
@@ -24,8 +24,8 @@ pub(super) struct Connection {
     pub(super) certificate: Option<CertificateDer<'static>>,
     /// The members that the peer knows.
     pub(super) members: Vec<NodeId>,
-    pub(super) closer: Closer,
-    pub(super) ended: CancellationToken,
+    pub(super) closer: CloseHandle,
+    pub(super) ended_token: CancellationToken,
 }
 
 impl State {
@@ -46,7 +46,7 @@ impl State {
         for connection in self.connections.values() {
             let is_earlier = connection.peer == theirs.from
                 && connection.hello.incarnation == theirs.incarnation
-                && connection.hello.starts < theirs.starts;
+                && connection.hello.starts < theirs.start_count;
             if connection.side != Side::Accepted && is_earlier {
                 connection.closer.close(CloseReason::Replaced);
             }
@@ -68,18 +68,19 @@ impl State {
             .collect()
     }
 
-    /// Closes the connections that would not be accepted any more.
-    pub(super) fn close_contradicted(&self, uses_tls: bool) {
+    /// Closes the connections whose handshake would no longer be accepted, for example after a membership change.
+    pub(super) fn close_invalid_connections(&self, uses_tls: bool) {
         for connection in self.connections.values() {
             if let Err(refusal) = self.validate_again(connection, uses_tls) {
-                let reason = CloseReason::Contradicted(refusal);
+                let reason = CloseReason::PeerRefused(refusal);
                 connection.closer.close(reason);
             }
         }
     }
 
-    /// Validates a connection again, using information that arrived after it was accepted. If a provisional peer has
-    /// become a member, this is the first time that its data folder and its certificate can be checked.
+    /// Validates a connection again, using information that arrived after it was accepted. If a provisional peer (a
+    /// connected node that was not a known member) has become a member, this is the first time that its data folder and
+    /// its certificate can be checked.
     fn validate_again(&self, connection: &Connection, uses_tls: bool) -> Result<(), Refusal> {
         let hello = &connection.hello;
         if let (Some(theirs), Some(ours)) = (hello.cluster, self.cluster)
@@ -119,9 +120,9 @@ impl State {
             return;
         }
         self.peers.remove(&peer);
-        let notify = self.peer_connected.get(&peer);
+        let notify = self.connect_notifiers.get(&peer);
         if notify.is_some_and(|notify| Arc::strong_count(notify) == 1) {
-            self.peer_connected.remove(&peer);
+            self.connect_notifiers.remove(&peer);
         }
     }
 }
@@ -132,16 +133,17 @@ pub(crate) struct Registration {
     pub(super) local: LocalNode,
     pub(super) id: u64,
     /// The newest protocol version that the peer supports.
-    pub(crate) version_max: u8,
-    pub(super) ended: CancellationToken,
-    /// Cancelled when the connections that this one has replaced have ended.
-    pub(super) replaced: Vec<CancellationToken>,
+    pub(crate) peer_max_version: u8,
+    pub(super) ended_token: CancellationToken,
+    /// One token for each connection that this connection has replaced. A token is cancelled when its connection has
+    /// ended.
+    pub(super) replaced_tokens: Vec<CancellationToken>,
 }
 
 impl Registration {
     /// Waits until the connections that this one has replaced have ended, so that their frames cannot arrive later.
     pub(crate) async fn wait_for_replaced(&mut self) {
-        for ended in self.replaced.drain(..) {
+        for ended in self.replaced_tokens.drain(..) {
             ended.cancelled().await;
         }
     }
@@ -150,7 +152,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.local.state().remove_connection(self.id);
-        self.ended.cancel();
+        self.ended_token.cancel();
     }
 }
 
@@ -176,7 +178,7 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     /// The purpose of a connection that begins with this kind of frame, or `None` if the frame is not a hello.
-    pub(crate) fn of(kind: FrameKind) -> Option<Self> {
+    pub(crate) fn from_hello_kind(kind: FrameKind) -> Option<Self> {
         let all = [Self::Main, Self::Urgent, Self::Snapshot];
         all.into_iter().find(|purpose| purpose.hello() == kind)
     }

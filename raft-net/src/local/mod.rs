@@ -35,7 +35,7 @@ use crate::handshake::{Address, Extra, HandshakeInfo};
 use crate::util::lock;
 use crate::util::random_u64;
 use crate::{Abilities, Tls, TlsName, TlsStats};
-use claims::Claims;
+use claims::AcknowledgedState;
 use connections::Connection;
 
 pub use claims::{Claim, DiskState};
@@ -49,12 +49,12 @@ pub struct LocalNode(Arc<LocalNodeInner>, Option<Tls>);
 
 #[derive(Debug)]
 struct LocalNodeInner {
-    node: NodeId,
+    node_id: NodeId,
     incarnation: Incarnation,
-    starts: u64,
+    start_count: u64,
     /// A random id of this process. It distinguishes two processes that run on copies of the same data folder.
-    run: u64,
-    disk: DiskState,
+    process_nonce: u64,
+    disk_at_start: DiskState,
     state: Mutex<State>,
 }
 
@@ -62,14 +62,14 @@ struct LocalNodeInner {
 struct State {
     cluster: Option<ClusterId>,
     members: BTreeMap<NodeId, KnownMember>,
-    /// The highest id that was ever assigned.
+    /// The highest node id that was ever assigned in the cluster.
     highest_id: NodeId,
     /// What the members and the other connected nodes have sent about themselves.
     peers: BTreeMap<NodeId, Peer>,
     connections: BTreeMap<u64, Connection>,
-    next_connection: u64,
+    next_connection_id: u64,
     /// One notifier per peer, triggered when that peer connects to this node.
-    peer_connected: BTreeMap<NodeId, Arc<Notify>>,
+    connect_notifiers: BTreeMap<NodeId, Arc<Notify>>,
     /// The address that this node sends to its peers.
     advertised_address: String,
     /// The addresses in the node's own list of peers.
@@ -94,12 +94,12 @@ pub struct KnownMember {
 #[derive(Debug)]
 struct Peer {
     incarnation: Incarnation,
-    starts: u64,
-    run: u64,
+    start_count: u64,
+    process_nonce: u64,
     /// Whether a newer process of the peer has connected, even if that process was refused.
     is_superseded: bool,
-    /// What the peer has claimed to have stored in this data folder.
-    claims: Claims,
+    /// What the peer has acknowledged to this node, and must therefore still have in this data folder.
+    acknowledged: AcknowledgedState,
     /// The last address that the peer has advertised.
     address: String,
     abilities: Option<Abilities>,
@@ -134,11 +134,11 @@ impl LocalNode {
             ..State::default()
         };
         let shared = LocalNodeInner {
-            node,
+            node_id: node,
             incarnation,
-            starts,
-            run: random_u64(),
-            disk,
+            start_count: starts,
+            process_nonce: random_u64(),
+            disk_at_start: disk,
             state: Mutex::new(state),
         };
         Self(Arc::new(shared), None)
@@ -216,7 +216,7 @@ impl LocalNode {
     }
 
     /// Whether `node` is a member or has a connection.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
+    pub(crate) fn is_known_node(&self, node: NodeId) -> bool {
         let state = self.state();
         state.members.contains_key(&node) || state.has_connection(node)
     }
@@ -224,7 +224,7 @@ impl LocalNode {
     /// The id of this node.
     #[must_use]
     pub fn node(&self) -> NodeId {
-        self.0.node
+        self.0.node_id
     }
 
     /// Sets the members, including this node if it is one, and the highest id that was ever assigned in the cluster.
@@ -239,33 +239,33 @@ impl LocalNode {
         let provisional = state.provisional_peers().into_iter();
         kept.extend(provisional.filter(|id| state.check_non_member(*id, state.cluster).is_ok()));
         state.peers.retain(|id, _| kept.contains(id));
-        // Only notifiers that are still in use have another clone, which the peer's `Connector` owns.
-        let connected = &mut state.peer_connected;
+        // A notifier that is still in use has a second reference, which the peer's `Connector` holds.
+        let connected = &mut state.connect_notifiers;
         connected.retain(|_, notify| Arc::strong_count(notify) > 1);
-        state.close_contradicted(self.tls().is_some());
+        state.close_invalid_connections(self.tls().is_some());
     }
 
-    /// Sets the cluster of this node. Connections that contradict this are closed.
+    /// Sets the cluster id of this node, and closes the connections whose handshake would no longer be accepted.
     pub fn set_cluster(&self, cluster: ClusterId) {
         let mut state = self.state();
         state.cluster = Some(cluster);
-        state.close_contradicted(self.tls().is_some());
+        state.close_invalid_connections(self.tls().is_some());
     }
 
-    /// Records what a message claims about the disk of `peer`. `starts` is the start count of the sending process.
-    /// Returns `false` if a newer process of the peer has connected since. The message must then be ignored, because
-    /// the newer process was not checked against this claim.
+    /// Records what a message from `peer` implies about the peer's disk (`claim`). `starts` is the start count of the
+    /// sending process. Returns `false` if a newer process of the peer has connected since. The message must then be
+    /// ignored, because the disk of the newer process was not checked against this claim.
     #[must_use]
     pub fn witness(&self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
         let mut state = self.state();
         let Some(peer) = state.peers.get_mut(&peer) else {
             return false; // It has no connection any more.
         };
-        if peer.is_superseded || peer.starts != starts {
+        if peer.is_superseded || peer.start_count != starts {
             return false;
         }
         if let Some(claim) = claim {
-            peer.claims.add(claim);
+            peer.acknowledged.record_claim(claim);
         }
         true
     }
@@ -274,7 +274,7 @@ impl LocalNode {
     /// peer has acknowledged in this term must stay on its disk forever.
     pub fn committed(&self, term: Term, commit: LogIndex) {
         for peer in self.state().peers.values_mut() {
-            peer.claims.commit(term, commit);
+            peer.acknowledged.record_commit(term, commit);
         }
     }
 
@@ -292,10 +292,10 @@ impl LocalNode {
     /// What the disk of this node contained when its process started.
     #[must_use]
     pub fn disk_state(&self) -> DiskState {
-        self.0.disk
+        self.0.disk_at_start
     }
 
-    /// What this node sends to `peer` about itself.
+    /// Returns the information about this node that it sends to `peer` in a handshake.
     pub(crate) fn handshake_info(&self, peer: NodeId) -> HandshakeInfo {
         let state = self.state();
         let known = state.members.get(&peer);
@@ -303,13 +303,13 @@ impl LocalNode {
             version_min: MIN_VERSION,
             version_max: MAX_VERSION,
             cluster: state.cluster,
-            from: self.0.node,
+            from: self.0.node_id,
             to: peer,
             incarnation: self.0.incarnation,
-            starts: self.0.starts,
-            run: self.0.run,
-            known: known.and_then(|member| member.incarnation),
-            held: self.0.disk,
+            start_count: self.0.start_count,
+            process_nonce: self.0.process_nonce,
+            expected_incarnation: known.and_then(|member| member.incarnation),
+            disk_state: self.0.disk_at_start,
             members: state.handshake_members(),
             address: Address(state.advertised_address.clone()),
             extra: Extra {
@@ -328,12 +328,12 @@ impl LocalNode {
                 && connection.purpose == Purpose::Urgent
                 && connection.peer == peer
         });
-        urgent.map(|connection| connection.ended.clone())
+        urgent.map(|connection| connection.ended_token.clone())
     }
 
     /// Returns a `Notify` that fires when `peer` connects to this node, so that this node can connect back at once.
-    pub(crate) fn peer_connected(&self, peer: NodeId) -> Arc<Notify> {
-        Arc::clone(self.state().peer_connected.entry(peer).or_default())
+    pub(crate) fn connect_notifier(&self, peer: NodeId) -> Arc<Notify> {
+        Arc::clone(self.state().connect_notifiers.entry(peer).or_default())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -10,23 +10,23 @@ use raft_core::{ClusterId, Incarnation, NodeId};
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-use super::claims::Claims;
+use super::claims::AcknowledgedState;
 use super::connections::{Connection, Registration};
 use super::{LocalNode, Peer, Purpose, Side, State};
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::HandshakeInfo;
-use crate::transport::close::{CloseReason, Closer};
+use crate::transport::close::{CloseHandle, CloseReason};
 use crate::{Claim, Refusal};
 
-/// The maximum number of connected provisional peers. Further ones are refused ([`Refusal::TooManyConnections`]), and
-/// try again.
+/// The maximum number of connected provisional peers (nodes that are not known members yet). Further ones are refused
+/// ([`Refusal::TooManyConnections`]), and try again.
 pub(crate) const MAX_PROVISIONAL_PEERS: usize = 24;
 
 impl LocalNode {
-    /// Validates a peer's handshake before the peer has echoed the nonce. From then on, claims from the peer's earlier
-    /// processes are rejected, because the new process was not checked against them.
+    /// Validates a peer's handshake before the peer has echoed the nonce. From then on, acknowledgements from the
+    /// peer's earlier processes are rejected, because the new process was not checked against them.
     ///
-    /// A replayed handshake does no harm: one from an earlier process is refused, and one from the current process
+    /// A replayed handshake is harmless: one from an earlier process is refused, and one from the current process
     /// changes nothing.
     pub(crate) fn validate(
         &self,
@@ -36,7 +36,8 @@ impl LocalNode {
     ) -> Result<(), Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
-        // A provisional peer is recorded only after it has echoed the nonce. Otherwise, any host could exhaust memory.
+        // A node that is not a known member is recorded only after it has echoed the nonce. Otherwise, any host could
+        // exhaust memory.
         if state.members.contains_key(&theirs.from) || state.peers.contains_key(&theirs.from) {
             state.record_process(theirs);
         }
@@ -50,7 +51,7 @@ impl LocalNode {
         purpose: Purpose,
         theirs: &HandshakeInfo,
         certificate: Option<&CertificateDer<'static>>,
-        closer: &Closer,
+        closer: &CloseHandle,
     ) -> Result<Registration, Refusal> {
         let mut state = self.state();
         self.validate_locked(&mut state, side, theirs, certificate)?;
@@ -59,30 +60,30 @@ impl LocalNode {
         if !theirs.address.0.is_empty() {
             peer.address.clone_from(&theirs.address.0);
         }
-        let replaced = match side {
-            Side::Accepted => state.replace(purpose, theirs),
+        let replaced_tokens = match side {
+            Side::Accepted => state.close_replaced(purpose, theirs),
             Side::Dialled(_) => Vec::new(),
         };
-        let ended = CancellationToken::new();
+        let ended_token = CancellationToken::new();
         let connection = Connection {
             side,
             purpose,
             peer: theirs.from,
-            hello: theirs.hello(),
+            hello: theirs.to_peer_hello(),
             certificate: certificate.cloned(),
             members: theirs.members.clone(),
             closer: closer.clone(),
-            ended: ended.clone(),
+            ended_token: ended_token.clone(),
         };
-        let id = state.next_connection;
-        state.next_connection += 1;
+        let id = state.next_connection_id;
+        state.next_connection_id += 1;
         state.connections.insert(id, connection);
         Ok(Registration {
             local: self.clone(),
             id,
-            version_max: theirs.version_max,
-            ended,
-            replaced,
+            peer_max_version: theirs.version_max,
+            ended_token,
+            replaced_tokens,
         })
     }
 
@@ -103,14 +104,14 @@ impl LocalNode {
         if member.is_none() {
             state.check_non_member(theirs.from, theirs.cluster)?;
         }
-        self.check_folders(state, theirs)?;
-        if let Err(refusal) = state.check_start(theirs) {
+        self.check_data_folders(state, theirs)?;
+        if let Err(refusal) = state.check_restart(theirs) {
             if let Refusal::LostAcknowledged { .. } = refusal {
                 state.mark_data_lost(theirs.from, &refusal);
             }
             return Err(refusal);
         }
-        state.check_duplicate(theirs)?;
+        state.check_duplicate_process(theirs)?;
         if state.must_list_same_members(theirs) {
             state.check_same_members(&theirs.members)?;
         }
@@ -119,7 +120,7 @@ impl LocalNode {
 
     /// Checks the protocol versions, the cluster and the ids of both nodes.
     fn check_ids(&self, state: &State, side: Side, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let (node, from) = (self.0.node, theirs.from);
+        let (node, from) = (self.0.node_id, theirs.from);
         if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
             return Err(Refusal::Version {
                 theirs_min: theirs.version_min,
@@ -134,7 +135,7 @@ impl LocalNode {
             return Err(Refusal::WrongCluster { theirs, ours });
         }
         if from == node {
-            return Err(if theirs.run == self.0.run {
+            return Err(if theirs.process_nonce == self.0.process_nonce {
                 Refusal::Itself { node }
             } else {
                 Refusal::DuplicateNode { node }
@@ -155,10 +156,10 @@ impl LocalNode {
     }
 
     /// Checks that each node has the data folder that the other one expects.
-    fn check_folders(&self, state: &State, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let (ours, folder) = (self.0.incarnation, state.folder_of(theirs.from));
+    fn check_data_folders(&self, state: &State, theirs: &HandshakeInfo) -> Result<(), Refusal> {
+        let (ours, folder) = (self.0.incarnation, state.incarnation_of(theirs.from));
         for (node, known, shown) in [
-            (self.0.node, theirs.known, ours),
+            (self.0.node_id, theirs.expected_incarnation, ours),
             (theirs.from, folder, theirs.incarnation),
         ] {
             if let Some(known) = known
@@ -174,16 +175,18 @@ impl LocalNode {
 impl State {
     /// Closes the connections that a new connection from the same peer replaces. Returns one token for each connection
     /// that the new one must wait for. A token is cancelled when its connection has ended.
-    fn replace(&self, purpose: Purpose, theirs: &HandshakeInfo) -> Vec<CancellationToken> {
+    fn close_replaced(&self, purpose: Purpose, theirs: &HandshakeInfo) -> Vec<CancellationToken> {
         let closed = self.close_accepted(theirs.from, &CloseReason::Replaced, |connection| {
-            connection.purpose == purpose || connection.hello.starts != theirs.starts
+            connection.purpose == purpose || connection.hello.starts != theirs.start_count
         });
         let awaited = closed.into_iter().filter(|connection| {
             connection.purpose != Purpose::Snapshot || connection.purpose == purpose
         });
-        let awaited = awaited.map(|connection| connection.ended.clone()).collect();
+        let awaited = awaited
+            .map(|connection| connection.ended_token.clone())
+            .collect();
         self.close_outgoing_to_old_process(theirs);
-        if let Some(notify) = self.peer_connected.get(&theirs.from) {
+        if let Some(notify) = self.connect_notifiers.get(&theirs.from) {
             notify.notify_one();
         }
         awaited
@@ -199,9 +202,9 @@ impl State {
         self.members.keys().copied().take(max).collect()
     }
 
-    /// Checks whether `node`, which is not a member, can be a provisional peer. `cluster` is the cluster to which it
-    /// claims to belong. Ids are assigned in order and never reused, so a non-member with an already assigned id can
-    /// never become a member.
+    /// Checks whether `node`, which is not a member, can be accepted provisionally, as a possible new member. `cluster`
+    /// is the cluster to which it claims to belong. Ids are assigned in order and never reused, so a non-member with an
+    /// already assigned id can never become a member.
     pub(super) fn check_non_member(
         &self,
         node: NodeId,
@@ -216,43 +219,44 @@ impl State {
 
     /// Checks that the peer does not run on a copy of its data folder, and that its disk has everything that its
     /// earlier processes have acknowledged.
-    fn check_start(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
-        let (node, starts) = (theirs.from, theirs.starts);
+    fn check_restart(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
+        let (node, starts) = (theirs.from, theirs.start_count);
         let peer = self.peers.get(&node);
         let Some(peer) = peer.filter(|peer| peer.incarnation == theirs.incarnation) else {
             return Ok(());
         };
-        if starts > peer.starts {
+        if starts > peer.start_count {
             // Only a new process is checked, because the handshake reports the disk state at process startup.
-            return match peer.claims.unfulfilled_claim(theirs.held) {
+            return match peer.acknowledged.find_lost_data(theirs.disk_state) {
                 Some(Claim { term, through }) => Err(Refusal::LostAcknowledged {
                     node,
                     term,
                     acknowledged: through,
-                    found_term: theirs.held.term,
-                    found: theirs.held.last,
+                    found_term: theirs.disk_state.term,
+                    found: theirs.disk_state.last,
                 }),
                 None => Ok(()),
             };
         }
-        if starts == peer.starts {
-            if theirs.run == peer.run {
+        if starts == peer.start_count {
+            if theirs.process_nonce == peer.process_nonce {
                 return Ok(());
             }
-            // Two processes have started on copies of the folder. If the first is not connected, it counts as stopped.
+            // Two processes have started on copies of the same data folder. If the first one is not connected, it is
+            // assumed to have stopped.
             if self.has_connection(node) {
                 return Err(Refusal::DuplicateNode { node });
             }
         }
         Err(Refusal::OldCopy {
             node,
-            seen_starts: peer.starts,
+            seen_starts: peer.start_count,
             shown: starts,
         })
     }
 
     /// Checks that no other process with the same id is connected, if the data folder of the member is not known yet.
-    fn check_duplicate(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
+    fn check_duplicate_process(&self, theirs: &HandshakeInfo) -> Result<(), Refusal> {
         let node = theirs.from;
         let mut connections = self.connections.values();
         let is_duplicate = connections.any(|connection| {
@@ -260,7 +264,7 @@ impl State {
                 && connection.peer == node
                 && connection.hello.incarnation != theirs.incarnation
         });
-        if is_duplicate && self.folder_of(node).is_none() {
+        if is_duplicate && self.incarnation_of(node).is_none() {
             return Err(Refusal::DuplicateNode { node });
         }
         Ok(())
@@ -274,8 +278,8 @@ impl State {
     fn must_list_same_members(&self, theirs: &HandshakeInfo) -> bool {
         match (self.cluster, theirs.cluster) {
             (Some(_), Some(_)) => false,
-            (Some(_), None) => self.folder_of(theirs.from).is_none(),
-            (None, Some(_)) => theirs.known.is_none(),
+            (Some(_), None) => self.incarnation_of(theirs.from).is_none(),
+            (None, Some(_)) => theirs.expected_incarnation.is_none(),
             (None, None) => true,
         }
     }
@@ -301,7 +305,7 @@ impl State {
         Ok(())
     }
 
-    fn folder_of(&self, member: NodeId) -> Option<Incarnation> {
+    fn incarnation_of(&self, member: NodeId) -> Option<Incarnation> {
         self.members.get(&member)?.incarnation
     }
 
@@ -309,10 +313,10 @@ impl State {
     fn record_process(&mut self, theirs: &HandshakeInfo) -> &mut Peer {
         let new = || Peer {
             incarnation: theirs.incarnation,
-            starts: theirs.starts,
-            run: theirs.run,
+            start_count: theirs.start_count,
+            process_nonce: theirs.process_nonce,
             is_superseded: false,
-            claims: Claims::default(),
+            acknowledged: AcknowledgedState::default(),
             address: String::new(),
             abilities: None,
             has_lost_data: false,
@@ -320,10 +324,10 @@ impl State {
         let peer = self.peers.entry(theirs.from).or_insert_with(new);
         if peer.incarnation != theirs.incarnation {
             peer.incarnation = theirs.incarnation;
-            peer.claims = Claims::default();
+            peer.acknowledged = AcknowledgedState::default();
         }
-        peer.starts = theirs.starts;
-        peer.run = theirs.run;
+        peer.start_count = theirs.start_count;
+        peer.process_nonce = theirs.process_nonce;
         peer.is_superseded = false;
         peer
     }
@@ -332,7 +336,7 @@ impl State {
     /// that process's connections. If the previous process is still running, the new one must be using a copy of its
     /// data folder. The previous process then reconnects and is accepted.
     fn mark_data_lost(&mut self, peer: NodeId, refusal: &Refusal) {
-        let reason = CloseReason::Contradicted(refusal.clone());
+        let reason = CloseReason::PeerRefused(refusal.clone());
         if let Some(state) = self.peers.get_mut(&peer)
             && !std::mem::replace(&mut state.is_superseded, true)
         {

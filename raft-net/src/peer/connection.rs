@@ -17,13 +17,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::queue::{OpenQueue, Ping, Queue};
+use super::queue::{OpenQueueGuard, PingAction, Queue};
 use crate::dial::{Connection, ConnectionError, connect_peer};
-use crate::frame::field::take_body;
+use crate::frame::field::decode_array;
 use crate::handshake::read_frame;
 use crate::local::Purpose;
-use crate::transport::close::Closer;
-use crate::transport::socket::write_both;
+use crate::transport::close::CloseHandle;
+use crate::transport::socket::write_two_buffers;
 use crate::util::random_u64;
 use crate::{
     DecodeError, DisconnectReason, EncodedFrame, FrameDecoder, FrameEncoder, FrameKind, Limits,
@@ -31,13 +31,13 @@ use crate::{
 };
 
 /// If a connection lasted at least this long, the node reconnects without a delay when it is lost.
-pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
+pub(super) const MIN_STABLE_DURATION: Duration = Duration::from_secs(1);
 /// Frames of up to this many bytes are copied into one write buffer. Longer frames are written without copying.
 const MAX_COPIED_LEN: usize = 16 << 10;
 /// The size in bytes of the buffer into which short frames are copied.
 const MAX_BUFFER_LEN: usize = 64 << 10;
 
-/// One of the two links to a peer, connected or not.
+/// One of the two outgoing links to a peer (main or urgent). A link exists whether or not it is currently connected.
 #[derive(Clone, Debug)]
 pub(super) struct Link {
     pub(super) purpose: Purpose,
@@ -52,31 +52,31 @@ impl Link {
     pub(super) async fn connect(
         &self,
         address: &str,
-        closer: &Closer,
+        closer: &CloseHandle,
     ) -> Result<Connection, ConnectionError> {
         let (local, limits) = (&self.local, &self.limits);
         connect_peer(self.peer, address, self.purpose, local, limits, closer).await
     }
 
-    /// Opens the queue until the returned value is dropped.
-    pub(super) fn open(&self, connection: &Connection) -> OpenQueue<'_> {
-        let version_max = connection.registration.version_max;
+    /// Lets the queue accept frames until the returned guard is dropped.
+    pub(super) fn open_queue(&self, connection: &Connection) -> OpenQueueGuard<'_> {
+        let version_max = connection.registration.peer_max_version;
         self.queue.open(connection.stream.fast_path(), version_max)
     }
 
     /// Sends the frames in the queue until the connection ends.
-    pub(super) async fn run(&self, connection: &mut Connection) -> DisconnectReason {
+    pub(super) async fn send_until_closed(&self, connection: &mut Connection) -> DisconnectReason {
         let (mut read, mut write) = tokio::io::split(&mut connection.stream);
         tokio::select! {
             // Reading has priority: if the process was paused, a pong may have arrived before the timeout.
             biased;
-            reason = self.read(&mut read, &mut connection.decoder) => reason,
-            reason = self.write(&mut write) => reason,
+            reason = self.read_pongs(&mut read, &mut connection.decoder) => reason,
+            reason = self.write_frames(&mut write) => reason,
         }
     }
 
     /// Reads pongs until the connection ends.
-    async fn read(
+    async fn read_pongs(
         &self,
         read: &mut (impl AsyncRead + Unpin),
         decoder: &mut FrameDecoder,
@@ -88,7 +88,7 @@ impl Link {
             };
             let kind = frame.kind;
             match kind {
-                FrameKind::Pong => match take_body(kind, &frame.body) {
+                FrameKind::Pong => match decode_array(kind, &frame.body) {
                     Ok((number,)) if self.queue.handle_pong(number) => continue,
                     Ok(_) => {}
                     Err(error) => return DisconnectReason::Malformed(error),
@@ -104,7 +104,7 @@ impl Link {
     }
 
     /// Writes frames and pings until a write fails.
-    async fn write(&self, write: &mut (impl AsyncWrite + Unpin)) -> DisconnectReason {
+    async fn write_frames(&self, write: &mut (impl AsyncWrite + Unpin)) -> DisconnectReason {
         let mut batch = VecDeque::new();
         let mut buffer = Vec::new();
         let mut encoder = FrameEncoder::new(&self.limits);
@@ -118,7 +118,7 @@ impl Link {
                     if let Err(reason) = self.write_batch(write, &mut batch, &mut buffer).await {
                         return reason;
                     }
-                    self.ping(write, &mut encoder).await
+                    self.send_ping(write, &mut encoder).await
                 }
                 () = self.queue.take_frames(&mut batch) => {
                     self.write_batch(write, &mut batch, &mut buffer).await
@@ -131,23 +131,23 @@ impl Link {
         }
     }
 
-    async fn ping(
+    async fn send_ping(
         &self,
         write: &mut (impl AsyncWrite + Unpin),
         encoder: &mut FrameEncoder,
     ) -> Result<(), DisconnectReason> {
-        match self.queue.ping() {
-            Ping::Due(number) => {
+        match self.queue.next_ping_action() {
+            PingAction::Send(number) => {
                 let ping = encoder
                     .encode_body(FrameKind::Ping, &(number,), 0)
                     .map_err(std::io::Error::other)?;
-                write_both(write, ping.as_bytes(), &[], self.limits.stall_timeout).await?;
+                write_two_buffers(write, ping.as_bytes(), &[], self.limits.stall_timeout).await?;
                 Ok(())
             }
-            Ping::Unanswered(since) if since >= self.limits.idle_timeout => {
+            PingAction::Unanswered(since) if since >= self.limits.idle_timeout => {
                 Err(DisconnectReason::Idle(self.limits.idle_timeout))
             }
-            Ping::Unanswered(_) => Ok(()),
+            PingAction::Unanswered(_) => Ok(()),
         }
     }
 
@@ -162,7 +162,7 @@ impl Link {
         let mut copied = 0;
         while let Some(frame) = batch.pop_front() {
             #[cfg(test)]
-            crate::tests::panic_if_requested(crate::tests::Panic::Write);
+            crate::tests::panic_if_requested(crate::tests::PanicPoint::Write);
             let is_short = frame.len() <= MAX_COPIED_LEN;
             if is_short {
                 buffer.extend_from_slice(frame.as_bytes());
@@ -170,16 +170,16 @@ impl Link {
             }
             let next = batch.front().map_or(MAX_BUFFER_LEN, EncodedFrame::len);
             let next_fits = next <= MAX_COPIED_LEN && buffer.len() + next <= MAX_BUFFER_LEN;
-            // A long frame is written together with the short ones before it.
+            // A long frame is written in the same call as the buffered short frames before it.
             let next_is_long = next > MAX_COPIED_LEN && !batch.is_empty();
             if is_short && (next_fits || next_is_long) {
                 continue;
             }
             let long: &[u8] = if is_short { &[] } else { frame.as_bytes() };
-            let writes = write_both(write, buffer, long, stall).await?;
+            let writes = write_two_buffers(write, buffer, long, stall).await?;
             let frames = mem::take(&mut copied) + usize::from(!is_short);
             self.queue
-                .count_batch(frames, buffer.len() + long.len(), writes);
+                .record_batch_stats(frames, buffer.len() + long.len(), writes);
             buffer.clear();
         }
         Ok(())
@@ -190,25 +190,26 @@ impl Link {
 pub(super) async fn keep_connected(link: Link, address: String, stop: CancellationToken) {
     let mut backoff = Backoff::new(&link.limits);
     loop {
-        let closer = Closer::child_of(&stop);
+        let closer = CloseHandle::child_of(&stop);
         let outcome = match link.connect(&address, &closer).await {
             Ok(mut connection) => {
                 tracing::debug!(%address, "opened the connection for votes and heartbeats");
-                let (_open, since) = (link.open(&connection), Instant::now());
-                let (Ok(reason) | Err(reason)) = closer.run(link.run(&mut connection)).await;
-                if since.elapsed() > STABLE_AFTER {
+                let (_open, since) = (link.open_queue(&connection), Instant::now());
+                let (Ok(reason) | Err(reason)) =
+                    closer.run(link.send_until_closed(&mut connection)).await;
+                if since.elapsed() > MIN_STABLE_DURATION {
                     backoff.reset();
                 }
                 ConnectionError::Lost(reason)
             }
             Err(outcome) => outcome,
         };
-        // If the peer is gone, the main link reports it.
+        // A failure of the urgent link is not reported. If the peer is gone, the main link reports that.
         tracing::debug!(
             ?outcome,
             "the connection for votes and heartbeats is closed"
         );
-        tokio::time::sleep(backoff.next()).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
@@ -218,31 +219,31 @@ pub(super) async fn keep_connected(link: Link, address: String, stop: Cancellati
 /// limit doubles with each failure, up to [`Limits::backoff_max`].
 #[derive(Debug)]
 pub(crate) struct Backoff {
-    min: Duration,
-    max: Duration,
-    upper: Duration,
+    min_delay: Duration,
+    max_delay: Duration,
+    current_limit: Duration,
 }
 
 impl Backoff {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
-            min: limits.backoff_min,
-            max: limits.backoff_max.max(limits.backoff_min),
-            upper: limits.backoff_min,
+            min_delay: limits.backoff_min,
+            max_delay: limits.backoff_max.max(limits.backoff_min),
+            current_limit: limits.backoff_min,
         }
     }
 
     /// Returns the delay before the next attempt.
-    pub(crate) fn next(&mut self) -> Duration {
-        let upper = self.upper;
-        self.upper = upper.saturating_mul(2).min(self.max);
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        let upper = self.current_limit;
+        self.current_limit = upper.saturating_mul(2).min(self.max_delay);
         let nanos = u64::try_from(upper.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(random_u64() % nanos.saturating_add(1).max(1))
     }
 
     /// Resets the delay to its minimum. Called after a stable connection.
     pub(crate) fn reset(&mut self) {
-        self.upper = self.min;
+        self.current_limit = self.min_delay;
     }
 }
 
@@ -259,9 +260,9 @@ mod tests {
         };
         let mut backoff = Backoff::new(&limits);
         for upper in [20, 40, 50, 50] {
-            assert!(backoff.next() <= Duration::from_millis(upper));
+            assert!(backoff.next_delay() <= Duration::from_millis(upper));
         }
         backoff.reset();
-        assert!(backoff.next() <= Duration::from_millis(20));
+        assert!(backoff.next_delay() <= Duration::from_millis(20));
     }
 }

@@ -35,10 +35,10 @@ use tracing::Instrument;
 use crate::dial::ConnectionError;
 use crate::local::Purpose;
 use crate::log_limit::RepeatFilter;
-use crate::transport::close::Closer;
+use crate::transport::close::CloseHandle;
 use crate::util::random_u64;
 use crate::{DialError, DisconnectReason, Limits, LocalNode, PeerEvent, Refusal};
-use connection::{Backoff, Link, STABLE_AFTER, keep_connected};
+use connection::{Backoff, Link, MIN_STABLE_DURATION, keep_connected};
 use queue::Queue;
 
 pub use sender::{PeerSender, SendError};
@@ -71,7 +71,7 @@ impl PeerConnection {
         events: Recipient<PeerEvent>,
     ) -> PeerSender {
         let main = Arc::new(Queue::new(peer, &limits));
-        let urgent = Arc::new(Queue::urgent(peer, &limits));
+        let urgent = Arc::new(Queue::new_urgent(peer, &limits));
         let stop = CancellationToken::new();
         let ended = CancellationToken::new();
         let link = Link {
@@ -83,16 +83,16 @@ impl PeerConnection {
         };
         let connector = Connector {
             address: String::new(),
-            last_connected: String::new(),
+            last_connected_address: String::new(),
             urgent: Link {
                 purpose: Purpose::Urgent,
                 queue: Arc::clone(&urgent),
                 ..link.clone()
             },
             main: link,
-            events,
+            event_recipient: events,
             stop: stop.clone(),
-            ended: ended.clone(),
+            ended_token: ended.clone(),
             connected_at: Cell::new(None),
             lost_at: Cell::new(None),
         };
@@ -140,7 +140,7 @@ impl Handler<ConnectorEnded> for PeerConnection {
 }
 
 /// Whether the host responds, but nothing listens on the port.
-fn is_refused(error: &DialError) -> bool {
+fn is_connection_refused(error: &DialError) -> bool {
     let DialError::Connect { source, .. } = error else {
         return false;
     };
@@ -156,12 +156,12 @@ struct Connector {
     /// The address of the current or last attempt, or an empty string if no address is known.
     address: String,
     /// The address of the last connection that was established.
-    last_connected: String,
+    last_connected_address: String,
     main: Link,
     urgent: Link,
-    events: Recipient<PeerEvent>,
+    event_recipient: Recipient<PeerEvent>,
     stop: CancellationToken,
-    ended: CancellationToken,
+    ended_token: CancellationToken,
     /// The time at which the current attempt connected, if it has.
     connected_at: Cell<Option<Instant>>,
     /// When the last connection was lost.
@@ -170,8 +170,8 @@ struct Connector {
 
 impl Connector {
     async fn run(mut self) {
-        let _ended = self.ended.clone().drop_guard();
-        let peer_connected = self.main.local.peer_connected(self.main.peer);
+        let _ended = self.ended_token.clone().drop_guard();
+        let peer_connected = self.main.local.connect_notifier(self.main.peer);
         let mut backoff = Backoff::new(&self.main.limits);
         let mut repeats = RepeatFilter::default();
         loop {
@@ -179,23 +179,24 @@ impl Connector {
                 self.address = self.next_address();
             }
             if !self.address.is_empty() {
-                self.main.queue.count_dial(&self.address);
+                self.main.queue.record_dial(&self.address);
             }
-            let closer = Closer::child_of(&self.stop);
-            let outcome = catch_panic(self.attempt(&closer)).await;
+            let closer = CloseHandle::child_of(&self.stop);
+            let outcome = catch_panic(self.connect_and_serve(&closer)).await;
             if self.stop.is_cancelled() {
                 return;
             }
             let outcome = outcome.unwrap_or(ConnectionError::Lost(DisconnectReason::Panicked));
-            // The tracing subscriber can panic, too. The event is sent even then.
-            catch_panic(async { self.log(&outcome, &mut repeats) }).await;
-            if catch_panic(self.report(outcome)).await.is_none() {
-                catch_panic(self.report(ConnectionError::Lost(DisconnectReason::Panicked))).await;
+            // The tracing subscriber can panic while logging. The event is still sent if it does.
+            catch_panic(async { self.log_error(&outcome, &mut repeats) }).await;
+            if catch_panic(self.report_error(outcome)).await.is_none() {
+                catch_panic(self.report_error(ConnectionError::Lost(DisconnectReason::Panicked)))
+                    .await;
             }
-            let mut delay = backoff.next();
+            let mut delay = backoff.next_delay();
             if let Some(at) = self.connected_at.get() {
-                self.last_connected.clone_from(&self.address);
-                if at.elapsed() > STABLE_AFTER {
+                self.last_connected_address.clone_from(&self.address);
+                if at.elapsed() > MIN_STABLE_DURATION {
                     backoff.reset();
                     delay = Duration::ZERO;
                 }
@@ -223,7 +224,7 @@ impl Connector {
     }
 
     /// Connects both links, and returns when the main one has ended.
-    async fn attempt(&self, closer: &Closer) -> ConnectionError {
+    async fn connect_and_serve(&self, closer: &CloseHandle) -> ConnectionError {
         let main = &self.main;
         if self.address.is_empty() {
             return ConnectionError::Unreachable(DialError::NoAddress);
@@ -233,7 +234,7 @@ impl Connector {
             Err(outcome) => return outcome,
         };
         let hello = connection.hello.clone();
-        let open = main.open(&connection);
+        let open = main.open_queue(&connection);
         self.connected_at.set(Some(Instant::now()));
         tracing::info!(address = %self.address, incarnation = %hello.incarnation, starts = hello.starts, "connected");
         let urgent = keep_connected(self.urgent.clone(), self.address.clone(), self.stop.clone());
@@ -242,8 +243,8 @@ impl Connector {
         let run = async {
             // The connection stays open even if the recipient has stopped.
             let connected = PeerEvent::Connected { peer, hello };
-            let _ = self.events.send(connected).await;
-            main.run(&mut connection).await
+            let _ = self.event_recipient.send(connected).await;
+            main.send_until_closed(&mut connection).await
         };
         let (Ok(reason) | Err(reason)) = closer.run(run).await;
         drop((open, connection));
@@ -253,18 +254,19 @@ impl Connector {
         ConnectionError::Lost(reason)
     }
 
-    async fn report(&self, outcome: ConnectionError) {
+    async fn report_error(&self, outcome: ConnectionError) {
         #[cfg(test)]
-        crate::tests::panic_if_requested(crate::tests::Panic::Report);
+        crate::tests::panic_if_requested(crate::tests::PanicPoint::Report);
         let peer = self.main.peer;
         let event = match outcome {
             ConnectionError::Refused(reason) => {
-                self.main.queue.count_refusal();
+                self.main.queue.record_refusal();
                 PeerEvent::Refused { peer, reason }
             }
             ConnectionError::Unreachable(reason) => PeerEvent::Unreachable {
                 peer,
-                refused: self.address == self.last_connected && is_refused(&reason),
+                refused: self.address == self.last_connected_address
+                    && is_connection_refused(&reason),
                 reason,
             },
             ConnectionError::Lost(reason) if self.connected_at.get().is_some() => PeerEvent::Lost {
@@ -283,13 +285,13 @@ impl Connector {
         };
         tokio::select! {
             () = self.stop.cancelled() => {}
-            _ = self.events.send(event) => {}
+            _ = self.event_recipient.send(event) => {}
         }
     }
 
-    fn log(&self, outcome: &ConnectionError, repeats: &mut RepeatFilter) {
+    fn log_error(&self, outcome: &ConnectionError, repeats: &mut RepeatFilter) {
         #[cfg(test)]
-        crate::tests::panic_if_requested(crate::tests::Panic::Log);
+        crate::tests::panic_if_requested(crate::tests::PanicPoint::Log);
         let address = &self.address;
         let now = Instant::now();
         match outcome {
@@ -309,8 +311,8 @@ impl Connector {
             ConnectionError::Refused(reason @ Refusal::Joining) => {
                 tracing::debug!(%address, %reason, "the connection was refused");
             }
-            // Another node has taken this peer's place, or this node was removed, and one of the two does not know it
-            // yet.
+            // Another node has replaced this peer, or this node was removed, and one side of the connection does not
+            // know that yet.
             ConnectionError::Refused(
                 reason @ (Refusal::NotMe { .. } | Refusal::Removed { .. }),
             ) => {

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 
 use super::sender::SendError;
 use super::stats::{PeerStats, RoundTrip};
-use crate::frame::outgoing::{Encoding, InProcessFrame, InProcessSender};
+use crate::frame::outgoing::{FrameRepr, InProcessFrame, InProcessSender};
 use crate::limits::MAX_URGENT_FRAME_LEN;
 use crate::util::lock;
 use crate::{EncodedFrame, Limits, Outgoing};
@@ -38,7 +38,7 @@ pub(crate) struct Queue {
     /// How long a ping may stay unanswered before the urgent connection is avoided.
     responsive_timeout: Duration,
     state: Mutex<State>,
-    wake: Notify,
+    wake_task: Notify,
 }
 
 /// How frames can bypass the task of a connection.
@@ -55,18 +55,18 @@ pub(crate) enum FastPath {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    waiting: VecDeque<EncodedFrame>,
-    /// Whether a thread is writing.
-    writing: bool,
+    waiting_frames: VecDeque<EncodedFrame>,
+    /// Whether a thread is currently writing to the connection.
+    is_writing: bool,
     /// Whether the connection's task is waiting for a sender's thread to finish writing.
     task_is_waiting: bool,
     fast_path: FastPath,
     /// The newest protocol version that the peer supports.
-    version_max: u8,
+    peer_max_version: u8,
     stats: PeerStats,
     /// The number of the unanswered ping, and when it was sent.
     pending_ping: Option<(u64, Instant)>,
-    pings: u64,
+    ping_count: u64,
     /// The address of the current or last attempt to connect.
     address: String,
 }
@@ -74,13 +74,13 @@ pub(super) struct State {
 impl State {
     /// Counts the first `written` bytes of a waiting frame as sent, and puts the rest at the front of the queue.
     /// Returns whether the frame was written completely.
-    fn count_written(&mut self, frame: EncodedFrame, written: usize) -> bool {
+    fn record_written(&mut self, frame: EncodedFrame, written: usize) -> bool {
         let stats = &mut self.stats;
         stats.queued_bytes -= written;
         stats.bytes += written as u64;
         stats.writes += 1;
         if written < frame.len() {
-            self.waiting.push_front(frame.rest(written));
+            self.waiting_frames.push_front(frame.remainder(written));
             return false;
         }
         stats.queued_frames -= 1;
@@ -98,12 +98,12 @@ impl Queue {
             frame_len_max: limits.frame_len_max.min(limits.queue_bytes_max),
             responsive_timeout: limits.ping_interval * 2,
             state: Mutex::default(),
-            wake: Notify::new(),
+            wake_task: Notify::new(),
         }
     }
 
     /// Creates the queue of the urgent connection.
-    pub(crate) fn urgent(peer: NodeId, limits: &Limits) -> Self {
+    pub(crate) fn new_urgent(peer: NodeId, limits: &Limits) -> Self {
         Self {
             frames_max: limits.urgent_frames_max,
             bytes_max: limits.urgent_frames_max * MAX_URGENT_FRAME_LEN,
@@ -127,25 +127,25 @@ impl Queue {
         write_directly: bool,
     ) -> Result<(), SendError> {
         let in_process = matches!(state.fast_path, FastPath::InProcess(_));
-        if in_process != matches!(frame.encoding, Encoding::Unencoded(_)) {
+        if in_process != matches!(frame.encoding, FrameRepr::Unencoded(_)) {
             // The frame was prepared for an in-process connection but this one is TCP, or vice versa.
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
         }
-        if state.stats.connected && frame.kind.version() > state.version_max {
+        if state.stats.connected && frame.kind.version() > state.peer_max_version {
             state.stats.dropped_not_connected += 1;
             return Err(SendError::NotConnected { peer: self.peer });
         }
-        self.reserve(&mut state, frame.len)?;
+        self.reserve_capacity(&mut state, frame.len)?;
         match frame.encoding {
-            Encoding::Encoded(frame) if write_directly => self.write_now(state, frame),
-            Encoding::Encoded(frame) => self.enqueue(state, frame),
-            Encoding::Unencoded(unencoded) => {
+            FrameRepr::Encoded(frame) if write_directly => self.write_now(state, frame),
+            FrameRepr::Encoded(frame) => self.enqueue(state, frame),
+            FrameRepr::Unencoded(unencoded) => {
                 let frame = InProcessFrame {
                     frame: unencoded,
                     len: frame.len,
                     queue: Arc::clone(self),
-                    connection: state.stats.connects,
+                    connection_number: state.stats.connects,
                 };
                 if let FastPath::InProcess(sender) = &state.fast_path {
                     let sender = sender.clone();
@@ -159,22 +159,22 @@ impl Queue {
     }
 
     fn enqueue(&self, mut state: MutexGuard<'_, State>, frame: EncodedFrame) {
-        state.waiting.push_back(frame);
-        let first = state.waiting.len() == 1;
+        state.waiting_frames.push_back(frame);
+        let first = state.waiting_frames.len() == 1;
         drop(state);
         if first {
-            self.wake.notify_one();
+            self.wake_task.notify_one();
         }
     }
 
     /// Writes the frame to the socket, or adds it to the queue if other frames are waiting.
     fn write_now(&self, mut state: MutexGuard<'_, State>, frame: EncodedFrame) {
-        let idle = !state.writing && state.waiting.is_empty();
+        let idle = !state.is_writing && state.waiting_frames.is_empty();
         let socket = match &state.fast_path {
             FastPath::Socket(socket) if idle => Arc::clone(socket),
             _ => return self.enqueue(state, frame),
         };
-        state.writing = true;
+        state.is_writing = true;
         let connection = state.stats.connects;
         drop(state);
         // The connection's task will notice the error, too.
@@ -182,9 +182,9 @@ impl Queue {
         self.finish_direct_write(connection, frame, written);
     }
 
-    /// Records that an in-process peer has received a frame of `len` bytes over the connection with this number.
-    pub(crate) fn received_in_process(&self, connection: u64, len: usize) {
-        let stats = &mut self.state().stats;
+    /// Records that an in-process peer has received a frame of `len` bytes over the connection numbered `connection`.
+    pub(crate) fn record_in_process_receipt(&self, connection: u64, len: usize) {
+        let stats = &mut self.lock_state().stats;
         if stats.connected && stats.connects == connection {
             stats.queued_frames -= 1;
             stats.queued_bytes -= len;
@@ -195,21 +195,21 @@ impl Queue {
 
     /// Records that the sender's thread has written the first `written` bytes of `frame`.
     fn finish_direct_write(&self, connection: u64, frame: EncodedFrame, written: usize) {
-        let mut state = self.state();
-        if state.stats.connects != connection || !state.writing {
+        let mut state = self.lock_state();
+        if state.stats.connects != connection || !state.is_writing {
             return; // The connection was lost, and the frame with it.
         }
-        state.writing = false;
-        let is_complete = state.count_written(frame, written);
-        let is_needed = state.task_is_waiting || !state.waiting.is_empty();
+        state.is_writing = false;
+        let is_complete = state.record_written(frame, written);
+        let is_needed = state.task_is_waiting || !state.waiting_frames.is_empty();
         drop(state);
         if !is_complete || is_needed {
-            self.wake.notify_one();
+            self.wake_task.notify_one();
         }
     }
 
     /// Counts a frame of `len` bytes as waiting, or fails if a limit is reached.
-    fn reserve(&self, state: &mut State, len: usize) -> Result<(), SendError> {
+    fn reserve_capacity(&self, state: &mut State, len: usize) -> Result<(), SendError> {
         let peer = self.peer;
         let stats = &mut state.stats;
         if len > self.frame_len_max {
@@ -240,9 +240,9 @@ impl Queue {
     /// Waits until there are frames and no other thread is writing, and moves the frames into `batch`, which must be
     /// empty. No other thread can write until [`end_writing`](Self::end_writing).
     pub(crate) async fn take_frames(&self, batch: &mut VecDeque<EncodedFrame>) {
-        self.begin_writing_if(|state| !state.waiting.is_empty())
+        self.begin_writing_if(|state| !state.waiting_frames.is_empty())
             .await;
-        std::mem::swap(&mut self.state().waiting, batch);
+        std::mem::swap(&mut self.lock_state().waiting_frames, batch);
     }
 
     /// Waits until no other thread is writing. No other thread can write until [`end_writing`](Self::end_writing).
@@ -252,32 +252,32 @@ impl Queue {
     #[must_use]
     pub(crate) async fn begin_writing(&self) -> Option<EncodedFrame> {
         self.begin_writing_if(|_| true).await;
-        self.state().waiting.pop_front()
+        self.lock_state().waiting_frames.pop_front()
     }
 
     async fn begin_writing_if(&self, wanted: impl Fn(&State) -> bool) {
         loop {
             {
-                let mut state = self.state();
-                if !state.writing && wanted(&state) {
-                    (state.writing, state.task_is_waiting) = (true, false);
+                let mut state = self.lock_state();
+                if !state.is_writing && wanted(&state) {
+                    (state.is_writing, state.task_is_waiting) = (true, false);
                     return;
                 }
                 // The sender's thread wakes this task when it has finished writing.
-                state.task_is_waiting = state.writing;
+                state.task_is_waiting = state.is_writing;
             }
-            self.wake.notified().await;
+            self.wake_task.notified().await;
         }
     }
 
     /// Lets other threads write again.
     pub(crate) fn end_writing(&self) {
-        self.state().writing = false;
+        self.lock_state().is_writing = false;
     }
 
     /// Adds the frames, bytes and system calls of a written batch to the statistics.
-    pub(crate) fn count_batch(&self, frames: usize, bytes: usize, writes: u64) {
-        let stats = &mut self.state().stats;
+    pub(crate) fn record_batch_stats(&self, frames: usize, bytes: usize, writes: u64) {
+        let stats = &mut self.lock_state().stats;
         stats.queued_frames -= frames;
         stats.queued_bytes -= bytes;
         stats.frames += frames as u64;
@@ -287,31 +287,31 @@ impl Queue {
 
     /// Accepts frames until the returned value is dropped. `version_max` is the newest protocol version that the peer
     /// supports.
-    pub(crate) fn open(&self, fast_path: FastPath, version_max: u8) -> OpenQueue<'_> {
-        let mut state = self.state();
-        (state.fast_path, state.version_max) = (fast_path, version_max);
+    pub(crate) fn open(&self, fast_path: FastPath, version_max: u8) -> OpenQueueGuard<'_> {
+        let mut state = self.lock_state();
+        (state.fast_path, state.peer_max_version) = (fast_path, version_max);
         let stats = &mut state.stats;
         stats.connected = true;
         stats.connects += 1;
-        OpenQueue(self)
+        OpenQueueGuard(self)
     }
 
     /// Returns the number of a new ping, or how long the last one has been unanswered.
-    pub(crate) fn ping(&self) -> Ping {
-        let mut state = self.state();
+    pub(crate) fn next_ping_action(&self) -> PingAction {
+        let mut state = self.lock_state();
         if let Some((_, since)) = state.pending_ping {
-            return Ping::Unanswered(since.elapsed());
+            return PingAction::Unanswered(since.elapsed());
         }
-        state.pings += 1;
-        let number = state.pings;
+        state.ping_count += 1;
+        let number = state.ping_count;
         state.pending_ping = Some((number, Instant::now()));
-        Ping::Due(number)
+        PingAction::Send(number)
     }
 
     /// Handles the answer to a ping. Returns `false` if the ping was answered before, or never sent.
     #[must_use]
     pub(crate) fn handle_pong(&self, number: u64) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         match state.pending_ping {
             Some((pending_ping, since)) if pending_ping == number => {
                 state.pending_ping = None;
@@ -324,7 +324,7 @@ impl Queue {
     }
 
     pub(super) fn stats(&self) -> PeerStats {
-        let state = self.state();
+        let state = self.lock_state();
         let mut stats = state.stats;
         if let Some((_, since)) = state.pending_ping {
             let waits = since.elapsed();
@@ -339,16 +339,16 @@ impl Queue {
         stats
     }
 
-    pub(crate) fn count_dial(&self, address: &str) {
-        let mut state = self.state();
+    pub(crate) fn record_dial(&self, address: &str) {
+        let mut state = self.lock_state();
         state.stats.dials += 1;
         if state.address != address {
             address.clone_into(&mut state.address);
         }
     }
 
-    pub(crate) fn count_refusal(&self) {
-        self.state().stats.refusals += 1;
+    pub(crate) fn record_refusal(&self) {
+        self.lock_state().stats.refusals += 1;
     }
 
     pub(super) fn peer(&self) -> NodeId {
@@ -356,36 +356,36 @@ impl Queue {
     }
 
     pub(super) fn address(&self) -> String {
-        self.state().address.clone()
+        self.lock_state().address.clone()
     }
 
-    pub(super) fn is_within_process(&self) -> bool {
-        matches!(self.state().fast_path, FastPath::InProcess(_))
+    pub(super) fn is_in_process(&self) -> bool {
+        matches!(self.lock_state().fast_path, FastPath::InProcess(_))
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock_state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 }
 
 /// The next step in the exchange of pings.
 #[derive(Debug)]
-pub(crate) enum Ping {
+pub(crate) enum PingAction {
     /// Send a ping with this number.
-    Due(u64),
+    Send(u64),
     /// Send nothing. The last ping has been unanswered for this time.
     Unanswered(Duration),
 }
 
-/// Keeps a queue open while there is a connection.
+/// A guard that lets a queue accept frames for as long as there is a connection.
 #[derive(Debug)]
-pub(crate) struct OpenQueue<'a>(&'a Queue);
+pub(crate) struct OpenQueueGuard<'a>(&'a Queue);
 
-impl Drop for OpenQueue<'_> {
+impl Drop for OpenQueueGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.waiting = VecDeque::new();
-        (state.writing, state.task_is_waiting, state.fast_path) = (false, false, FastPath::None);
+        let mut state = self.0.lock_state();
+        state.waiting_frames = VecDeque::new();
+        (state.is_writing, state.task_is_waiting, state.fast_path) = (false, false, FastPath::None);
         state.pending_ping = None;
         let stats = &mut state.stats;
         stats.connected = false;
@@ -404,12 +404,12 @@ mod tests {
     use crate::FrameKind;
     use crate::frame::check;
     use crate::frame::header::MAX_VERSION;
-    use crate::tests::{commit, encode};
+    use crate::tests::{commit_frame, encode};
 
     #[test]
     fn frames_that_the_peer_does_not_support_are_dropped() {
         let queue = Arc::new(Queue::new(NodeId(2), &Limits::default()));
-        let send = || queue.send(queue.state(), encode(&commit(1)).into(), false);
+        let send = || queue.send(queue.lock_state(), encode(&commit_frame(1)).into(), false);
         let version = FrameKind::CommitAdvanced.version();
         let older = queue.open(FastPath::None, version - 1);
         let dropped = Err(SendError::NotConnected { peer: NodeId(2) });
@@ -425,9 +425,11 @@ mod tests {
     async fn the_task_resumes_after_a_direct_write() {
         let queue = Queue::new(NodeId(2), &Limits::default());
         let _opened = queue.open(FastPath::None, MAX_VERSION);
-        let frame = encode(&commit(1));
-        queue.reserve(&mut queue.state(), frame.len()).unwrap();
-        queue.state().writing = true;
+        let frame = encode(&commit_frame(1));
+        queue
+            .reserve_capacity(&mut queue.lock_state(), frame.len())
+            .unwrap();
+        queue.lock_state().is_writing = true;
         let mut begin = Box::pin(queue.begin_writing());
         let waits = timeout(Duration::from_millis(10), &mut begin).await;
         assert!(waits.is_err(), "another thread is writing");
@@ -435,22 +437,22 @@ mod tests {
         let begun = timeout(Duration::from_secs(5), begin).await;
         assert!(begun.is_ok(), "the task was not woken");
         queue.end_writing();
-        assert_eq!(queue.state().stats.queued_bytes, 0);
+        assert_eq!(queue.lock_state().stats.queued_bytes, 0);
     }
 
     #[actix_rt::test]
     async fn frames_of_a_lost_connection_do_not_fill_the_new_queue() {
         let queue = Arc::new(Queue::new(NodeId(2), &Limits::default()));
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        let content = check(&commit(1), 1000).unwrap();
+        let content = check(&commit_frame(1), 1000).unwrap();
         let send = || {
-            let frame = Outgoing::within_process(commit(1), content, 1000);
-            queue.send(queue.state(), frame, false).unwrap();
+            let frame = Outgoing::within_process(commit_frame(1), content, 1000);
+            queue.send(queue.lock_state(), frame, false).unwrap();
         };
         let opened = queue.open(FastPath::InProcess(sender.clone()), MAX_VERSION);
         send();
         send();
-        receiver.recv().await.unwrap().take();
+        receiver.recv().await.unwrap().receive();
         drop(opened);
         let stats = queue.stats();
         assert_eq!((stats.frames, stats.dropped_lost), (1, 1));
@@ -458,10 +460,10 @@ mod tests {
         let _opened = queue.open(FastPath::InProcess(sender), MAX_VERSION);
         send();
         let before = queue.stats();
-        late.take();
+        late.receive();
         assert_eq!(queue.stats(), before);
         assert_eq!((before.queued_frames, before.frames), (1, 1));
-        receiver.recv().await.unwrap().take();
+        receiver.recv().await.unwrap().receive();
         let stats = queue.stats();
         assert_eq!(
             (stats.queued_frames, stats.queued_bytes, stats.frames),

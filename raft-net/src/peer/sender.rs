@@ -24,7 +24,7 @@ pub enum SendError {
         peer: NodeId,
         /// The number of frames in the queue.
         frames: usize,
-        /// The length of these frames, in bytes.
+        /// The total size of the frames in the queue, in bytes.
         bytes: usize,
     },
     /// The frame exceeds the maximum frame length, or the byte limit of the whole queue.
@@ -34,7 +34,7 @@ pub enum SendError {
         peer: NodeId,
         /// The length of the frame, in bytes.
         len: usize,
-        /// The highest value that is allowed.
+        /// The maximum allowed length of the frame, in bytes.
         max: usize,
     },
 }
@@ -47,18 +47,18 @@ pub struct PeerSender(Arc<PeerQueues>);
 struct PeerQueues {
     main: Arc<Queue>,
     urgent: Arc<Queue>,
-    stop: CancellationToken,
-    ended: CancellationToken,
+    stop_token: CancellationToken,
+    ended_token: CancellationToken,
 }
 
 impl Drop for PeerQueues {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.stop_token.cancel();
     }
 }
 
 impl PeerSender {
-    /// `stop` ends the connections, and `ended` is cancelled when they have ended.
+    /// Creates a sender. Cancelling `stop` closes the connections, and `ended` is cancelled when they have closed.
     pub(super) fn new(
         main: Arc<Queue>,
         urgent: Arc<Queue>,
@@ -68,8 +68,8 @@ impl PeerSender {
         Self(Arc::new(PeerQueues {
             main,
             urgent,
-            stop,
-            ended,
+            stop_token: stop,
+            ended_token: ended,
         }))
     }
 
@@ -114,17 +114,17 @@ impl PeerSender {
     fn send(&self, frame: Outgoing, write_directly: bool) -> Result<(), SendError> {
         let PeerQueues { main, urgent, .. } = &*self.0;
         if frame.kind.is_urgent() {
-            let state = urgent.state();
+            let state = urgent.lock_state();
             if urgent.is_responsive(&state) {
                 return urgent.send(state, frame, write_directly);
             }
         }
-        main.send(main.state(), frame, write_directly)
+        main.send(main.lock_state(), frame, write_directly)
     }
 
     /// Whether the peer is in this process, so that its frames are not encoded.
-    pub(crate) fn is_within_process(&self) -> bool {
-        self.0.main.is_within_process()
+    pub(crate) fn is_in_process(&self) -> bool {
+        self.0.main.is_in_process()
     }
 
     /// Whether the main connection exists.
@@ -159,11 +159,11 @@ impl PeerSender {
 
     /// Closes the connections and stops reconnecting. No event follows.
     pub fn stop(&self) {
-        self.0.stop.cancel();
+        self.0.stop_token.cancel();
     }
 
     /// Waits until the connections have ended after [`stop`](Self::stop).
     pub async fn stopped(&self) {
-        self.0.ended.cancelled().await;
+        self.0.ended_token.cancelled().await;
     }
 }

@@ -11,14 +11,14 @@ use bytes::Bytes;
 
 use super::Refusal;
 use crate::frame::RawFrame;
-use crate::frame::field::{Field, Reader, Scalar, put_body, take_body};
+use crate::frame::field::{Field, Reader, Scalar, decode_array, encode_array};
 use crate::tls::{from_unix_seconds, unix_seconds};
 use crate::{
     CertificateProblem, DecodeError, EncodeError, EncodedFrame, FrameEncoder, FrameKind, Limits,
 };
 
 /// The maximum number of ids sent from each list of peers, so that the lists and the text fit in a handshake frame.
-const MAX_IDS: usize = 128;
+const MAX_IDS_PER_LIST: usize = 128;
 
 macro_rules! reasons {
     (
@@ -52,23 +52,23 @@ macro_rules! reasons {
             /// Encodes the fields of the reason.
             fn encode_details(&self) -> Result<Bytes, EncodeError> {
                 match self {
-                    $(Self::$reason { $($field),* } => put_details(&($($field.clone(),)*)),)*
+                    $(Self::$reason { $($field),* } => encode_details(&($($field.clone(),)*)),)*
                     $(Self::Certificate { problem: CertificateProblem::$problem { $($problem_field),* }, .. } => {
-                        put_details(&($($problem_field.clone(),)*))
+                        encode_details(&($($problem_field.clone(),)*))
                     })*
                     Self::Other { .. } => Ok(Bytes::new()),
                 }
             }
 
-            /// Decodes a reason from the view of the node that sent it.
+            /// Decodes a refusal, with `ours` and `theirs` as seen by the node that sent it.
             fn from_details(number: u8, text: String, details: &Bytes) -> Result<Self, DecodeError> {
                 Ok(match number {
                     $($number => {
-                        let ($($field,)*) = take_details(details)?;
+                        let ($($field,)*) = decode_details(details)?;
                         Self::$reason { $($field),* }
                     })*
                     $($problem_number => {
-                        let ($($problem_field,)*) = take_details(details)?;
+                        let ($($problem_field,)*) = decode_details(details)?;
                         Self::Certificate { ours: false, problem: CertificateProblem::$problem { $($problem_field),* } }
                     })*
                     number => Self::Other { number, text },
@@ -115,22 +115,22 @@ reasons! {
 }
 
 /// Encodes the fields of a reason. A single field is encoded without an array around it.
-fn put_details<T: Field>(fields: &T) -> Result<Bytes, EncodeError> {
+fn encode_details<T: Field>(fields: &T) -> Result<Bytes, EncodeError> {
     let mut details = Vec::new();
     fields.check(FrameKind::Refuse)?;
     match T::LEN {
         0 | 1 => fields.put(&mut details)?,
-        _ => put_body(fields, &mut details)?,
+        _ => encode_array(fields, &mut details)?,
     }
     Ok(details.into())
 }
 
-fn take_details<T: Field>(details: &Bytes) -> Result<T, DecodeError> {
+fn decode_details<T: Field>(details: &Bytes) -> Result<T, DecodeError> {
     match T::LEN {
         // The details of a reason without fields are ignored.
         0 => Reader::read_all(FrameKind::Refuse, &Bytes::new(), T::take),
         1 => Reader::read_all(FrameKind::Refuse, details, T::take),
-        _ => take_body(FrameKind::Refuse, details),
+        _ => decode_array(FrameKind::Refuse, details),
     }
 }
 
@@ -148,9 +148,9 @@ impl Scalar for SystemTime {
 }
 
 impl Refusal {
-    /// Encodes the refusal as a `Refuse`.
+    /// Encodes the refusal as a `Refuse` frame.
     pub(crate) fn encode(&self, limits: &Limits) -> Result<EncodedFrame, EncodeError> {
-        self.encode_with_text(self.text(), limits)
+        self.encode_with_text(self.wire_text(), limits)
     }
 
     /// Encodes the refusal with a custom text. The wording of the text is not part of the wire format.
@@ -165,16 +165,16 @@ impl Refusal {
         FrameEncoder::new(limits).encode_body(FrameKind::Refuse, &fields, payload_len)
     }
 
-    /// Decodes a `Refuse` from the view of this node.
+    /// Decodes a `Refuse` frame, and swaps `ours` and `theirs` so that `ours` refers to this node.
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
-        let (number, text, details) = take_body(frame.kind, &frame.body)?;
+        let (number, text, details) = decode_array(frame.kind, &frame.body)?;
         Ok(Self::from_details(number, text, &details)?.swap_sides())
     }
 
     fn with_truncated_lists(mut self) -> Self {
         if let Self::OtherPeers { theirs, ours } = &mut self {
-            theirs.truncate(MAX_IDS);
-            ours.truncate(MAX_IDS);
+            theirs.truncate(MAX_IDS_PER_LIST);
+            ours.truncate(MAX_IDS_PER_LIST);
         }
         self
     }

@@ -62,7 +62,7 @@ pub enum Refusal {
         "a connection to node {asked} has reached node {am}: check the address of node {asked}"
     )]
     NotMe {
-        /// The intended node.
+        /// The node that the connecting side intended to reach.
         asked: NodeId,
         /// The node that was reached.
         am: NodeId,
@@ -72,7 +72,7 @@ pub enum Refusal {
         "node {node} has connected to itself: correct its list of peers, which gives its own address to another node"
     )]
     Itself {
-        /// The node with the wrong list.
+        /// The node whose list of peers contains the wrong address.
         node: NodeId,
     },
     /// The other node does not know this id: it is not in its list of peers, or not a member of the cluster.
@@ -92,7 +92,7 @@ pub enum Refusal {
         ShortId(known.0), ShortId(shown.0)
     )]
     WrongIncarnation {
-        /// The node with the other data folder.
+        /// The node whose data folder does not match the recorded one.
         node: NodeId,
         /// The id of the data folder that the cluster knows.
         known: Incarnation,
@@ -128,9 +128,9 @@ pub enum Refusal {
         IdList(ours)
     )]
     OtherPeers {
-        /// The list of the other node, including itself, in ascending order.
+        /// The other node's list of peers, including itself, in ascending order.
         theirs: Vec<NodeId>,
-        /// The list of this node, including itself, in ascending order.
+        /// This node's list of peers, including itself, in ascending order.
         ours: Vec<NodeId>,
     },
     /// The disk of the node has lost synced data: the node had acknowledged it to another node, and does not have it
@@ -147,9 +147,9 @@ pub enum Refusal {
         term: Term,
         /// The index of the last log entry that the node had acknowledged and that no leader can have removed since.
         acknowledged: LogIndex,
-        /// The term on its disk when its current process started.
+        /// The term on the node's disk when its current process started.
         found_term: Term,
-        /// The last log entry on its disk when its current process started.
+        /// The last log entry on the node's disk when its current process started.
         found: LogId,
     },
     /// The received data is not a valid handshake or request. The address probably belongs to another program, or to a
@@ -167,7 +167,7 @@ pub enum Refusal {
     /// The handshake took too long.
     #[error("the handshake took longer than {limit_ms} ms: check the network")]
     Slow {
-        /// The limit, in milliseconds.
+        /// The handshake timeout that was exceeded, in milliseconds.
         limit_ms: u64,
     },
     /// The accepting node requires TLS, and the connecting node does not use it.
@@ -325,7 +325,7 @@ impl Refusal {
     }
 
     /// The text that is sent to the other node.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn wire_text(&self) -> String {
         sanitize_text(&self.to_string())
     }
 }

@@ -9,37 +9,37 @@ use raft_core::{InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 use super::interrupted::{InterruptedTransfers, PartialSnapshot};
 use super::wire::SnapshotFrame;
 use super::{ChunkSink, SnapshotOffer};
-use crate::fuzz::{Choices, framed};
+use crate::fuzz::{FuzzInput, encode_frame};
 use crate::limits::MAX_SNAPSHOT_FRAME_LEN;
 use crate::{FrameDecoder, FrameEncoder, Limits};
 
 /// Simulates two nodes that send snapshots over unreliable connections. Checks that a sink receives each chunk once and
 /// in order, that only complete snapshots are finished, and that the limit of interrupted transfers holds.
 pub fn snapshot_chunk(data: &[u8]) {
-    let mut choices = Choices(data);
+    let mut choices = FuzzInput(data);
     let mut receiver = Receiver::default();
-    while let Some(what) = choices.byte() {
-        if receiver.step(what, &mut choices).is_none() {
+    while let Some(what) = choices.next_byte() {
+        if receiver.run_action(what, &mut choices).is_none() {
             return;
         }
     }
 }
 
-/// A file in memory.
+/// A fake snapshot file that receives chunks in memory.
 struct Sink {
     offer: SnapshotOffer,
-    chunks: u64,
-    bytes: u64,
-    _alive: Arc<()>,
+    chunk_count: u64,
+    byte_count: u64,
+    _sink_counter: Arc<()>,
 }
 
 impl ChunkSink for Sink {
     fn write(&mut self, chunk: &Bytes) -> Result<(), String> {
         let len = chunk.len() as u64;
-        self.chunks += 1;
-        self.bytes += len;
-        assert!(self.bytes <= self.offer.bytes, "more than was offered");
-        let last = self.bytes == self.offer.bytes;
+        self.chunk_count += 1;
+        self.byte_count += len;
+        assert!(self.byte_count <= self.offer.bytes, "more than was offered");
+        let last = self.byte_count == self.offer.bytes;
         assert!(last || len == u64::from(self.offer.chunk_bytes));
         match chunk.first() {
             Some(0xee) => Err("the disk is full".to_owned()),
@@ -48,8 +48,8 @@ impl ChunkSink for Sink {
     }
 
     fn finish(self: Box<Self>) -> Result<(), String> {
-        assert_eq!(self.bytes, self.offer.bytes, "not whole");
-        assert_eq!(self.chunks, self.offer.chunks());
+        assert_eq!(self.byte_count, self.offer.bytes, "not whole");
+        assert_eq!(self.chunk_count, self.offer.chunks());
         Ok(())
     }
 }
@@ -59,9 +59,9 @@ struct Receiver {
     interrupted: InterruptedTransfers,
     from: NodeId,
     decoder: FrameDecoder,
-    /// The transfer on the connection, once there was an offer.
+    /// The snapshot transfer on the current connection, or `None` before an offer has arrived.
     transfer: Option<(SnapshotOffer, PartialSnapshot)>,
-    sinks: Arc<()>,
+    sink_counter: Arc<()>,
 }
 
 impl Default for Receiver {
@@ -75,23 +75,23 @@ impl Default for Receiver {
             from: NodeId(2),
             decoder: decoder(&limits),
             transfer: None,
-            sinks: Arc::new(()),
+            sink_counter: Arc::new(()),
             limits,
         }
     }
 }
 
 impl Receiver {
-    /// Performs an action, or returns `None` if there are no choices left.
-    fn step(&mut self, what: u8, choices: &mut Choices<'_>) -> Option<()> {
+    /// Performs the action that `what` selects. Returns `None` if the fuzzer's input is exhausted.
+    fn run_action(&mut self, what: u8, choices: &mut FuzzInput<'_>) -> Option<()> {
         match what {
             0..40 => self.connect(NodeId(2 + u64::from(what % 3))),
             40..80 => {
-                let kind = choices.kind()?;
-                self.receive(&framed(kind, choices.bytes()?));
+                let kind = choices.next_kind()?;
+                self.receive(&encode_frame(kind, choices.next_bytes()?));
             }
             80..120 => {
-                let offer = offer(choices)?;
+                let offer = generate_offer(choices)?;
                 self.send(&SnapshotFrame::Offer(offer));
             }
             120..250 => {
@@ -101,20 +101,20 @@ impl Receiver {
                 };
                 let (number, len) = match what {
                     120..230 => (next, len),
-                    230..240 => (choices.number()?, len),
-                    _ => (next, choices.number()?),
+                    230..240 => (choices.next_number()?, len),
+                    _ => (next, choices.next_number()?),
                 };
                 let len = usize::try_from(len).map_or(0, |len| len.min(1 << 10));
                 let data = Bytes::from(vec![what; len]);
                 self.send(&SnapshotFrame::Chunk { number, data });
             }
-            250..253 => self.receive(choices.bytes()?),
+            250..253 => self.receive(choices.next_bytes()?),
             253.. => {
                 let data = Bytes::from_static(&[0xee]);
                 self.send(&SnapshotFrame::Chunk { number: 0, data });
             }
         }
-        let kept = Arc::strong_count(&self.sinks) - 1 - usize::from(self.transfer.is_some());
+        let kept = Arc::strong_count(&self.sink_counter) - 1 - usize::from(self.transfer.is_some());
         assert!(kept <= self.limits.snapshots_kept_max, "{kept} are kept");
         Some(())
     }
@@ -139,7 +139,7 @@ impl Receiver {
         let read = || -> Option<()> {
             while let Some(raw) = self.decoder.next_raw().ok()? {
                 let frame = SnapshotFrame::decode(&raw).ok()?;
-                self.handle(frame)?;
+                self.handle_frame(frame)?;
             }
             Some(())
         };
@@ -151,7 +151,7 @@ impl Receiver {
     }
 
     /// Returns `None` if the frame is rejected.
-    fn handle(&mut self, frame: SnapshotFrame) -> Option<()> {
+    fn handle_frame(&mut self, frame: SnapshotFrame) -> Option<()> {
         match &mut self.transfer {
             None => {
                 let SnapshotFrame::Offer(offer) = frame else {
@@ -162,9 +162,9 @@ impl Receiver {
                 let received = received.unwrap_or_else(|| PartialSnapshot {
                     sink: Box::new(Sink {
                         offer: offer.clone(),
-                        chunks: 0,
-                        bytes: 0,
-                        _alive: Arc::clone(&self.sinks),
+                        chunk_count: 0,
+                        byte_count: 0,
+                        _sink_counter: Arc::clone(&self.sink_counter),
                     }),
                     next: 0,
                 });
@@ -172,7 +172,7 @@ impl Receiver {
             }
             Some((offer, received)) => {
                 let before = received.next;
-                received.take(offer, frame).ok()?;
+                received.write_chunk(offer, frame).ok()?;
                 assert_eq!(received.next, before + 1);
             }
         }
@@ -193,14 +193,14 @@ fn decoder(limits: &Limits) -> FrameDecoder {
     decoder
 }
 
-/// Generates an offer that has a chance of being valid.
-fn offer(choices: &mut Choices<'_>) -> Option<SnapshotOffer> {
-    let term = choices.number()? & (u64::MAX >> 1);
+/// Generates a snapshot offer from the fuzzer's input. It is often valid, but not always.
+fn generate_offer(choices: &mut FuzzInput<'_>) -> Option<SnapshotOffer> {
+    let term = choices.next_number()? & (u64::MAX >> 1);
     let last = LogId::new(
-        Term(choices.number()?.min(term)),
-        LogIndex(choices.number()? >> 1),
+        Term(choices.next_number()?.min(term)),
+        LogIndex(choices.next_number()? >> 1),
     );
-    let voters = u64::from(choices.byte()? % 4);
+    let voters = u64::from(choices.next_byte()? % 4);
     let configuration = Arc::new(Configuration::of((1..=voters).map(NodeId)));
     Some(SnapshotOffer {
         message: InstallSnapshot {
@@ -210,8 +210,10 @@ fn offer(choices: &mut Choices<'_>) -> Option<SnapshotOffer> {
                 configuration,
             },
         },
-        id: u128::from(choices.byte()? % 4),
-        bytes: choices.number()?.wrapping_mul(u64::from(choices.byte()?)),
-        chunk_bytes: u32::from(choices.byte()?),
+        id: u128::from(choices.next_byte()? % 4),
+        bytes: choices
+            .next_number()?
+            .wrapping_mul(u64::from(choices.next_byte()?)),
+        chunk_bytes: u32::from(choices.next_byte()?),
     })
 }

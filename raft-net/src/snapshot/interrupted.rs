@@ -29,7 +29,7 @@ pub(super) struct PartialSnapshot {
 
 impl PartialSnapshot {
     /// Writes the next chunk of `offer`, which must be in `frame`, and returns its length.
-    pub(super) fn take(
+    pub(super) fn write_chunk(
         &mut self,
         offer: &SnapshotOffer,
         frame: SnapshotFrame,
@@ -68,28 +68,28 @@ struct InterruptedTransfer {
 struct State {
     /// The interrupted transfers, oldest first.
     transfers: Vec<InterruptedTransfer>,
-    closed: bool,
+    is_closed: bool,
 }
 
 pub(crate) struct InterruptedTransfers {
-    max: usize,
+    max_transfers: usize,
     timeout: Duration,
     state: Mutex<State>,
-    added: Notify,
+    transfer_added: Notify,
 }
 
 impl InterruptedTransfers {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            max: limits.snapshots_kept_max,
+            max_transfers: limits.snapshots_kept_max,
             timeout: limits.snapshot_kept_timeout,
             state: Mutex::default(),
-            added: Notify::new(),
+            transfer_added: Notify::new(),
         }
     }
 
-    /// Keeps an interrupted transfer. If the limit is reached, the oldest one is discarded. Call this on the thread of
-    /// a transfer.
+    /// Keeps an interrupted transfer. If the limit is reached, the oldest one is discarded. Call this on a transfer's
+    /// own thread, because discarding may delete files.
     pub(super) fn keep(&self, from: NodeId, offer: SnapshotOffer, received: PartialSnapshot) {
         let transfer = InterruptedTransfer {
             from,
@@ -97,23 +97,23 @@ impl InterruptedTransfers {
             received,
             expires_at: Instant::now() + self.timeout,
         };
-        let mut state = self.state();
-        if state.closed || self.max == 0 {
+        let mut state = self.lock_state();
+        if state.is_closed || self.max_transfers == 0 {
             drop(state);
             return; // This drops the transfer after the lock was released.
         }
-        let too_many = state.transfers.len() >= self.max;
+        let too_many = state.transfers.len() >= self.max_transfers;
         let oldest = too_many.then(|| state.transfers.remove(0));
         state.transfers.push(transfer);
         drop(state);
         drop(oldest);
-        self.added.notify_one();
+        self.transfer_added.notify_one();
     }
 
     /// Removes and returns the data already received for `offer`. If the peer now offers a different snapshot, the old
     /// data is discarded. Call this on the thread of a transfer.
     pub(super) fn take(&self, from: NodeId, offer: &SnapshotOffer) -> Option<PartialSnapshot> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let at = state
             .transfers
             .iter()
@@ -126,15 +126,15 @@ impl InterruptedTransfers {
     }
 
     /// Discards each interrupted transfer when its timeout expires.
-    pub(crate) async fn expire(&self) -> Infallible {
+    pub(crate) async fn discard_expired(&self) -> Infallible {
         loop {
             let expires_at = self
-                .state()
+                .lock_state()
                 .transfers
                 .first()
                 .map(|transfer| transfer.expires_at);
             let Some(expires_at) = expires_at else {
-                self.added.notified().await;
+                self.transfer_added.notified().await;
                 continue;
             };
             sleep_until(expires_at).await;
@@ -150,7 +150,7 @@ impl InterruptedTransfers {
 
     /// Removes the oldest transfer if it expires at or before `expires_at`.
     fn take_expired(&self, expires_at: Instant) -> Option<InterruptedTransfer> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let expired = state
             .transfers
             .first()
@@ -161,17 +161,17 @@ impl InterruptedTransfers {
     /// Discards all transfers. Transfers that are interrupted later are discarded immediately.
     pub(crate) async fn close(&self) {
         let all = {
-            let mut state = self.state();
-            state.closed = true;
+            let mut state = self.lock_state();
+            state.is_closed = true;
             std::mem::take(&mut state.transfers)
         };
         if !all.is_empty() {
-            // A panic in a sink is ignored.
+            // A panic while a snapshot sink is dropped is ignored.
             let _ = spawn_blocking(move || drop(all)).await;
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
 }

@@ -151,7 +151,7 @@ pub struct SnapshotArrived {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}: {text}")]
 pub struct NotTaken {
-    /// The kind of problem, which nodes send as a number.
+    /// The kind of rejection. It is encoded as a number on the wire.
     pub why: WhyNotTaken,
     /// An explanation of the reason, for log lines and error messages.
     pub text: String,
@@ -220,7 +220,7 @@ rejection_reasons! {
     OutOfOrder = 6, "out_of_order", "a chunk is out of order";
     /// A chunk does not have the length from the offer.
     WrongLength = 7, "wrong_length", "a chunk has the wrong length";
-    /// Data follows the last chunk.
+    /// The sender sent more data after the last chunk.
     Trailing = 8, "trailing", "unexpected data after the last chunk";
     /// The receiver got an invalid frame, or one that does not belong to a snapshot.
     Malformed = 9, "malformed", "malformed";

@@ -18,14 +18,14 @@ use super::{
 };
 use crate::frame::RawFrame;
 use crate::limits::{FRAME_OVERHEAD_LEN, MAX_SNAPSHOT_FRAME_LEN};
-use crate::transport::close::Closer;
-use crate::transport::socket::{write_both, write_final_frame};
+use crate::transport::close::CloseHandle;
+use crate::transport::socket::{write_final_frame, write_two_buffers};
 use crate::transport::stream::Stream;
 use crate::util::lock;
 use crate::{DisconnectReason, FrameDecoder, FrameEncoder, FrameKind, Limits, Refusal};
 
 /// The number of bytes per read before the first chunk arrives.
-const READ_LEN: usize = 4 << 10;
+const INITIAL_READ_LEN: usize = 4 << 10;
 /// The maximum number of bytes to read and discard after rejecting a snapshot, so that the sender can read the reason.
 const MAX_DRAIN_LEN: usize = 8 << 20;
 
@@ -51,7 +51,7 @@ pub struct ReceptionStats {
 /// The state that all incoming snapshot transfers of a node share.
 pub(crate) struct IncomingTransfers {
     receiver: Arc<dyn SnapshotReceiver>,
-    arrived: Recipient<SnapshotArrived>,
+    arrival_recipient: Recipient<SnapshotArrived>,
     limits: Limits,
     permits: Semaphore,
     pub(crate) interrupted: InterruptedTransfers,
@@ -69,10 +69,10 @@ impl fmt::Debug for IncomingTransfers {
 /// A connection for a snapshot, after its handshake.
 pub(crate) struct IncomingSnapshot {
     pub(crate) from: NodeId,
-    pub(crate) starts: u64,
+    pub(crate) start_count: u64,
     pub(crate) stream: Stream,
     pub(crate) decoder: FrameDecoder,
-    pub(crate) closer: Closer,
+    pub(crate) closer: CloseHandle,
 }
 
 impl IncomingTransfers {
@@ -83,7 +83,7 @@ impl IncomingTransfers {
     ) -> Self {
         Self {
             receiver,
-            arrived,
+            arrival_recipient: arrived,
             limits: limits.clone(),
             permits: Semaphore::new(limits.snapshots_received_max),
             interrupted: InterruptedTransfers::new(limits),
@@ -91,11 +91,11 @@ impl IncomingTransfers {
         }
     }
 
-    /// Receives a snapshot on a new thread, and waits for the end.
+    /// Receives a snapshot on a new thread, and waits until the transfer has ended.
     pub(crate) async fn serve(self: &Arc<Self>, incoming: IncomingSnapshot) -> DisconnectReason {
         let IncomingSnapshot {
             from,
-            starts,
+            start_count,
             stream,
             mut decoder,
             closer,
@@ -110,7 +110,7 @@ impl IncomingTransfers {
             let reception = Transfer {
                 shared: &shared,
                 from,
-                starts,
+                start_count,
                 stream: stream.attach()?,
                 decoder,
                 encoder: FrameEncoder::for_snapshots(),
@@ -141,20 +141,20 @@ impl IncomingTransfers {
 
 /// Why no snapshot was received.
 enum ReceiveError {
-    NotTaken(NotTaken),
-    Ended(DisconnectReason),
+    Rejected(NotTaken),
+    Disconnected(DisconnectReason),
 }
 
 impl ReceiveError {
     fn rejected(why: WhyNotTaken, text: impl fmt::Display) -> Self {
-        Self::NotTaken(NotTaken::new(why, text))
+        Self::Rejected(NotTaken::new(why, text))
     }
 
     /// Whether the transfer was interrupted through no fault of the sender.
     fn can_be_resumed(&self) -> bool {
         match self {
-            Self::NotTaken(not) => not.why == WhyNotTaken::Slow,
-            Self::Ended(reason) => matches!(
+            Self::Rejected(not) => not.why == WhyNotTaken::Slow,
+            Self::Disconnected(reason) => matches!(
                 reason,
                 DisconnectReason::Closed
                     | DisconnectReason::Reset
@@ -168,7 +168,7 @@ impl ReceiveError {
 
 impl From<NotTaken> for ReceiveError {
     fn from(not_taken: NotTaken) -> Self {
-        Self::NotTaken(not_taken)
+        Self::Rejected(not_taken)
     }
 }
 
@@ -176,7 +176,7 @@ impl<E: Into<DisconnectReason>> From<E> for ReceiveError {
     fn from(error: E) -> Self {
         match error.into() {
             DisconnectReason::Malformed(error) => Self::rejected(WhyNotTaken::Malformed, error),
-            reason => Self::Ended(reason),
+            reason => Self::Disconnected(reason),
         }
     }
 }
@@ -184,11 +184,11 @@ impl<E: Into<DisconnectReason>> From<E> for ReceiveError {
 struct Transfer<'a> {
     shared: &'a IncomingTransfers,
     from: NodeId,
-    starts: u64,
+    start_count: u64,
     stream: Stream,
     decoder: FrameDecoder,
     encoder: FrameEncoder,
-    closer: &'a Closer,
+    closer: &'a CloseHandle,
 }
 
 impl Transfer<'_> {
@@ -203,15 +203,15 @@ impl Transfer<'_> {
                     Err(reason) => reason,
                 };
             }
-            Err(ReceiveError::Ended(DisconnectReason::Stopped)) => {
+            Err(ReceiveError::Disconnected(DisconnectReason::Stopped)) => {
                 return DisconnectReason::Stopped;
             }
-            Err(ReceiveError::Ended(reason)) => {
+            Err(ReceiveError::Disconnected(reason)) => {
                 self.shared.stats().broken += 1;
                 tracing::warn!(peer = %self.from, %reason, "the transfer of a snapshot was interrupted");
                 return reason;
             }
-            Err(ReceiveError::NotTaken(not_taken)) => not_taken,
+            Err(ReceiveError::Rejected(not_taken)) => not_taken,
         };
         let number = not_taken.why.number();
         *self.shared.stats().not_taken.entry(number).or_default() += 1;
@@ -228,7 +228,7 @@ impl Transfer<'_> {
             let max = self.shared.limits.snapshots_received_max;
             ReceiveError::rejected(WhyNotTaken::Busy, format_args!("at most {max} at once"))
         })?;
-        let mut received = self.begin(&offer)?;
+        let mut received = self.begin_snapshot(&offer)?;
         tracing::info!(
             peer = %self.from, last = %offer.message.snapshot.last, bytes = offer.bytes,
             chunks = offer.chunks(), from = received.next, "receiving a snapshot"
@@ -247,7 +247,7 @@ impl Transfer<'_> {
     }
 
     async fn read_offer(&mut self) -> Result<SnapshotOffer, ReceiveError> {
-        let SnapshotFrame::Offer(offer) = self.next_frame(READ_LEN).await? else {
+        let SnapshotFrame::Offer(offer) = self.next_frame(INITIAL_READ_LEN).await? else {
             return Err(ReceiveError::rejected(
                 WhyNotTaken::Malformed,
                 "it does not begin with an offer",
@@ -258,7 +258,7 @@ impl Transfer<'_> {
         Ok(offer)
     }
 
-    fn begin(&self, offer: &SnapshotOffer) -> Result<PartialSnapshot, ReceiveError> {
+    fn begin_snapshot(&self, offer: &SnapshotOffer) -> Result<PartialSnapshot, ReceiveError> {
         let shared = self.shared;
         if let Some(received) = shared.interrupted.take(self.from, offer) {
             shared.stats().resumed += 1;
@@ -275,14 +275,14 @@ impl Transfer<'_> {
         offer: &SnapshotOffer,
         received: &mut PartialSnapshot,
     ) -> Result<(), ReceiveError> {
-        let wanted = SnapshotFrame::Wanted {
+        let wanted = SnapshotFrame::Accept {
             from: received.next,
         };
         self.send(&wanted).await?;
         let read_len = offer.chunk_bytes as usize + FRAME_OVERHEAD_LEN;
         while received.next < offer.chunks() {
             let frame = self.next_frame(read_len).await?;
-            let bytes = received.take(offer, frame)?;
+            let bytes = received.write_chunk(offer, frame)?;
             let mut stats = self.shared.stats();
             stats.chunks += 1;
             stats.bytes += bytes;
@@ -300,9 +300,9 @@ impl Transfer<'_> {
 
     /// Asks the node to install the snapshot, and waits for the answer.
     async fn install(&self, offer: SnapshotOffer) -> Result<(), ReceiveError> {
-        let installed = self.shared.arrived.send(SnapshotArrived {
+        let installed = self.shared.arrival_recipient.send(SnapshotArrived {
             from: self.from,
-            starts: self.starts,
+            starts: self.start_count,
             message: offer.message,
         });
         let limit = self.shared.limits.snapshot_finish_timeout;
@@ -312,7 +312,7 @@ impl Transfer<'_> {
                 WhyNotTaken::Unwanted,
                 "it was received, and not used",
             )),
-            Ok(Err(_)) => Err(ReceiveError::Ended(DisconnectReason::ReceiverGone)),
+            Ok(Err(_)) => Err(ReceiveError::Disconnected(DisconnectReason::ReceiverGone)),
             Err(_) => Err(ReceiveError::rejected(
                 WhyNotTaken::Failed,
                 format_args!("the node did not process it within {limit:?}"),
@@ -325,7 +325,7 @@ impl Transfer<'_> {
             .encode(&mut self.encoder)
             .map_err(std::io::Error::other)?;
         let stall = self.shared.limits.stall_timeout;
-        let write = write_both(&mut self.stream, encoded.as_bytes(), &[], stall);
+        let write = write_two_buffers(&mut self.stream, encoded.as_bytes(), &[], stall);
         self.closer.run(write).await?.map(drop)
     }
 

@@ -19,8 +19,8 @@ use super::{ChunkSource, NotTaken, SnapshotOffer, spawn_transfer};
 use crate::dial::{ConnectionError, connect_peer};
 use crate::handshake::read_frame;
 use crate::local::Purpose;
-use crate::transport::close::Closer;
-use crate::transport::socket::{DRAIN_TIMEOUT, write_both};
+use crate::transport::close::CloseHandle;
+use crate::transport::socket::{DRAIN_TIMEOUT, write_two_buffers};
 use crate::{
     DecodeError, DialError, DisconnectReason, EncodeError, EncodedFrame, FrameDecoder,
     FrameEncoder, FrameKind, Limits, LocalNode, Refusal,
@@ -36,7 +36,7 @@ pub struct SnapshotSent {
     pub arrived: Result<(), TransferError>,
 }
 
-/// Why the sender does not know that a snapshot was installed.
+/// Why a snapshot transfer ended without a confirmation that the snapshot was installed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     /// There is no connection to the receiver.
@@ -77,7 +77,7 @@ impl<E: Into<DisconnectReason>> From<E> for TransferError {
     }
 }
 
-/// Converts the error of an attempt to connect.
+/// Converts a failed attempt to connect into a [`TransferError`].
 fn connect_error(error: ConnectionError) -> TransferError {
     match error {
         ConnectionError::Unreachable(DialError::Handshake {
@@ -107,7 +107,7 @@ pub struct SnapshotSender {
     local: LocalNode,
     limits: Limits,
     throttle: Arc<Throttle>,
-    stop: CancellationToken,
+    stop_token: CancellationToken,
     transfers: TaskTracker,
 }
 
@@ -119,7 +119,7 @@ impl SnapshotSender {
             local,
             limits: limits.clone(),
             throttle: Arc::new(Throttle::new(limits.snapshot_bytes_per_s)),
-            stop: CancellationToken::new(),
+            stop_token: CancellationToken::new(),
             transfers: TaskTracker::new(),
         }
     }
@@ -137,22 +137,22 @@ impl SnapshotSender {
         source: Box<dyn ChunkSource>,
         recipient: Recipient<SnapshotSent>,
     ) -> SnapshotTransfer {
-        let stop = self.stop.child_token();
+        let stop = self.stop_token.child_token();
         let progress = Arc::new(Progress::default());
         progress.chunks.store(offer.chunks(), Ordering::Relaxed);
         let report = Arc::new(ReportOnDrop {
             to: peer,
             recipient,
-            arrived: OnceLock::new(),
+            result: OnceLock::new(),
             _transfer: self.transfers.token(),
         });
         let transfer = SnapshotTransfer {
-            stop: stop.clone(),
+            stop_token: stop.clone(),
             progress: Arc::clone(&progress),
         };
         if stop.is_cancelled() {
             drop(source);
-            report.set(Err(TransferError::Stopped));
+            report.set_result(Err(TransferError::Stopped));
             return transfer;
         }
         let snapshot = OutgoingSnapshot {
@@ -162,7 +162,7 @@ impl SnapshotSender {
             limits: self.limits.clone(),
             throttle: Arc::clone(&self.throttle),
             offer,
-            closer: Closer::child_of(&stop),
+            closer: CloseHandle::child_of(&stop),
             progress,
             encoder: FrameEncoder::for_snapshots(),
         };
@@ -170,21 +170,21 @@ impl SnapshotSender {
         let done = {
             let report = Arc::clone(&report);
             move |result| match result {
-                Some(Ok(arrived)) => report.set(arrived),
-                Some(Err(error)) => report.set(Err(TransferError::Thread(error))),
-                None => report.set(Err(TransferError::Panicked)),
+                Some(Ok(arrived)) => report.set_result(arrived),
+                Some(Err(error)) => report.set_result(Err(TransferError::Thread(error))),
+                None => report.set_result(Err(TransferError::Panicked)),
             }
         };
         let (name, work) = (format!("snap-out-{peer}"), move || snapshot.run(source));
         if let Err(error) = span.in_scope(|| spawn_transfer(name, work, done)) {
-            report.set(Err(TransferError::Thread(error)));
+            report.set_result(Err(TransferError::Thread(error)));
         }
         transfer
     }
 
     /// Stops all transfers, including those that are started later.
     pub fn stop(&self) {
-        self.stop.cancel();
+        self.stop_token.cancel();
     }
 
     /// Waits until all transfers have ended and been reported after [`stop`](Self::stop). This does not wait for peers,
@@ -198,14 +198,14 @@ impl SnapshotSender {
 /// A handle to a running transfer. The transfer continues if the handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SnapshotTransfer {
-    stop: CancellationToken,
+    stop_token: CancellationToken,
     progress: Arc<Progress>,
 }
 
 impl SnapshotTransfer {
     /// Stops the transfer.
     pub fn stop(&self) {
-        self.stop.cancel();
+        self.stop_token.cancel();
     }
 
     /// Returns the progress of the transfer.
@@ -214,8 +214,8 @@ impl SnapshotTransfer {
         let read = |number: &AtomicU64| number.load(Ordering::Relaxed);
         SnapshotProgress {
             chunks: read(&self.progress.chunks),
-            from: read(&self.progress.from),
-            sent: read(&self.progress.sent),
+            from: read(&self.progress.first_chunk),
+            sent: read(&self.progress.sent_chunks),
         }
     }
 }
@@ -223,28 +223,28 @@ impl SnapshotTransfer {
 #[derive(Debug, Default)]
 struct Progress {
     chunks: AtomicU64,
-    from: AtomicU64,
-    sent: AtomicU64,
+    first_chunk: AtomicU64,
+    sent_chunks: AtomicU64,
 }
 
 /// Reports the end of a transfer when dropped, so that the report is sent even after a panic or an early return.
 struct ReportOnDrop {
     to: NodeId,
     recipient: Recipient<SnapshotSent>,
-    arrived: OnceLock<Result<(), TransferError>>,
+    result: OnceLock<Result<(), TransferError>>,
     _transfer: TaskTrackerToken,
 }
 
 impl ReportOnDrop {
-    fn set(&self, arrived: Result<(), TransferError>) {
+    fn set_result(&self, arrived: Result<(), TransferError>) {
         // If a result is already set, the first result wins.
-        let _ = self.arrived.set(arrived);
+        let _ = self.result.set(arrived);
     }
 }
 
 impl Drop for ReportOnDrop {
     fn drop(&mut self) {
-        let arrived = self.arrived.take();
+        let arrived = self.result.take();
         let (to, arrived) = (self.to, arrived.unwrap_or(Err(TransferError::Panicked)));
         self.recipient.do_send(SnapshotSent { to, arrived });
     }
@@ -257,7 +257,7 @@ struct OutgoingSnapshot {
     limits: Limits,
     throttle: Arc<Throttle>,
     offer: SnapshotOffer,
-    closer: Closer,
+    closer: CloseHandle,
     progress: Arc<Progress>,
     encoder: FrameEncoder,
 }
@@ -286,22 +286,22 @@ impl OutgoingSnapshot {
             closer,
         );
         let connection = connect.await.map_err(connect_error)?;
-        // All answers are short, so the decoder keeps the limit of the handshake.
+        // All frames from the receiver are short, so the decoder keeps the frame length limit of the handshake.
         let (mut decoder, _registration) = (connection.decoder, connection.registration);
         let (mut read, mut write) = tokio::io::split(connection.stream);
 
         let answer = self.send_offer(offer, &mut read, &mut write, &mut decoder);
         let from = self.closer.run(answer).await??;
-        self.progress.from.store(from, Ordering::Relaxed);
+        self.progress.first_chunk.store(from, Ordering::Relaxed);
         tracing::debug!(address = %self.address, last = %self.offer.message.snapshot.last, bytes = self.offer.bytes, from, "sending a snapshot");
         for number in from..self.offer.chunks() {
             let frame = self.read_chunk(&mut *source, number)?;
-            let write = self.write(frame, &mut write);
+            let write = self.write_throttled(frame, &mut write);
             let work = async {
                 tokio::select! {
                     biased;
                     // Until the last chunk has been sent, the only valid answer from the receiver is a rejection.
-                    answer = read_answer(&mut read, &mut decoder) => Ok(answer.and_then(out_of_place)),
+                    answer = read_answer(&mut read, &mut decoder) => Ok(answer.and_then(unexpected_answer_error)),
                     written = write => written.map(Ok),
                 }
             };
@@ -312,14 +312,14 @@ impl OutgoingSnapshot {
                 }
                 written => written??,
             }
-            self.progress.sent.fetch_add(1, Ordering::Relaxed);
+            self.progress.sent_chunks.fetch_add(1, Ordering::Relaxed);
         }
         drop(source);
         let limit = self.limits.snapshot_finish_timeout;
         let last = timeout(limit, read_answer(&mut read, &mut decoder));
         match self.closer.run(last).await? {
-            Ok(Ok(ReceiverAnswer::Arrived)) => Ok(()),
-            Ok(Ok(answer)) => out_of_place(answer),
+            Ok(Ok(ReceiverAnswer::Installed)) => Ok(()),
+            Ok(Ok(answer)) => unexpected_answer_error(answer),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(DisconnectReason::Stalled(limit).into()),
         }
@@ -333,19 +333,19 @@ impl OutgoingSnapshot {
         write: &mut (impl AsyncWrite + Unpin),
         decoder: &mut FrameDecoder,
     ) -> Result<u64, TransferError> {
-        write_both(write, offer.as_bytes(), &[], self.limits.stall_timeout).await?;
+        write_two_buffers(write, offer.as_bytes(), &[], self.limits.stall_timeout).await?;
         let limit = self.limits.snapshot_chunk_timeout;
         let answer = timeout(limit, read_answer(read, decoder));
         match answer
             .await
             .map_err(|_| DisconnectReason::Stalled(limit))??
         {
-            ReceiverAnswer::Wanted(from) if from <= self.offer.chunks() => Ok(from),
-            ReceiverAnswer::Wanted(number) => {
+            ReceiverAnswer::WantsFromChunk(from) if from <= self.offer.chunks() => Ok(from),
+            ReceiverAnswer::WantsFromChunk(number) => {
                 let what = "the number of the requested chunk";
                 Err(DisconnectReason::Malformed(DecodeError::Number { what, number }).into())
             }
-            ReceiverAnswer::Arrived => out_of_place(ReceiverAnswer::Arrived),
+            ReceiverAnswer::Installed => unexpected_answer_error(ReceiverAnswer::Installed),
         }
     }
 
@@ -366,18 +366,18 @@ impl OutgoingSnapshot {
     }
 
     /// Writes a frame at the limited rate, with the timeout for a chunk.
-    async fn write(
+    async fn write_throttled(
         &self,
         frame: EncodedFrame,
         write: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), DisconnectReason> {
         let stall = self.limits.stall_timeout;
         let mut left: Duration = self.limits.snapshot_chunk_timeout;
-        for piece in frame.as_bytes().chunks(self.throttle.piece_len()) {
-            self.throttle.wait(piece.len()).await;
+        for piece in frame.as_bytes().chunks(self.throttle.max_write_len()) {
+            self.throttle.wait_for_capacity(piece.len()).await;
             // Time spent waiting for the throttle does not count toward the timeout.
             let began = std::time::Instant::now();
-            timeout(left, write_both(write, piece, &[], stall))
+            timeout(left, write_two_buffers(write, piece, &[], stall))
                 .await
                 .map_err(|_| DisconnectReason::Stalled(self.limits.snapshot_chunk_timeout))??;
             left = left.saturating_sub(began.elapsed());
@@ -386,10 +386,10 @@ impl OutgoingSnapshot {
     }
 }
 
-/// A positive answer of a receiver.
+/// A response in which the receiver of a snapshot accepts the offer or confirms the installation.
 enum ReceiverAnswer {
-    Wanted(u64),
-    Arrived,
+    WantsFromChunk(u64),
+    Installed,
 }
 
 async fn read_answer(
@@ -401,8 +401,8 @@ async fn read_answer(
         return Err(TransferError::Refused(Refusal::decode(&frame)?));
     }
     match SnapshotFrame::decode(&frame)? {
-        SnapshotFrame::Wanted { from } => Ok(ReceiverAnswer::Wanted(from)),
-        SnapshotFrame::Done(Ok(())) => Ok(ReceiverAnswer::Arrived),
+        SnapshotFrame::Accept { from } => Ok(ReceiverAnswer::WantsFromChunk(from)),
+        SnapshotFrame::Done(Ok(())) => Ok(ReceiverAnswer::Installed),
         SnapshotFrame::Done(Err(not_taken)) => Err(TransferError::NotTaken(not_taken)),
         SnapshotFrame::Offer(_) | SnapshotFrame::Chunk { .. } => {
             Err(DecodeError::OutOfPlace { kind: frame.kind }.into())
@@ -410,7 +410,8 @@ async fn read_answer(
     }
 }
 
-/// Returns the reason that the receiver sent before it closed the connection. Writing can fail before that is read.
+/// Returns the rejection that the receiver sent before it closed the connection. A write can fail before the sender has
+/// read this rejection.
 async fn read_pending_rejection(
     read: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,
@@ -421,10 +422,10 @@ async fn read_pending_rejection(
     }
 }
 
-fn out_of_place<T>(answer: ReceiverAnswer) -> Result<T, TransferError> {
+fn unexpected_answer_error<T>(answer: ReceiverAnswer) -> Result<T, TransferError> {
     let kind = match answer {
-        ReceiverAnswer::Wanted(_) => FrameKind::SnapshotWanted,
-        ReceiverAnswer::Arrived => FrameKind::SnapshotDone,
+        ReceiverAnswer::WantsFromChunk(_) => FrameKind::SnapshotWanted,
+        ReceiverAnswer::Installed => FrameKind::SnapshotDone,
     };
     Err(DecodeError::OutOfPlace { kind }.into())
 }

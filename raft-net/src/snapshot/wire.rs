@@ -8,7 +8,7 @@ use raft_core::{InstallSnapshot, SnapshotMeta};
 
 use super::{NotTaken, SnapshotOffer, WhyNotTaken};
 use crate::frame::RawFrame;
-use crate::frame::field::{Field, Reader, body, take_body};
+use crate::frame::field::{Field, Reader, body, decode_array};
 use crate::limits::SNAPSHOT_CHUNK_LEN_MAX;
 use crate::{DecodeError, EncodeError, EncodedFrame, FrameEncoder, FrameKind};
 
@@ -17,14 +17,14 @@ use crate::{DecodeError, EncodeError, EncodedFrame, FrameEncoder, FrameKind};
 pub(crate) enum SnapshotFrame {
     Offer(SnapshotOffer),
     /// Accepts an offer. `from` is the first chunk that the receiver needs.
-    Wanted {
+    Accept {
         from: u64,
     },
     Chunk {
         number: u64,
         data: Bytes,
     },
-    /// Whether the snapshot was installed.
+    /// Ends the transfer, and reports whether the snapshot was installed.
     Done(Result<(), NotTaken>),
 }
 
@@ -86,7 +86,7 @@ impl SnapshotFrame {
                 }
                 encoder.encode_body(FrameKind::SnapshotOffer, offer, 0)
             }
-            Self::Wanted { from } => encoder.encode_body(FrameKind::SnapshotWanted, &(*from,), 0),
+            Self::Accept { from } => encoder.encode_body(FrameKind::SnapshotWanted, &(*from,), 0),
             Self::Chunk { number, data } => {
                 let fields = (*number, data.clone());
                 encoder.encode_body(FrameKind::SnapshotChunk, &fields, data.len())
@@ -99,16 +99,16 @@ impl SnapshotFrame {
     pub(crate) fn decode(frame: &RawFrame) -> Result<Self, DecodeError> {
         let (kind, body) = (frame.kind, &frame.body);
         Ok(match kind {
-            FrameKind::SnapshotOffer => Self::Offer(take_body(kind, body)?),
+            FrameKind::SnapshotOffer => Self::Offer(decode_array(kind, body)?),
             FrameKind::SnapshotWanted => {
-                let (from,) = take_body(kind, body)?;
-                Self::Wanted { from }
+                let (from,) = decode_array(kind, body)?;
+                Self::Accept { from }
             }
             FrameKind::SnapshotChunk => {
-                let (number, data) = take_body(kind, body)?;
+                let (number, data) = decode_array(kind, body)?;
                 Self::Chunk { number, data }
             }
-            FrameKind::SnapshotDone => Self::Done(take_body(kind, body)?),
+            FrameKind::SnapshotDone => Self::Done(decode_array(kind, body)?),
             _ => return Err(DecodeError::OutOfPlace { kind }),
         })
     }

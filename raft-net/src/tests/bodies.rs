@@ -16,7 +16,7 @@ use crate::snapshot::wire::SnapshotFrame;
 use crate::{Frame, FrameEncoder};
 
 /// The lowest and the highest value of each MessagePack integer width.
-const NUMBERS: [u64; 10] = [
+const BOUNDARY_NUMBERS: [u64; 10] = [
     0,
     127,
     128,
@@ -29,12 +29,12 @@ const NUMBERS: [u64; 10] = [
     MAX_NUMBER,
 ];
 
-fn array(fields: &impl Serialize) -> Vec<u8> {
+fn to_msgpack(fields: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(fields).unwrap()
 }
 
 /// Returns example messages with `n` in all numeric fields, each with its expected body.
-fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
+fn example_messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
     let (term, index, round) = (Term(n), LogIndex(n), Round(n));
     let (last, transfer, granted) = (LogId::new(term, index), flag, flag);
     let batch = ReadBatch {
@@ -52,18 +52,18 @@ fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
                 commit: index,
                 round,
             }),
-            array(&(n, n, n)),
+            to_msgpack(&(n, n, n)),
         ),
         open(
             OpenMessage::HeartbeatResponse(HeartbeatResponse { term, round }),
-            array(&(n, n)),
+            to_msgpack(&(n, n)),
         ),
         open(
             OpenMessage::CommitAdvanced(CommitAdvanced {
                 term,
                 commit: index,
             }),
-            array(&(n, n)),
+            to_msgpack(&(n, n)),
         ),
         open(
             OpenMessage::PreVote(PreVote {
@@ -71,24 +71,27 @@ fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
                 last,
                 transfer,
             }),
-            array(&(n, n, n, flag)),
+            to_msgpack(&(n, n, n, flag)),
         ),
         open(
             OpenMessage::PreVoteResponse(PreVoteResponse { term, granted }),
-            array(&(n, flag)),
+            to_msgpack(&(n, flag)),
         ),
-        open(OpenMessage::TimeoutNow(TimeoutNow { term }), array(&(n,))),
+        open(
+            OpenMessage::TimeoutNow(TimeoutNow { term }),
+            to_msgpack(&(n,)),
+        ),
         open(
             OpenMessage::ReadIndex(ReadIndex { term, batch }),
-            array(&(n, n, !n)),
+            to_msgpack(&(n, n, !n)),
         ),
         open(
             OpenMessage::ReadIndexResponse(read(Some(index))),
-            array(&(n, n, !n, n)),
+            to_msgpack(&(n, n, !n, n)),
         ),
         open(
             OpenMessage::ReadIndexResponse(read(None)),
-            array(&(n, n, !n, ())),
+            to_msgpack(&(n, n, !n, ())),
         ),
         durable(
             DurableMessage::RequestVote(RequestVote {
@@ -96,22 +99,22 @@ fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
                 last,
                 transfer,
             }),
-            array(&(n, n, n, flag)),
+            to_msgpack(&(n, n, n, flag)),
         ),
         durable(
             DurableMessage::VoteResponse(VoteResponse { term, granted }),
-            array(&(n, flag)),
+            to_msgpack(&(n, flag)),
         ),
         durable(
             response(AppendOutcome::Accepted { matched: index }),
-            array(&(n, n)),
+            to_msgpack(&(n, n)),
         ),
         durable(
             response(AppendOutcome::Rejected {
                 prev: index,
                 hint: last,
             }),
-            array(&(n, n, n, n)),
+            to_msgpack(&(n, n, n, n)),
         ),
         (
             Frame::Digest {
@@ -119,7 +122,7 @@ fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
                 digest: u128::from(n) << 64 | u128::from(!n),
                 announced: flag,
             },
-            array(&(
+            to_msgpack(&(
                 n,
                 ByteArray::new((u128::from(n) << 64 | u128::from(!n)).to_be_bytes()),
                 flag,
@@ -130,8 +133,8 @@ fn messages(n: u64, flag: bool) -> Vec<(Frame, Vec<u8>)> {
 
 #[test]
 fn fields_of_every_length_are_encoded_as_messagepack() {
-    for n in NUMBERS {
-        for (frame, body) in messages(n, n % 2 == 0) {
+    for n in BOUNDARY_NUMBERS {
+        for (frame, body) in example_messages(n, n % 2 == 0) {
             let encoded = encode(&frame);
             assert_eq!(encoded.as_bytes()[HEADER_LEN..], body, "{frame:?}");
             let decoded = Frame::take(encoded.kind(), &body.into());
@@ -151,12 +154,18 @@ fn payloads_of_every_length_are_encoded_as_messagepack() {
             data: data.clone(),
         };
         let encoded = encode(&manage);
-        assert_eq!(encoded.as_bytes()[HEADER_LEN..], array(&(request, binary)));
+        assert_eq!(
+            encoded.as_bytes()[HEADER_LEN..],
+            to_msgpack(&(request, binary))
+        );
         let chunk = SnapshotFrame::Chunk {
             number,
             data: data.clone(),
         };
         let encoded = chunk.encode(&mut FrameEncoder::for_snapshots()).unwrap();
-        assert_eq!(encoded.as_bytes()[HEADER_LEN..], array(&(number, binary)));
+        assert_eq!(
+            encoded.as_bytes()[HEADER_LEN..],
+            to_msgpack(&(number, binary))
+        );
     }
 }

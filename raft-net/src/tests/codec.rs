@@ -10,8 +10,8 @@ use raft_core::{
 };
 use serde::Serialize;
 
-use super::fixtures::frames;
-use super::{encode, heartbeat, long_frame};
+use super::fixtures::example_frames;
+use super::{encode, heartbeat_frame, long_frame};
 use crate::frame::field::MAX_NUMBER;
 use crate::frame::header::{HEADER_LEN, Header};
 use crate::handshake::HandshakeInfo;
@@ -21,7 +21,7 @@ use crate::{
     FrameKind, ITEMS_MAX, Limits, MANAGE_LEN_MAX, MANAGED_LEN_MAX, REASON_LEN_MAX, Refusal,
 };
 
-fn run(term: u64, prev: LogId, count: usize, len: usize) -> AppendEntries {
+fn append_entries(term: u64, prev: LogId, count: usize, len: usize) -> AppendEntries {
     let entries: Arc<[Entry]> = (0..count)
         .map(|i| {
             let index = LogIndex(prev.index.0 + 1 + i as u64);
@@ -41,15 +41,15 @@ fn run(term: u64, prev: LogId, count: usize, len: usize) -> AppendEntries {
     }
 }
 
-fn append(message: AppendEntries) -> Frame {
+fn append_frame(message: AppendEntries) -> Frame {
     Frame::Raft(OpenMessage::AppendEntries(message).into())
 }
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-/// A frame with a valid header and any body.
+/// Encodes a frame with a valid header and an arbitrary, unvalidated body.
 pub(super) fn encode_unchecked(kind: FrameKind, body: &impl Serialize) -> Vec<u8> {
     let mut frame = vec![0; HEADER_LEN];
     rmp_serde::encode::write(&mut frame, body).unwrap();
@@ -65,9 +65,10 @@ fn decode(bytes: &[u8]) -> Result<Option<Frame>, DecodeError> {
 
 #[test]
 fn a_256_byte_entry_encodes_to_under_300_bytes() {
-    let frame = |count, term, prev| encode(&append(run(term, prev, count, 256))).len();
-    assert!(frame(1, 7, id(7, 65_000)) < 300, "a frame of one entry");
-    let highest = id(MAX_NUMBER, MAX_NUMBER - 2);
+    let frame =
+        |count, term, prev| encode(&append_frame(append_entries(term, prev, count, 256))).len();
+    assert!(frame(1, 7, log_id(7, 65_000)) < 300, "a frame of one entry");
+    let highest = log_id(MAX_NUMBER, MAX_NUMBER - 2);
     let more = frame(2, MAX_NUMBER, highest) - frame(1, MAX_NUMBER, highest);
     assert!(
         more < 300,
@@ -78,16 +79,16 @@ fn a_256_byte_entry_encodes_to_under_300_bytes() {
 #[test]
 fn the_same_entries_are_encoded_once() {
     let mut encoder = FrameEncoder::new(&Limits::default());
-    let message = run(7, id(7, 10), 3, 100);
-    let first = encoder.encode(&append(message.clone())).unwrap();
-    encoder.encode(&heartbeat(7)).unwrap();
-    let again = encoder.encode(&append(message.clone())).unwrap();
+    let message = append_entries(7, log_id(7, 10), 3, 100);
+    let first = encoder.encode(&append_frame(message.clone())).unwrap();
+    encoder.encode(&heartbeat_frame(7)).unwrap();
+    let again = encoder.encode(&append_frame(message.clone())).unwrap();
     assert_eq!(first.as_bytes().as_ptr(), again.as_bytes().as_ptr());
     let later = AppendEntries {
         commit: LogIndex(11),
         ..message
     };
-    let later = encoder.encode(&append(later)).unwrap();
+    let later = encoder.encode(&append_frame(later)).unwrap();
     assert_ne!(first.as_bytes(), later.as_bytes());
 }
 
@@ -132,7 +133,7 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
         Err(EncodeError::TooManyItems { items }) if items == ITEMS_MAX + 1
     ));
     assert!(matches!(
-        encode(heartbeat(1 << 63)),
+        encode(heartbeat_frame(1 << 63)),
         Err(EncodeError::Number { .. })
     ));
     let (term, batch) = (Term(7), ReadBatch::default());
@@ -158,18 +159,18 @@ fn frames_that_the_receiver_would_reject_are_not_encoded() {
             Err(EncodeError::Number { .. })
         ));
     }
-    let mut gap = run(7, id(7, 10), 2, 1);
+    let mut gap = append_entries(7, log_id(7, 10), 2, 1);
     gap.prev.index = LogIndex(9);
     assert!(matches!(
-        encode(append(gap)),
+        encode(append_frame(gap)),
         Err(EncodeError::NotARun {
             index: LogIndex(11)
         })
     ));
-    let mut above = run(7, id(7, 10), 2, 1);
+    let mut above = append_entries(7, log_id(7, 10), 2, 1);
     above.term = Term(6);
     assert!(matches!(
-        encode(append(above)),
+        encode(append_frame(above)),
         Err(EncodeError::NotARun { .. })
     ));
 }
@@ -183,11 +184,16 @@ fn payloads_within_the_documented_limit_fit() {
     let max = limits.payload_len_max();
     let mut encoder = FrameEncoder::new(&limits);
     let mut fits = |frame| encoder.encode(&frame).unwrap();
-    let high = id(MAX_NUMBER, MAX_NUMBER - 5000);
+    let high = log_id(MAX_NUMBER, MAX_NUMBER - 5000);
     let one = max - ENTRY_OVERHEAD_BYTES;
-    fits(append(run(MAX_NUMBER, high, 1, one)));
-    fits(append(run(MAX_NUMBER, high, max / ENTRY_OVERHEAD_BYTES, 0)));
-    fits(append(run(
+    fits(append_frame(append_entries(MAX_NUMBER, high, 1, one)));
+    fits(append_frame(append_entries(
+        MAX_NUMBER,
+        high,
+        max / ENTRY_OVERHEAD_BYTES,
+        0,
+    )));
+    fits(append_frame(append_entries(
         MAX_NUMBER,
         high,
         300,
@@ -210,7 +216,7 @@ fn payloads_within_the_documented_limit_fit() {
 
 #[test]
 fn each_field_of_the_header_is_checked() {
-    let good = encode(&heartbeat(7)).as_bytes().to_vec();
+    let good = encode(&heartbeat_frame(7)).as_bytes().to_vec();
     let with = |at: usize, byte: u8| {
         let mut frame = good.clone();
         frame[at] = byte;
@@ -250,7 +256,7 @@ fn each_field_of_the_header_is_checked() {
 
 #[test]
 fn an_announced_length_reserves_no_memory() {
-    let mut frame = encode(&heartbeat(7)).as_bytes().to_vec();
+    let mut frame = encode(&heartbeat_frame(7)).as_bytes().to_vec();
     frame[16..20].copy_from_slice(&((8_u32 << 20) - 24).to_be_bytes());
     let mut decoder = FrameDecoder::new(&Limits::default());
     decoder.feed(&frame);
@@ -367,25 +373,37 @@ fn administrative_frames_have_their_own_limits() {
 #[test]
 fn terms_indexes_and_rounds_are_limited_and_ids_are_not() {
     use FrameKind as K;
-    const HIGH: u64 = MAX_NUMBER + 1;
-    fn refused(kind: FrameKind, body: &impl Serialize) -> &'static str {
+    const OUT_OF_RANGE: u64 = MAX_NUMBER + 1;
+    fn rejected_field(kind: FrameKind, body: &impl Serialize) -> &'static str {
         match decode(&encode_unchecked(kind, body)) {
-            Err(DecodeError::Number { what, number: HIGH }) => what,
+            Err(DecodeError::Number {
+                what,
+                number: OUT_OF_RANGE,
+            }) => what,
             other => panic!("not refused: {other:?}"),
         }
     }
-    assert_eq!(refused(K::Heartbeat, &(HIGH, 0, 0)), "term");
-    assert_eq!(refused(K::Heartbeat, &(1, HIGH, 0)), "index");
-    assert_eq!(refused(K::Heartbeat, &(1, 0, HIGH)), "round");
-    assert_eq!(refused(K::HeartbeatResponse, &(1, HIGH)), "round");
-    assert_eq!(refused(K::CommitAdvanced, &(1, HIGH)), "index");
-    assert_eq!(refused(K::TimeoutNow, &(HIGH,)), "term");
+    assert_eq!(rejected_field(K::Heartbeat, &(OUT_OF_RANGE, 0, 0)), "term");
+    assert_eq!(rejected_field(K::Heartbeat, &(1, OUT_OF_RANGE, 0)), "index");
+    assert_eq!(rejected_field(K::Heartbeat, &(1, 0, OUT_OF_RANGE)), "round");
+    assert_eq!(
+        rejected_field(K::HeartbeatResponse, &(1, OUT_OF_RANGE)),
+        "round"
+    );
+    assert_eq!(
+        rejected_field(K::CommitAdvanced, &(1, OUT_OF_RANGE)),
+        "index"
+    );
+    assert_eq!(rejected_field(K::TimeoutNow, &(OUT_OF_RANGE,)), "term");
     let read = |term: u64, index: Option<u64>| (term, u64::MAX, u64::MAX, index);
     let response = K::ReadIndexResponse;
-    assert_eq!(refused(response, &read(HIGH, None)), "term");
-    assert_eq!(refused(response, &read(1, Some(HIGH))), "index");
+    assert_eq!(rejected_field(response, &read(OUT_OF_RANGE, None)), "term");
+    assert_eq!(
+        rejected_field(response, &read(1, Some(OUT_OF_RANGE))),
+        "index"
+    );
     assert!(decode(&encode_unchecked(response, &read(1, Some(MAX_NUMBER)))).is_ok());
-    assert_eq!(refused(K::ReadIndex, &(HIGH, 0, 0)), "term");
+    assert_eq!(rejected_field(K::ReadIndex, &(OUT_OF_RANGE, 0, 0)), "term");
     assert!(decode(&encode_unchecked(K::ReadIndex, &(1, u64::MAX, u64::MAX))).is_ok());
 }
 
@@ -398,42 +416,42 @@ fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
         let body = (term, prev.term.0, prev.index.0, 0, entries);
         decode(&encode_unchecked(FrameKind::AppendEntries, &body))
     };
-    assert!(encode_unchecked(7, id(5, 10), vec![(5, 1), (7, 0), (7, 3)]).is_ok());
+    assert!(encode_unchecked(7, log_id(5, 10), vec![(5, 1), (7, 0), (7, 3)]).is_ok());
     assert!(matches!(
-        encode_unchecked(7, id(5, 10), vec![(5, 1), (7, 4)]),
+        encode_unchecked(7, log_id(5, 10), vec![(5, 1), (7, 4)]),
         Err(DecodeError::EntryKind {
             number: 4,
             index: LogIndex(12)
         })
     ));
     assert!(matches!(
-        encode_unchecked(7, id(5, 10), vec![(4, 1)]),
+        encode_unchecked(7, log_id(5, 10), vec![(4, 1)]),
         Err(DecodeError::EntryTerm {
             index: LogIndex(11),
             ..
         })
     ));
     assert!(matches!(
-        encode_unchecked(7, id(5, 10), vec![(8, 1)]),
+        encode_unchecked(7, log_id(5, 10), vec![(8, 1)]),
         Err(DecodeError::EntryTerm { .. })
     ));
     assert!(matches!(
-        encode_unchecked(7, id(5, MAX_NUMBER), vec![(5, 1)]),
+        encode_unchecked(7, log_id(5, MAX_NUMBER), vec![(5, 1)]),
         Err(DecodeError::Number { what: "index", .. })
     ));
-    assert!(encode_unchecked(7, id(5, 0), vec![(5, 1); ITEMS_MAX]).is_ok());
+    assert!(encode_unchecked(7, log_id(5, 0), vec![(5, 1); ITEMS_MAX]).is_ok());
     assert!(matches!(
-        encode_unchecked(7, id(5, 0), vec![(5, 1); ITEMS_MAX + 1]),
+        encode_unchecked(7, log_id(5, 0), vec![(5, 1); ITEMS_MAX + 1]),
         Err(DecodeError::Body { .. })
     ));
     assert!(matches!(
-        encode_unchecked(7, id(5, 0), vec![(5, 1); 1_000_000]),
+        encode_unchecked(7, log_id(5, 0), vec![(5, 1); 1_000_000]),
         Err(DecodeError::Body { .. })
     ));
 }
 
 /// Decodes the frames in `pieces` up to the first error. Returns the frames and the error message.
-fn take(pieces: &[&[u8]]) -> (Vec<Frame>, Option<String>) {
+fn decode_pieces(pieces: &[&[u8]]) -> (Vec<Frame>, Option<String>) {
     let mut decoder = FrameDecoder::new(&Limits::default());
     let mut frames = Vec::new();
     for piece in pieces {
@@ -463,13 +481,13 @@ proptest! {
         picks in prop::collection::vec(any::<prop::sample::Index>(), 1..8),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
     ) {
-        let all = frames();
+        let all = example_frames();
         let picked: Vec<Frame> = picks.iter().map(|pick| pick.get(&all).1.clone()).collect();
         let mut bytes = Vec::new();
         for frame in &picked {
             bytes.extend_from_slice(encode(frame).as_bytes());
         }
-        prop_assert_eq!(take(&split_into_pieces(&bytes, &cuts)), (picked, None));
+        prop_assert_eq!(decode_pieces(&split_into_pieces(&bytes, &cuts)), (picked, None));
     }
 
     #[test]
@@ -479,13 +497,13 @@ proptest! {
         flip in 1..=u8::MAX,
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
     ) {
-        let all = frames();
+        let all = example_frames();
         let mut bytes = encode(&pick.get(&all).1).as_bytes().to_vec();
         let at = at.index(bytes.len());
         bytes[at] ^= flip;
-        let whole = take(&[&bytes]);
+        let whole = decode_pieces(&[&bytes]);
         prop_assert!(whole.0.is_empty());
-        prop_assert_eq!(take(&split_into_pieces(&bytes, &cuts)), whole);
+        prop_assert_eq!(decode_pieces(&split_into_pieces(&bytes, &cuts)), whole);
     }
 
     #[test]
@@ -496,7 +514,7 @@ proptest! {
         let mut frame = vec![0; HEADER_LEN];
         frame.extend(body);
         Header::write(&mut frame, kind);
-        let _ = take(&[&frame]);
+        let _ = decode_pieces(&[&frame]);
         let mut decoder = FrameDecoder::new(&Limits::default());
         decoder.feed(&frame);
         if let Ok(Some(raw)) = decoder.next_raw() {

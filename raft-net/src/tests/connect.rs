@@ -1,8 +1,8 @@
 //! Connections between nodes that accept each other.
 
 use super::{
-    CLUSTER, Node, ONE, Panic, TEST_TIMEOUT, TWO, commit, encode, folder, known, limits, local,
-    long_frame, members_without_folders, request_panic,
+    CLUSTER, NODE_1, NODE_2, Node, PanicPoint, TEST_TIMEOUT, commit_frame, encode, folder_id,
+    known_member, local_node, long_frame, members_without_folders, request_panic, test_limits,
 };
 use crate::{
     DisconnectReason, DiskState, Frame, GetListenerStats, Inbound, Limits, ListenError, Listener,
@@ -15,50 +15,59 @@ fn frames(batch: &Inbound) -> &[Frame] {
 
 #[actix_rt::test]
 async fn frames_are_sent_in_both_directions() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
     two.local.advertise("two.example:7002");
-    let to_two = one.dial(TWO, two.address);
-    let to_one = two.dial(ONE, one.address);
+    let to_two = one.dial(NODE_2, two.address);
+    let to_one = two.dial(NODE_1, one.address);
     let hello = one
-        .event(|event| match event {
-            PeerEvent::Connected { peer: TWO, hello } => Some(hello.clone()),
+        .wait_for_event(|event| match event {
+            PeerEvent::Connected {
+                peer: NODE_2,
+                hello,
+            } => Some(hello.clone()),
             _ => None,
         })
         .await;
     let expected = PeerHello {
-        incarnation: folder(TWO),
+        incarnation: folder_id(NODE_2),
         starts: 1,
         cluster: Some(CLUSTER),
         held: DiskState::default(),
         address: "two.example:7002".into(),
     };
     assert_eq!(hello, expected);
-    two.connected(ONE).await;
+    two.wait_until_connected(NODE_1).await;
     assert!(to_two.is_connected() && to_one.is_connected());
-    to_two.try_send(encode(&commit(1))).unwrap();
-    to_one.try_send(encode(&commit(2))).unwrap();
-    let batch = two.batch().await;
-    assert_eq!((batch.from, frames(&batch)), (ONE, &[commit(1)][..]));
-    let batch = one.batch().await;
-    assert_eq!((batch.from, frames(&batch)), (TWO, &[commit(2)][..]));
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
+    to_one.try_send(encode(&commit_frame(2))).unwrap();
+    let batch = two.next_batch().await;
+    assert_eq!(
+        (batch.from, frames(&batch)),
+        (NODE_1, &[commit_frame(1)][..])
+    );
+    let batch = one.next_batch().await;
+    assert_eq!(
+        (batch.from, frames(&batch)),
+        (NODE_2, &[commit_frame(2)][..])
+    );
 }
 
 #[actix_rt::test]
 async fn frames_of_all_sizes_arrive_in_order() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
     let wide = Limits {
         queue_bytes_max: 100 << 20,
-        ..limits()
+        ..test_limits()
     };
     one.limits = wide;
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     let sent: Vec<Frame> = (0..400_usize)
         .map(|i| match i % 7 {
             0 => long_frame(i * 400),
             1 if i > 300 => long_frame(3 << 20),
             1 => long_frame(15 << 10),
-            _ => commit(i as u64),
+            _ => commit_frame(i as u64),
         })
         .collect();
     for frame in &sent {
@@ -66,7 +75,7 @@ async fn frames_of_all_sizes_arrive_in_order() {
     }
     let mut received = Vec::new();
     while received.len() < sent.len() {
-        received.extend(two.batch().await.frames);
+        received.extend(two.next_batch().await.frames);
     }
     assert!(received == sent);
     let stats = to_two.stats();
@@ -84,17 +93,17 @@ async fn frames_of_all_sizes_arrive_in_order() {
 async fn a_batch_is_delivered_after_the_previous_one_was_handled() {
     let small = Limits {
         batch_frames_max: 3,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO), small);
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut two = Node::with_limits(local_node(NODE_2), small);
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     let held = two.block_batches().await;
     for term in 1..=7 {
-        to_two.try_send(encode(&commit(term))).unwrap();
+        to_two.try_send(encode(&commit_frame(term))).unwrap();
     }
-    let mut received = two.batch().await.frames;
+    let mut received = two.next_batch().await.frames;
     // Let all tasks run, so that a second batch would be delivered if it were not held back.
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -102,39 +111,41 @@ async fn a_batch_is_delivered_after_the_previous_one_was_handled() {
     assert!(two.inbound.try_recv().is_err());
     drop(held);
     while received.len() < 7 {
-        let frames = two.batch().await.frames;
+        let frames = two.next_batch().await.frames;
         assert!(frames.len() <= 3);
         received.extend(frames);
     }
-    assert_eq!(received, (1..=7).map(commit).collect::<Vec<_>>());
+    assert_eq!(received, (1..=7).map(commit_frame).collect::<Vec<_>>());
 }
 
 #[actix_rt::test]
 async fn a_connection_is_restored_when_the_listener_restarts() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     two.listener.send(StopListener).await.unwrap();
     let reset = one
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Lost {
-                peer: TWO, reset, ..
+                peer: NODE_2,
+                reset,
+                ..
             } => Some(*reset),
             _ => None,
         })
         .await;
     assert!(reset);
-    let full = encode(&commit(1));
+    let full = encode(&commit_frame(1));
     assert_eq!(
         to_two.try_send(full.clone()),
-        Err(SendError::NotConnected { peer: TWO })
+        Err(SendError::NotConnected { peer: NODE_2 })
     );
     // The connection is refused, which shows that the process has exited and not just disconnected.
-    one.event(|event| {
+    one.wait_for_event(|event| {
         matches!(
             event,
             PeerEvent::Unreachable {
-                peer: TWO,
+                peer: NODE_2,
                 refused: true,
                 ..
             }
@@ -142,12 +153,12 @@ async fn a_connection_is_restored_when_the_listener_restarts() {
         .then_some(())
     })
     .await;
-    two.reopen();
-    one.connected(TWO).await;
+    two.reopen_listener();
+    one.wait_until_connected(NODE_2).await;
     to_two.try_send(full).unwrap();
-    assert_eq!(frames(&two.batch().await), &[commit(1)]);
+    assert_eq!(frames(&two.next_batch().await), &[commit_frame(1)]);
     two.restart_listener().await;
-    one.connected(TWO).await;
+    one.wait_until_connected(NODE_2).await;
     assert_eq!(to_two.stats().connects, 3);
 }
 
@@ -156,17 +167,17 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     let narrow = Limits {
         queue_bytes_max: 256 << 10,
         queue_frames_max: 100,
-        ..limits()
+        ..test_limits()
     };
-    let mut one = Node::with(local(ONE), narrow);
-    let mut two = Node::new(local(TWO));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut one = Node::with_limits(local_node(NODE_1), narrow);
+    let mut two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     let held = two.block_batches().await;
     let too_large = to_two.try_send(encode(&long_frame(300 << 10)));
     assert!(matches!(
         too_large,
-        Err(SendError::TooLarge { peer: TWO, .. })
+        Err(SendError::TooLarge { peer: NODE_2, .. })
     ));
     let frame = encode(&long_frame(60 << 10));
     let mut sent = 0;
@@ -190,9 +201,9 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
     drop(held);
     let mut received = 0;
     while received < sent {
-        received += two.batch().await.frames.len();
+        received += two.next_batch().await.frames.len();
     }
-    let small = encode(&commit(1));
+    let small = encode(&commit_frame(1));
     for _ in 0..100 {
         to_two.try_send(small.clone()).unwrap();
     }
@@ -202,16 +213,16 @@ async fn a_peer_that_does_not_read_fills_only_the_queue() {
 
 #[actix_rt::test]
 async fn frames_that_wait_for_a_lost_connection_are_dropped_and_counted() {
-    let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     let _held = two.block_batches().await;
     let frame = encode(&long_frame(1 << 20));
     while to_two.try_send(frame.clone()).is_ok() {
         tokio::task::yield_now().await;
     }
     two.listener.do_send(StopListener);
-    one.event(|event| matches!(event, PeerEvent::Lost { .. }).then_some(()))
+    one.wait_for_event(|event| matches!(event, PeerEvent::Lost { .. }).then_some(()))
         .await;
     let stats = to_two.stats();
     assert!(stats.dropped_lost > 0);
@@ -223,18 +234,18 @@ async fn frames_that_wait_for_a_lost_connection_are_dropped_and_counted() {
 
 #[actix_rt::test]
 async fn no_task_is_left_after_a_stop() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     to_two.stop();
     to_two.stopped().await;
     assert!(!to_two.is_connected());
     assert_eq!(two.frames_until_closed().await, []);
     // Dropping the last sender closes the connection, too.
-    drop(one.dial(TWO, two.address));
+    drop(one.dial(NODE_2, two.address));
     two.listener.send(StopListener).await.unwrap();
     assert!(!two.listener.connected());
-    two.reopen();
+    two.reopen_listener();
 }
 
 #[actix_rt::test]
@@ -252,41 +263,44 @@ async fn the_error_names_an_address_in_use() {
 
 #[actix_rt::test]
 async fn a_newer_connection_replaces_a_half_open_one() {
-    let mut two = Node::new(local(TWO));
-    let mut one = Node::new(local(ONE));
+    let mut two = Node::new(local_node(NODE_2));
+    let mut one = Node::new(local_node(NODE_1));
     // The first connection of node 1 stays open. One batch on it is being handled, and more are waiting.
     let held = two.block_batches().await;
-    let old = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    old.try_send(encode(&commit(1))).unwrap();
-    two.batch().await;
-    old.try_send(encode(&commit(2))).unwrap();
+    let old = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    old.try_send(encode(&commit_frame(1))).unwrap();
+    two.next_batch().await;
+    old.try_send(encode(&commit_frame(2))).unwrap();
     // The same process connects again. The other side has not noticed the end of the first connection.
-    let new = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let new = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     let ends = two
-        .event(|event| match event {
-            PeerEvent::Closed { peer: ONE, reason } => {
-                Some(matches!(reason, DisconnectReason::Replaced))
-            }
+        .wait_for_event(|event| match event {
+            PeerEvent::Closed {
+                peer: NODE_1,
+                reason,
+            } => Some(matches!(reason, DisconnectReason::Replaced)),
             _ => None,
         })
         .await;
     assert!(ends);
-    two.event(|event| matches!(event, PeerEvent::Accepted { peer: ONE, .. }).then_some(()))
-        .await;
+    two.wait_for_event(|event| {
+        matches!(event, PeerEvent::Accepted { peer: NODE_1, .. }).then_some(())
+    })
+    .await;
     old.stop();
     drop(held);
-    new.try_send(encode(&commit(3))).unwrap();
-    assert_eq!(frames(&two.batch().await), &[commit(3)]);
+    new.try_send(encode(&commit_frame(3))).unwrap();
+    assert_eq!(frames(&two.next_batch().await), &[commit_frame(3)]);
 }
 
 #[actix_rt::test]
-async fn contradicted_connections_are_closed() {
+async fn connections_that_become_invalid_are_closed() {
     let node_without_cluster = |node| {
         LocalNode::new(
             node,
-            folder(node),
+            folder_id(node),
             1,
             None,
             members_without_folders(),
@@ -294,50 +308,59 @@ async fn contradicted_connections_are_closed() {
         )
     };
     let (mut one, mut two) = (
-        Node::new(node_without_cluster(ONE)),
-        Node::new(node_without_cluster(TWO)),
+        Node::new(node_without_cluster(NODE_1)),
+        Node::new(node_without_cluster(NODE_2)),
     );
-    let _to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    two.event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
+    let _to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
     let set_members = |one| {
-        let members = [(ONE, one), (TWO, folder(TWO))].map(|(id, is)| (id, known(id, Some(is))));
-        two.local.set_members(members.into(), TWO);
+        let members = [(NODE_1, one), (NODE_2, folder_id(NODE_2))]
+            .map(|(id, is)| (id, known_member(id, Some(is))));
+        two.local.set_members(members.into(), NODE_2);
     };
     // Setting the same members again closes no connection.
     two.local.set_cluster(CLUSTER);
-    set_members(folder(ONE));
+    set_members(folder_id(NODE_1));
     set_members(raft_core::Incarnation(99));
     let closed = two
-        .event(|event| match event {
-            PeerEvent::Closed { peer: ONE, reason } => Some(reason.to_string()),
+        .wait_for_event(|event| match event {
+            PeerEvent::Closed {
+                peer: NODE_1,
+                reason,
+            } => Some(reason.to_string()),
             _ => None,
         })
         .await;
     assert!(closed.contains("disk was wiped"), "{closed}");
-    one.event(|event| matches!(event, PeerEvent::Refused { peer: TWO, .. }).then_some(()))
-        .await;
+    one.wait_for_event(|event| {
+        matches!(event, PeerEvent::Refused { peer: NODE_2, .. }).then_some(())
+    })
+    .await;
 }
 
 #[actix_rt::test]
 async fn a_restarted_node_is_accepted() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     for starts in 1..=3 {
         let again = LocalNode::new(
-            ONE,
-            folder(ONE),
+            NODE_1,
+            folder_id(NODE_1),
             starts,
             Some(CLUSTER),
             super::members_with_folders(),
             DiskState::default(),
         );
         let mut one = Node::new(again);
-        let to_two = one.dial(TWO, two.address);
-        one.connected(TWO).await;
+        let to_two = one.dial(NODE_2, two.address);
+        one.wait_until_connected(NODE_2).await;
         let seen = two
-            .event(|event| match event {
-                PeerEvent::Accepted { peer: ONE, hello } => Some(hello.starts),
+            .wait_for_event(|event| match event {
+                PeerEvent::Accepted {
+                    peer: NODE_1,
+                    hello,
+                } => Some(hello.starts),
                 _ => None,
             })
             .await;
@@ -352,38 +375,38 @@ async fn a_node_connects_back_without_waiting_for_the_backoff() {
     let patient = Limits {
         backoff_min: TEST_TIMEOUT * 1000,
         backoff_max: TEST_TIMEOUT * 1000,
-        ..limits()
+        ..test_limits()
     };
-    let mut one = Node::with(local(ONE), patient);
-    let mut two = Node::new(local(TWO));
+    let mut one = Node::with_limits(local_node(NODE_1), patient);
+    let mut two = Node::new(local_node(NODE_2));
     two.listener.send(StopListener).await.unwrap();
-    let _to_two = one.dial(TWO, two.address);
-    one.event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(()))
+    let _to_two = one.dial(NODE_2, two.address);
+    one.wait_for_event(|event| matches!(event, PeerEvent::Unreachable { .. }).then_some(()))
         .await;
-    two.reopen();
-    let _to_one = two.dial(ONE, one.address);
-    one.connected(TWO).await;
+    two.reopen_listener();
+    let _to_one = two.dial(NODE_1, one.address);
+    one.wait_until_connected(NODE_2).await;
 }
 
 #[actix_rt::test]
 async fn a_panic_ends_one_connection_and_is_reported() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let (to_two, to_one) = (one.dial(TWO, two.address), two.dial(ONE, one.address));
-    one.connected(TWO).await;
-    two.connected(ONE).await;
-    request_panic(Panic::Write);
-    to_two.try_send(encode(&commit(1))).unwrap();
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let (to_two, to_one) = (one.dial(NODE_2, two.address), two.dial(NODE_1, one.address));
+    one.wait_until_connected(NODE_2).await;
+    two.wait_until_connected(NODE_1).await;
+    request_panic(PanicPoint::Write);
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
     let panicked = one
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Lost { reason, .. } => Some(matches!(reason, DisconnectReason::Panicked)),
             _ => None,
         })
         .await;
     assert!(panicked);
-    one.connected(TWO).await;
-    request_panic(Panic::Read);
-    to_two.try_send(encode(&commit(2))).unwrap();
-    two.event(|event| match event {
+    one.wait_until_connected(NODE_2).await;
+    request_panic(PanicPoint::Read);
+    to_two.try_send(encode(&commit_frame(2))).unwrap();
+    two.wait_for_event(|event| match event {
         PeerEvent::Closed {
             reason: DisconnectReason::Panicked,
             ..
@@ -391,9 +414,9 @@ async fn a_panic_ends_one_connection_and_is_reported() {
         _ => None,
     })
     .await;
-    one.connected(TWO).await;
-    to_two.try_send(encode(&commit(3))).unwrap();
-    assert_eq!(frames(&two.batch().await), &[commit(3)]);
+    one.wait_until_connected(NODE_2).await;
+    to_two.try_send(encode(&commit_frame(3))).unwrap();
+    assert_eq!(frames(&two.next_batch().await), &[commit_frame(3)]);
     assert_eq!(to_two.stats().connects, 3);
     assert_eq!(to_one.stats().connects, 1, "the other connection stayed");
     let stats = two.listener.send(GetListenerStats).await.unwrap();
@@ -402,23 +425,23 @@ async fn a_panic_ends_one_connection_and_is_reported() {
 
 #[actix_rt::test]
 async fn a_panic_while_a_loss_is_reported_does_not_end_reconnecting() {
-    let mut one = Node::new(local(ONE));
-    let mut two = Node::new(local(TWO));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    for panic in [Panic::Log, Panic::Report] {
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    for panic in [PanicPoint::Log, PanicPoint::Report] {
         request_panic(panic);
         two.restart_listener().await;
         let panicked = one
-            .event(|event| match event {
+            .wait_for_event(|event| match event {
                 PeerEvent::Lost { reason, .. } => {
                     Some(matches!(reason, DisconnectReason::Panicked))
                 }
                 _ => None,
             })
             .await;
-        assert_eq!(panicked, panic == Panic::Report);
-        one.connected(TWO).await;
+        assert_eq!(panicked, panic == PanicPoint::Report);
+        one.wait_until_connected(NODE_2).await;
     }
     assert_eq!(to_two.stats().connects, 3);
 }

@@ -12,11 +12,11 @@ use crate::{
     SNAPSHOT_CHUNK_LEN_MAX,
 };
 
-const DOCUMENT: &str = include_str!("../../fixtures/wire.md");
+const WIRE_DOC: &str = include_str!("../../fixtures/wire.md");
 
-/// The cells of the table whose header begins with `head`, without the header.
-fn table(head: &str) -> Vec<Vec<&'static str>> {
-    let lines = DOCUMENT.lines().skip_while(|line| !line.starts_with(head));
+/// Returns the body cells of the Markdown table whose header row begins with `head`.
+fn table_rows(head: &str) -> Vec<Vec<&'static str>> {
+    let lines = WIRE_DOC.lines().skip_while(|line| !line.starts_with(head));
     let rows = lines.take_while(|line| line.starts_with('|')).skip(2);
     let cells = |line: &'static str| line.trim_matches('|').split('|').map(str::trim).collect();
     rows.map(cells).collect()
@@ -24,7 +24,7 @@ fn table(head: &str) -> Vec<Vec<&'static str>> {
 
 #[test]
 fn the_table_lists_exactly_the_existing_frames() {
-    let rows = table("| number | frame |");
+    let rows = table_rows("| number | frame |");
     let documented = rows
         .iter()
         .map(|row| (row[0].to_owned(), row[1].to_owned()));
@@ -54,7 +54,7 @@ fn the_header_is_as_documented() {
     let frame = encode(&long_frame(1000));
     let bytes = frame.as_bytes();
     let mut at = 0;
-    for row in table("| offset | bytes | field |") {
+    for row in table_rows("| offset | bytes | field |") {
         let (offset, len): (usize, usize) = (row[0].parse().unwrap(), row[1].parse().unwrap());
         assert_eq!(offset, at, "{row:?}");
         let value = bytes[at..at + len]
@@ -116,12 +116,12 @@ fn the_documented_limits_are_the_defaults() {
         ("ADDRESS_LEN_MAX", number(ADDRESS_LEN_MAX)),
         ("SNAPSHOT_CHUNK_LEN_MAX", mib(SNAPSHOT_CHUNK_LEN_MAX)),
     ];
-    let documented = table("| bound | default |");
+    let documented = table_rows("| bound | default |");
     let documented = documented
         .iter()
         .map(|row| (row[0].trim_matches('`'), row[1].to_owned()));
     assert_eq!(documented.collect::<Vec<_>>(), expected);
     for version in [MIN_VERSION, MAX_VERSION] {
-        assert!(DOCUMENT.contains(&format!("supports protocol version {version}.")));
+        assert!(WIRE_DOC.contains(&format!("supports protocol version {version}.")));
     }
 }

@@ -16,7 +16,7 @@ use raft_core::{
     Round, SnapshotMeta, Term, TimeoutNow, VoteResponse,
 };
 
-use crate::frame::field::{MAX_NUMBER, take_body};
+use crate::frame::field::{MAX_NUMBER, decode_array};
 use crate::handshake::{Address, Extra, HandshakeInfo};
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
@@ -28,16 +28,16 @@ use crate::{
 pub(super) use refusals::refusals;
 
 /// The text used for all refusals in the fixtures. Real texts can change, because they are not part of the format.
-const TEXT: &str = "why";
+const REFUSAL_TEXT: &str = "why";
 
 const FROZEN_FRAMES: &str = include_str!("../../fixtures/frames.hex");
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
 /// Examples of all frames of established connections.
-pub(super) fn frames() -> Vec<(&'static str, Frame)> {
+pub(super) fn example_frames() -> Vec<(&'static str, Frame)> {
     let open = |message: OpenMessage| Frame::Raft(message.into());
     let durable = |message: DurableMessage| Frame::Raft(message.into());
     let term = Term(7);
@@ -58,14 +58,14 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
     };
     let rejected = AppendOutcome::Rejected {
         prev: LogIndex(300),
-        hint: id(4, 250),
+        hint: log_id(4, 250),
     };
     vec![
         (
             "append_entries",
             open(OpenMessage::AppendEntries(AppendEntries {
                 term,
-                prev: id(6, 300),
+                prev: log_id(6, 300),
                 entries,
                 commit: LogIndex(299),
             })),
@@ -74,7 +74,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
             "append_entries_empty",
             open(OpenMessage::AppendEntries(AppendEntries {
                 term: Term(MAX_NUMBER),
-                prev: id(MAX_NUMBER, MAX_NUMBER),
+                prev: log_id(MAX_NUMBER, MAX_NUMBER),
                 entries: [].into(),
                 commit: LogIndex(MAX_NUMBER),
             })),
@@ -105,7 +105,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
             "pre_vote",
             open(OpenMessage::PreVote(PreVote {
                 term,
-                last: id(6, 302),
+                last: log_id(6, 302),
                 transfer: true,
             })),
         ),
@@ -144,7 +144,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
             "request_vote",
             durable(DurableMessage::RequestVote(RequestVote {
                 term,
-                last: id(6, 302),
+                last: log_id(6, 302),
                 transfer: false,
             })),
         ),
@@ -152,7 +152,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
             "request_vote_transfer",
             durable(DurableMessage::RequestVote(RequestVote {
                 term,
-                last: id(6, 302),
+                last: log_id(6, 302),
                 transfer: true,
             })),
         ),
@@ -253,7 +253,7 @@ pub(super) fn frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
-/// The outcomes of proposals that have changed nothing.
+/// Returns example answers for proposals that had no effect on the state machine.
 fn not_applied_outcomes(term: Term) -> impl Iterator<Item = Answer> {
     let index = LogIndex(303);
     let why = |why| ForwardOutcome::NotApplied { why };
@@ -282,7 +282,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
     let not_taken = |why| {
         SnapshotFrame::Done(Err(NotTaken {
             why,
-            text: TEXT.into(),
+            text: REFUSAL_TEXT.into(),
         }))
     };
     let mut configuration = Configuration::of([1, 2, 3].map(NodeId));
@@ -291,7 +291,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
         message: InstallSnapshot {
             term: Term(7),
             snapshot: SnapshotMeta {
-                last: id(6, 302),
+                last: log_id(6, 302),
                 configuration: Arc::new(configuration),
             },
         },
@@ -305,7 +305,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
     };
     let mut all = vec![
         ("snapshot_offer", SnapshotFrame::Offer(offer)),
-        ("snapshot_wanted", SnapshotFrame::Wanted { from: 1000 }),
+        ("snapshot_wanted", SnapshotFrame::Accept { from: 1000 }),
         ("snapshot_chunk", chunk),
         ("snapshot_arrived", SnapshotFrame::Done(Ok(()))),
     ];
@@ -327,7 +327,7 @@ fn snapshot_frames() -> Vec<(&'static str, SnapshotFrame)> {
 }
 
 /// Examples of hello and `Welcome` frames.
-fn handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
+fn example_handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
     let members_without_folders = HandshakeInfo {
         version_min: 1,
         version_max: 1,
@@ -335,12 +335,12 @@ fn handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
         from: NodeId(1),
         to: NodeId(2),
         incarnation: Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10),
-        starts: 3,
-        run: 0xfeed,
-        known: None,
-        held: DiskState {
+        start_count: 3,
+        process_nonce: 0xfeed,
+        expected_incarnation: None,
+        disk_state: DiskState {
             term: Term(7),
-            last: id(6, 302),
+            last: log_id(6, 302),
         },
         members: [1, 2, u64::MAX].map(NodeId).into(),
         address: Address::default(),
@@ -348,10 +348,10 @@ fn handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
     };
     let members_with_folders = HandshakeInfo {
         cluster: Some(ClusterId(u128::MAX)),
-        known: Some(Incarnation(1)),
-        held: DiskState {
+        expected_incarnation: Some(Incarnation(1)),
+        disk_state: DiskState {
             term: Term(MAX_NUMBER),
-            last: id(MAX_NUMBER, MAX_NUMBER),
+            last: log_id(MAX_NUMBER, MAX_NUMBER),
         },
         members: [1, 2].map(NodeId).into(),
         address: Address("node-1.example:7001".into()),
@@ -401,8 +401,8 @@ fn handshakes() -> [(&'static str, FrameKind, HandshakeInfo); 6] {
     ]
 }
 
-/// The frames that contain only a number.
-fn pings() -> [(&'static str, FrameKind, u64); 3] {
+/// Returns examples of the frames whose body is a single number.
+fn number_only_frames() -> [(&'static str, FrameKind, u64); 3] {
     [
         ("confirm", FrameKind::Confirm, 0x0102_0304_0506_0708),
         ("ping", FrameKind::Ping, 1000),
@@ -410,46 +410,46 @@ fn pings() -> [(&'static str, FrameKind, u64); 3] {
     ]
 }
 
-fn inquiries() -> [(&'static str, FrameKind, &'static [u8]); 2] {
+fn example_inquiries() -> [(&'static str, FrameKind, &'static [u8]); 2] {
     [
         ("visit", FrameKind::Visit, b"who?"),
         ("visit_answer", FrameKind::VisitAnswer, b""),
     ]
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut hex, byte| {
         let _ = write!(hex, "{byte:02x}");
         hex
     })
 }
 
-fn unhex(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     (0..hex.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
         .collect()
 }
 
-fn frozen(name: &str) -> Vec<u8> {
+fn fixture_bytes(name: &str) -> Vec<u8> {
     let line = FROZEN_FRAMES
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    unhex(line.unwrap_or_else(|| panic!("no fixture of {name}")))
+    from_hex(line.unwrap_or_else(|| panic!("no fixture of {name}")))
 }
 
-/// All examples as they are encoded now.
-fn encoded() -> Vec<(&'static str, EncodedFrame)> {
+/// Returns all example frames, encoded by the current code.
+fn encoded_examples() -> Vec<(&'static str, EncodedFrame)> {
     let limits = Limits::default();
     let mut encoder = FrameEncoder::new(&limits);
     let mut all = Vec::new();
-    for (name, kind, introduction) in handshakes() {
+    for (name, kind, introduction) in example_handshakes() {
         all.push((name, introduction.encode(kind, &limits).unwrap()));
     }
-    for (name, kind, number) in pings() {
+    for (name, kind, number) in number_only_frames() {
         all.push((name, encoder.encode_body(kind, &(number,), 0).unwrap()));
     }
-    for (name, kind, data) in inquiries() {
+    for (name, kind, data) in example_inquiries() {
         all.push((
             name,
             inquiry::encode(kind, &Bytes::from_static(data)).unwrap(),
@@ -458,10 +458,12 @@ fn encoded() -> Vec<(&'static str, EncodedFrame)> {
     for (name, refusal, _) in refusals() {
         all.push((
             name,
-            refusal.encode_with_text(TEXT.to_owned(), &limits).unwrap(),
+            refusal
+                .encode_with_text(REFUSAL_TEXT.to_owned(), &limits)
+                .unwrap(),
         ));
     }
-    for (name, frame) in frames() {
+    for (name, frame) in example_frames() {
         all.push((name, encoder.encode(&frame).unwrap()));
     }
     for (name, frame) in snapshot_frames() {
@@ -472,9 +474,9 @@ fn encoded() -> Vec<(&'static str, EncodedFrame)> {
 
 #[test]
 fn every_frame_encodes_to_its_frozen_bytes() {
-    let now: String = encoded()
+    let now: String = encoded_examples()
         .iter()
-        .map(|(name, frame)| format!("{name} {}\n", hex(frame.as_bytes())))
+        .map(|(name, frame)| format!("{name} {}\n", to_hex(frame.as_bytes())))
         .collect();
     assert!(
         now == FROZEN_FRAMES,
@@ -488,32 +490,35 @@ fn every_frozen_frame_decodes_to_its_value() {
     let limits = Limits::default();
     let read = |name| {
         let mut decoder = FrameDecoder::new(&limits);
-        decoder.feed(&frozen(name));
+        decoder.feed(&fixture_bytes(name));
         let frame = decoder.next_raw().unwrap().unwrap();
         assert!(decoder.buffer_mut().is_empty());
         frame
     };
-    for (name, kind, introduction) in handshakes() {
+    for (name, kind, introduction) in example_handshakes() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
         assert_eq!(HandshakeInfo::decode(&frame).unwrap(), introduction);
     }
-    for (name, kind, number) in pings() {
+    for (name, kind, number) in number_only_frames() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
-        assert_eq!(take_body::<(u64,)>(kind, &frame.body).unwrap(), (number,));
+        assert_eq!(
+            decode_array::<(u64,)>(kind, &frame.body).unwrap(),
+            (number,)
+        );
         assert!(Frame::take(frame.kind, &frame.body).is_err(), "{name}");
     }
-    for (name, kind, data) in inquiries() {
+    for (name, kind, data) in example_inquiries() {
         let frame = read(name);
         assert_eq!(frame.kind, kind);
-        assert_eq!(inquiry::decode(&frame).unwrap(), data);
+        assert_eq!(inquiry::decode_inquiry_frame(&frame).unwrap(), data);
         assert!(Frame::take(frame.kind, &frame.body).is_err(), "{name}");
     }
     for (name, _, refusal) in refusals() {
         assert_eq!(Refusal::decode(&read(name)).unwrap(), refusal, "{name}");
     }
-    for (name, frame) in frames() {
+    for (name, frame) in example_frames() {
         let raw = read(name);
         assert_eq!(Frame::take(raw.kind, &raw.body).unwrap(), frame, "{name}");
     }
@@ -529,7 +534,7 @@ fn every_kind_has_a_fixture() {
     let kinds: Vec<u8> = FROZEN_FRAMES
         .lines()
         .filter_map(|line| line.split(' ').nth(1))
-        .map(|frame| unhex(frame)[5])
+        .map(|frame| from_hex(frame)[5])
         .collect();
     for kind in FrameKind::ALL {
         assert!(kinds.contains(&(*kind as u8)), "no fixture of {kind:?}");

@@ -1,4 +1,4 @@
-//! Unknown hosts, and peers that send invalid data.
+//! Tests with unknown hosts, and with peers that send invalid data.
 
 use std::sync::Arc;
 
@@ -7,64 +7,74 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::codec::encode_unchecked;
-use super::snapshots::SharedFolder;
-use super::{Node, ONE, TWO, commit, encode, limits, local, recipients};
-use crate::handshake::{HandshakeInfo, confirm, read_frame};
+use super::snapshots::SharedSnapshotStore;
+use super::{NODE_1, NODE_2, Node, commit_frame, encode, local_node, recipients, test_limits};
+use crate::handshake::{HandshakeInfo, read_frame, send_confirm};
 use crate::{
     DisconnectReason, FrameDecoder, FrameKind, GetListenerStats, Inbound, Limits, Listener,
     LocalNode, PeerEvent, Recipients, Refusal,
 };
 
-/// A main connection from node 1 to `node` after its handshake.
-pub(super) async fn established(node: &Node) -> TcpStream {
-    connect_as(node, &local(ONE), FrameKind::Hello).await
+/// Opens a main connection from node 1 to `node`, and completes the handshake.
+pub(super) async fn open_main_connection(node: &Node) -> TcpStream {
+    connect_as(node, &local_node(NODE_1), FrameKind::Hello).await
 }
 
-/// A connection from `from` to `node` after its handshake, which began with `hello`.
+/// Opens a connection from `from` to `node` with a `hello` frame, and completes the handshake.
 pub(super) async fn connect_as(node: &Node, from: &LocalNode, hello: FrameKind) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     let introduction = from.handshake_info(node.local.node());
-    let hello = introduction.encode(hello, &limits()).unwrap();
+    let hello = introduction.encode(hello, &test_limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(frame.kind, FrameKind::Welcome);
     let nonce = HandshakeInfo::decode(&frame).unwrap().extra.nonce;
     assert_ne!(nonce, 0);
-    confirm(&mut stream, nonce, &limits()).await.unwrap();
+    send_confirm(&mut stream, nonce, &test_limits())
+        .await
+        .unwrap();
     stream
 }
 
 /// Replays a recorded session, whose nonce was valid only at the time of the recording.
 #[actix_rt::test]
 async fn a_replayed_handshake_is_refused() {
-    let mut two = Node::new(local(TWO));
-    let one = local(ONE);
+    let mut two = Node::new(local_node(NODE_2));
+    let one = local_node(NODE_1);
     let mut live = connect_as(&two, &one, FrameKind::Hello).await;
-    live.write_all(encode(&commit(1)).as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    live.write_all(encode(&commit_frame(1)).as_bytes())
+        .await
+        .unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     for kind in [
         FrameKind::Hello,
         FrameKind::UrgentHello,
         FrameKind::SnapshotHello,
     ] {
         let mut recorded = TcpStream::connect(two.address).await.unwrap();
-        let hello = one.handshake_info(TWO).encode(kind, &limits());
+        let hello = one.handshake_info(NODE_2).encode(kind, &test_limits());
         recorded.write_all(hello.unwrap().as_bytes()).await.unwrap();
-        confirm(&mut recorded, 7, &limits()).await.unwrap();
+        send_confirm(&mut recorded, 7, &test_limits())
+            .await
+            .unwrap();
         // The node may have closed the connection already.
-        let _ = recorded.write_all(encode(&commit(9)).as_bytes()).await;
+        let _ = recorded
+            .write_all(encode(&commit_frame(9)).as_bytes())
+            .await;
         let sent = two
-            .event(|event| match event {
+            .wait_for_event(|event| match event {
                 PeerEvent::Turned { peer, reason, .. } => Some((*peer, reason.clone())),
                 _ => None,
             })
             .await;
-        assert_eq!(sent, (Some(ONE), Refusal::Replayed));
+        assert_eq!(sent, (Some(NODE_1), Refusal::Replayed));
     }
     // The connection of the real peer still works.
-    live.write_all(encode(&commit(2)).as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(2)]);
+    live.write_all(encode(&commit_frame(2)).as_bytes())
+        .await
+        .unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(2)]);
     let stats = two.listener.send(GetListenerStats).await.unwrap();
     assert_eq!((stats.accepted, stats.frames), (1, 2));
 }
@@ -72,13 +82,13 @@ async fn a_replayed_handshake_is_refused() {
 /// If a refusal were accepted as the first frame, the other side could choose what this node logs and counts.
 #[actix_rt::test]
 async fn a_refusal_instead_of_a_hello_is_invalid() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let mut stream = TcpStream::connect(two.address).await.unwrap();
-    let refusal = Refusal::UnknownNode { node: ONE }.encode(&limits());
+    let refusal = Refusal::UnknownNode { node: NODE_1 }.encode(&test_limits());
     let refusal = refusal.unwrap();
     stream.write_all(refusal.as_bytes()).await.unwrap();
     let sent = two
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Turned { peer, reason, .. } => Some((*peer, reason.clone())),
             _ => None,
         })
@@ -92,16 +102,19 @@ async fn a_refusal_instead_of_a_hello_is_invalid() {
 
 #[actix_rt::test]
 async fn frames_before_an_invalid_one_are_delivered() {
-    let mut two = Node::new(local(TWO));
-    let mut stream = established(&two).await;
-    let mut bytes = encode(&commit(1)).as_bytes().to_vec();
+    let mut two = Node::new(local_node(NODE_2));
+    let mut stream = open_main_connection(&two).await;
+    let mut bytes = encode(&commit_frame(1)).as_bytes().to_vec();
     bytes.extend(encode_unchecked(FrameKind::Heartbeat, &(u64::MAX, 1, 1)));
-    bytes.extend_from_slice(encode(&commit(2)).as_bytes());
+    bytes.extend_from_slice(encode(&commit_frame(2)).as_bytes());
     stream.write_all(&bytes).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     let reason = two
-        .event(|event| match event {
-            PeerEvent::Closed { peer: ONE, reason } => Some(reason.to_string()),
+        .wait_for_event(|event| match event {
+            PeerEvent::Closed {
+                peer: NODE_1,
+                reason,
+            } => Some(reason.to_string()),
             _ => None,
         })
         .await;
@@ -118,15 +131,15 @@ async fn unknown_hosts_cannot_block_a_peer() {
     let narrow = Limits {
         handshakes_max: 4,
         connections_max: 6,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO), narrow);
+    let mut two = Node::with_limits(local_node(NODE_2), narrow);
     let mut others = Vec::new();
     for _ in 0..20 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
     let sent = two
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Turned {
                 peer: None, reason, ..
             } => Some(reason.clone()),
@@ -134,23 +147,23 @@ async fn unknown_hosts_cannot_block_a_peer() {
         })
         .await;
     assert_eq!(sent, Refusal::TooManyConnections);
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    to_two.try_send(encode(&commit(1))).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     for _ in 0..20 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
-    // Newer connections evict older ones. The first connection was told why it was closed.
+    // Newer connections evict older ones. The first connection received the reason why it was closed.
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut others[0], &mut decoder).await.unwrap();
     assert_eq!(
         Refusal::decode(&frame).unwrap(),
         Refusal::TooManyConnections
     );
-    to_two.try_send(encode(&commit(2))).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(2)]);
+    to_two.try_send(encode(&commit_frame(2))).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(2)]);
     assert_eq!(to_two.stats().connects, 1);
 }
 
@@ -158,14 +171,14 @@ async fn unknown_hosts_cannot_block_a_peer() {
 async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     let narrow = Limits {
         connections_per_address_max: 2,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO), narrow);
+    let mut two = Node::with_limits(local_node(NODE_2), narrow);
     let mut others = Vec::new();
     for _ in 0..2 {
         others.push(TcpStream::connect(two.address).await.unwrap());
     }
-    let one = local(ONE);
+    let one = local_node(NODE_1);
     let mut main = connect_as(&two, &one, FrameKind::Hello).await;
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
     let mut decoder = FrameDecoder::new(&Limits::default());
@@ -179,28 +192,30 @@ async fn other_processes_on_a_peers_host_cannot_block_the_peer() {
     // Both connections allowed for this address are now established, so there is no room for another one.
     let mut other = TcpStream::connect(two.address).await.unwrap();
     assert_eq!(refusal(&mut other).await, Refusal::TooManyConnections);
-    main.write_all(encode(&commit(1)).as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    main.write_all(encode(&commit_frame(1)).as_bytes())
+        .await
+        .unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
 }
 
 #[actix_rt::test]
 async fn the_accepting_side_sends_only_pongs_and_refusals() {
     let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut one = Node::new(local(ONE));
-    let _sender = one.dial(TWO, socket.local_addr().unwrap());
+    let mut one = Node::new(local_node(NODE_1));
+    let _sender = one.dial(NODE_2, socket.local_addr().unwrap());
     let (mut stream, _) = socket.accept().await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     read_frame(&mut stream, &mut decoder).await.unwrap();
-    let welcome = local(TWO).handshake_info(ONE);
-    let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
+    let welcome = local_node(NODE_2).handshake_info(NODE_1);
+    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
-    one.connected(TWO).await;
+    one.wait_until_connected(NODE_2).await;
     stream
-        .write_all(encode(&commit(9)).as_bytes())
+        .write_all(encode(&commit_frame(9)).as_bytes())
         .await
         .unwrap();
     let malformed = one
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Lost { reason, reset, .. } => {
                 assert!(!reset);
                 Some(matches!(reason, DisconnectReason::Malformed(_)))
@@ -212,7 +227,7 @@ async fn the_accepting_side_sends_only_pongs_and_refusals() {
     assert!(one.inbound.try_recv().is_err());
 }
 
-/// Panics when it receives an event.
+/// An actor that panics when it receives an event.
 struct PanickingRecipient;
 
 impl Actor for PanickingRecipient {
@@ -229,21 +244,21 @@ impl Handler<Inbound> for PanickingRecipient {
 
 #[actix_rt::test]
 async fn a_stopped_recipient_ends_the_connection_but_not_the_listener() {
-    let events = Node::new(local(TWO));
+    let events = Node::new(local_node(NODE_2));
     let bound = Listener::bind("127.0.0.1:0").unwrap();
     let address = bound.local_addr();
     let recipients = Recipients {
         inbound: PanickingRecipient.start().recipient(),
-        ..recipients(&events.sink)
+        ..recipients(&events.collector)
     };
-    let folder = Arc::new(SharedFolder(events.folder.clone()));
-    let listener = bound.start(local(TWO), limits(), recipients, folder);
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, address);
-    one.connected(TWO).await;
-    to_two.try_send(encode(&commit(1))).unwrap();
-    one.event(|event| matches!(event, PeerEvent::Lost { reset: true, .. }).then_some(()))
+    let folder = Arc::new(SharedSnapshotStore(events.snapshot_store.clone()));
+    let listener = bound.start(local_node(NODE_2), test_limits(), recipients, folder);
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, address);
+    one.wait_until_connected(NODE_2).await;
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
+    one.wait_for_event(|event| matches!(event, PeerEvent::Lost { reset: true, .. }).then_some(()))
         .await;
-    one.connected(TWO).await;
+    one.wait_until_connected(NODE_2).await;
     assert_eq!(listener.send(GetListenerStats).await.unwrap().accepted, 2);
 }

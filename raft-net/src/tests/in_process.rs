@@ -4,47 +4,49 @@
 use bytes::Bytes;
 use tokio::sync::mpsc::channel;
 
-use super::snapshots::content;
+use super::snapshots::snapshot_content;
 use super::tls::{Pki, tls_node};
-use super::{Node, ONE, TWO, encode, heartbeat, limits, local, long_frame};
+use super::{NODE_1, NODE_2, Node, encode, heartbeat_frame, local_node, long_frame, test_limits};
 use crate::{
     DialError, DisconnectReason, FrameEncoder, InquiryError, ListenError, Listener, LocalNode,
     PeerEvent, Refusal, SendError, StopListener, inquire,
 };
 
-fn at(local: LocalNode, address: &str) -> Node {
-    Node::with_listener(local, limits(), Listener::bind(address).unwrap())
+fn node_listening_at(local: LocalNode, address: &str) -> Node {
+    Node::with_listener(local, test_limits(), Listener::bind(address).unwrap())
 }
 
 #[actix_rt::test]
 async fn frames_arrive_on_both_connections_and_a_stopped_node_is_noticed() {
     const ADDRESS: &str = "memory/lanes:2";
-    let mut one = Node::new(local(ONE));
-    let mut two = at(local(TWO), ADDRESS);
-    one.local.list(TWO, ADDRESS);
-    let to_two = one.connect(TWO);
-    one.connected(TWO).await;
+    let mut one = Node::new(local_node(NODE_1));
+    let mut two = node_listening_at(local_node(NODE_2), ADDRESS);
+    one.local.list(NODE_2, ADDRESS);
+    let to_two = one.connect(NODE_2);
+    one.wait_until_connected(NODE_2).await;
     assert_eq!(to_two.address(), ADDRESS);
-    let mut encoder = FrameEncoder::new(&limits());
-    for frame in [long_frame(7), long_frame(1 << 20), heartbeat(1)] {
+    let mut encoder = FrameEncoder::new(&test_limits());
+    for frame in [long_frame(7), long_frame(1 << 20), heartbeat_frame(1)] {
         let whole = encoder.encode_for(&to_two, frame.clone()).unwrap();
         to_two.try_send(whole).unwrap();
-        assert_eq!(two.batch().await.frames, [frame]);
+        assert_eq!(two.next_batch().await.frames, [frame]);
     }
     assert_eq!(to_two.stats().queued_frames, 0);
     assert_eq!(to_two.stats().queued_bytes, 0);
-    for frame in [long_frame(7), heartbeat(1)] {
+    for frame in [long_frame(7), heartbeat_frame(1)] {
         let refused = to_two.try_send(encode(&frame));
-        assert_eq!(refused, Err(SendError::NotConnected { peer: TWO }));
+        assert_eq!(refused, Err(SendError::NotConnected { peer: NODE_2 }));
     }
     assert_eq!(to_two.stats().dropped_not_connected, 2);
     two.listener.send(StopListener).await.unwrap();
-    one.event(|event| matches!(event, PeerEvent::Lost { reset: true, .. }).then_some(()))
+    one.wait_for_event(|event| matches!(event, PeerEvent::Lost { reset: true, .. }).then_some(()))
         .await;
-    one.event(|event| matches!(event, PeerEvent::Unreachable { refused: true, .. }).then_some(()))
-        .await;
-    let _again = at(two.local.clone(), ADDRESS);
-    one.connected(TWO).await;
+    one.wait_for_event(|event| {
+        matches!(event, PeerEvent::Unreachable { refused: true, .. }).then_some(())
+    })
+    .await;
+    let _again = node_listening_at(two.local.clone(), ADDRESS);
+    one.wait_until_connected(NODE_2).await;
 }
 
 #[actix_rt::test]
@@ -60,16 +62,22 @@ async fn the_error_names_an_address_in_use() {
     assert!(matches!(nonsense, Err(ListenError::Bind { .. })));
 }
 
-/// Each end runs on a thread with its own runtime.
+/// The sender and the receiver each run on a thread with its own runtime.
 #[actix_rt::test]
 async fn a_snapshot_arrives_unchanged() {
     const ADDRESS: &str = "memory/snapshot:2";
-    const BYTES: u64 = (4 << 20) + 17;
-    let (mut one, two) = (Node::new(local(ONE)), at(local(TWO), ADDRESS));
-    let sender = one.snapshots();
-    let _handed = one.offer_snapshot(&sender, TWO, ADDRESS, BYTES);
-    one.ended().await.unwrap();
-    assert!(two.folder.finished.lock().unwrap()[..] == [content(0..BYTES)]);
+    const SNAPSHOT_BYTES: u64 = (4 << 20) + 17;
+    let (mut one, two) = (
+        Node::new(local_node(NODE_1)),
+        node_listening_at(local_node(NODE_2), ADDRESS),
+    );
+    let sender = one.snapshot_sender();
+    let _handed = one.offer_snapshot(&sender, NODE_2, ADDRESS, SNAPSHOT_BYTES);
+    one.next_transfer_result().await.unwrap();
+    assert!(
+        two.snapshot_store.finished_snapshots.lock().unwrap()[..]
+            == [snapshot_content(0..SNAPSHOT_BYTES)]
+    );
 }
 
 #[actix_rt::test]
@@ -79,9 +87,9 @@ async fn a_joining_node_receives_inquiries_and_then_listens() {
     let (dialled, _dialled_told) = channel(1);
     let bound = Listener::bind(ADDRESS).unwrap();
     let listener = bound
-        .start_joining(None, limits(), inquiries, dialled)
+        .start_joining(None, test_limits(), inquiries, dialled)
         .unwrap();
-    let limits = limits();
+    let limits = test_limits();
     let asked = inquire(ADDRESS, Bytes::from_static(b"you?"), None, &limits);
     let answers = async {
         let inquiry = inquiries_told.recv().await.unwrap();
@@ -90,11 +98,11 @@ async fn a_joining_node_receives_inquiries_and_then_listens() {
     let (asked, ()) = tokio::join!(asked, answers);
     assert_eq!(asked.unwrap(), b"you?".as_slice());
     let bound = listener.stop().await;
-    let two = Node::with_listener(local(TWO), limits, bound);
-    let mut one = Node::new(local(ONE));
-    one.local.list(TWO, ADDRESS);
-    let _to_two = one.connect(TWO);
-    one.connected(TWO).await;
+    let two = Node::with_listener(local_node(NODE_2), limits, bound);
+    let mut one = Node::new(local_node(NODE_1));
+    one.local.list(NODE_2, ADDRESS);
+    let _to_two = one.connect(NODE_2);
+    one.wait_until_connected(NODE_2).await;
     drop(two);
 }
 
@@ -102,24 +110,24 @@ async fn a_joining_node_receives_inquiries_and_then_listens() {
 async fn tls_rejects_in_process_addresses() {
     const ADDRESS: &str = "memory/tls:2";
     let pki = Pki::new();
-    let tls = pki.tls(ONE);
-    let plain = at(local(TWO), ADDRESS);
-    let answer = inquire(ADDRESS, Bytes::new(), Some(&tls), &limits()).await;
+    let tls = pki.tls(NODE_1);
+    let plain = node_listening_at(local_node(NODE_2), ADDRESS);
+    let answer = inquire(ADDRESS, Bytes::new(), Some(&tls), &test_limits()).await;
     let Err(InquiryError::Unreachable(DialError::Handshake { source, .. })) = answer else {
         panic!("not refused: {answer:?}");
     };
     assert!(matches!(source, DisconnectReason::NotTls));
-    let mut one = tls_node(ONE, &tls);
-    one.local.list(TWO, ADDRESS);
-    let _to_two = one.connect(TWO);
-    let why = one.event(|event| match event {
+    let mut one = tls_node(NODE_1, &tls);
+    one.local.list(NODE_2, ADDRESS);
+    let _to_two = one.connect(NODE_2);
+    let why = one.wait_for_event(|event| match event {
         PeerEvent::Unreachable { reason, .. } => Some(reason.to_string()),
         _ => None,
     });
     assert!(why.await.contains("does not speak TLS"));
     plain.listener.send(StopListener).await.unwrap();
-    let _secured = at(local(TWO).with_tls(pki.tls(TWO)), ADDRESS);
-    let answer = inquire(ADDRESS, Bytes::new(), None, &limits()).await;
+    let _secured = node_listening_at(local_node(NODE_2).with_tls(pki.tls(NODE_2)), ADDRESS);
+    let answer = inquire(ADDRESS, Bytes::new(), None, &test_limits()).await;
     let Err(InquiryError::Refused { refusal, .. }) = answer else {
         panic!("not refused: {answer:?}");
     };

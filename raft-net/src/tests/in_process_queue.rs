@@ -7,7 +7,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use raft_core::{AppendEntries, Entry, EntryKind, LogId, LogIndex, NodeId, OpenMessage, Term};
 
-use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, heartbeat, limits, local, long_frame};
+use super::{
+    NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, heartbeat_frame, local_node, long_frame,
+    test_limits,
+};
 use crate::frame::check;
 use crate::frame::field::MAX_NUMBER;
 use crate::{
@@ -17,18 +20,18 @@ use crate::{
 };
 
 /// Starts two nodes, and opens the main and the urgent connection from the first to the second.
-async fn two_nodes(address: &str, of_one: Limits) -> (Node, Node, PeerSender) {
-    let mut one = Node::with(local(ONE), of_one);
+async fn connected_nodes(address: &str, of_one: Limits) -> (Node, Node, PeerSender) {
+    let mut one = Node::with_limits(local_node(NODE_1), of_one);
     let bound = Listener::bind(address).unwrap();
-    let two = Node::with_listener(local(TWO), limits(), bound);
-    one.local.list(TWO, address);
-    let to_two = one.connect(TWO);
-    one.connected(TWO).await;
-    until(&to_two, "both lanes", |stats| stats.urgent_connected).await;
+    let two = Node::with_listener(local_node(NODE_2), test_limits(), bound);
+    one.local.list(NODE_2, address);
+    let to_two = one.connect(NODE_2);
+    one.wait_until_connected(NODE_2).await;
+    wait_for_stats(&to_two, "both lanes", |stats| stats.urgent_connected).await;
     (one, two, to_two)
 }
 
-async fn until(to: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
+async fn wait_for_stats(to: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
     let since = Instant::now();
     while !wanted(&to.stats()) {
         assert!(since.elapsed() < TEST_TIMEOUT, "{what}: {:?}", to.stats());
@@ -37,38 +40,38 @@ async fn until(to: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool)
 }
 
 fn send(to: &PeerSender, frame: Frame) -> Result<(), SendError> {
-    let mut encoder = FrameEncoder::new(&limits());
+    let mut encoder = FrameEncoder::new(&test_limits());
     to.try_send(encoder.encode_for(to, frame).unwrap())
 }
 
 /// Sends a frame that is received but not handled, so that further frames wait.
 async fn block_receiver(to: &PeerSender, two: &mut Node) -> tokio::sync::OwnedSemaphorePermit {
     let held = two.block_batches().await;
-    send(to, commit(1)).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    send(to, commit_frame(1)).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     held
 }
 
 #[actix_rt::test]
 async fn frames_count_as_queued_until_received() {
-    const FRAMES: usize = 8;
+    const FRAME_COUNT: usize = 8;
     let narrow = Limits {
-        queue_frames_max: FRAMES,
+        queue_frames_max: FRAME_COUNT,
         urgent_frames_max: 2,
-        ..limits()
+        ..test_limits()
     };
-    let (_one, mut two, to_two) = two_nodes("memory/frames:2", narrow).await;
+    let (_one, mut two, to_two) = connected_nodes("memory/frames:2", narrow).await;
     let held = block_receiver(&to_two, &mut two).await;
     for term in 2..10 {
-        send(&to_two, commit(term)).unwrap();
+        send(&to_two, commit_frame(term)).unwrap();
     }
-    let full = send(&to_two, commit(10)).unwrap_err();
+    let full = send(&to_two, commit_frame(10)).unwrap_err();
     assert!(
         matches!(
             full,
             SendError::Full {
-                peer: TWO,
-                frames: FRAMES,
+                peer: NODE_2,
+                frames: FRAME_COUNT,
                 ..
             }
         ),
@@ -76,42 +79,45 @@ async fn frames_count_as_queued_until_received() {
     );
     // The urgent connection has its own queue. Its first frame is received, and waits until the batch of the main
     // connection was handled.
-    send(&to_two, heartbeat(1)).unwrap();
-    assert_eq!(two.batch().await.frames, [heartbeat(1)]);
+    send(&to_two, heartbeat_frame(1)).unwrap();
+    assert_eq!(two.next_batch().await.frames, [heartbeat_frame(1)]);
     for term in [2, 3] {
-        send(&to_two, heartbeat(term)).unwrap();
+        send(&to_two, heartbeat_frame(term)).unwrap();
     }
-    let full = send(&to_two, heartbeat(4)).unwrap_err();
+    let full = send(&to_two, heartbeat_frame(4)).unwrap_err();
     assert!(
         matches!(full, SendError::Full { frames: 2, .. }),
         "{full:?}"
     );
     let stats = to_two.stats();
-    assert_eq!((stats.queued_frames, stats.dropped_full), (FRAMES + 2, 2));
+    assert_eq!(
+        (stats.queued_frames, stats.dropped_full),
+        (FRAME_COUNT + 2, 2)
+    );
     assert_eq!((stats.frames, stats.urgent_frames), (2, 1));
     drop(held);
     let mut came = Vec::new();
-    while came.len() < FRAMES + 2 {
-        came.extend(two.batch().await.frames);
+    while came.len() < FRAME_COUNT + 2 {
+        came.extend(two.next_batch().await.frames);
     }
-    let is_urgent = |frame: &Frame| [heartbeat(2), heartbeat(3)].contains(frame);
+    let is_urgent = |frame: &Frame| [heartbeat_frame(2), heartbeat_frame(3)].contains(frame);
     let (urgent, others): (Vec<_>, Vec<_>) = came.into_iter().partition(is_urgent);
-    assert_eq!(urgent, [2, 3].map(heartbeat));
-    assert!(others.into_iter().eq((2..10).map(commit)));
+    assert_eq!(urgent, [2, 3].map(heartbeat_frame));
+    assert!(others.into_iter().eq((2..10).map(commit_frame)));
     let stats = to_two.stats();
     assert_eq!((stats.queued_frames, stats.queued_bytes), (0, 0));
-    send(&to_two, commit(11)).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(11)]);
+    send(&to_two, commit_frame(11)).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(11)]);
 }
 
 #[actix_rt::test]
 async fn bytes_count_as_queued_until_received() {
-    const BYTES: usize = 1 << 20;
+    const MAX_QUEUE_BYTES: usize = 1 << 20;
     let narrow = Limits {
-        queue_bytes_max: BYTES,
-        ..limits()
+        queue_bytes_max: MAX_QUEUE_BYTES,
+        ..test_limits()
     };
-    let (_one, mut two, to_two) = two_nodes("memory/bytes:2", narrow).await;
+    let (_one, mut two, to_two) = connected_nodes("memory/bytes:2", narrow).await;
     let held = block_receiver(&to_two, &mut two).await;
     let mut sent = 0;
     let full = loop {
@@ -127,29 +133,29 @@ async fn bytes_count_as_queued_until_received() {
     );
     let stats = to_two.stats();
     assert!(
-        (1000 << 10..=BYTES).contains(&stats.queued_bytes),
+        (1000 << 10..=MAX_QUEUE_BYTES).contains(&stats.queued_bytes),
         "{stats:?}"
     );
-    let never = send(&to_two, long_frame(BYTES)).unwrap_err();
+    let never = send(&to_two, long_frame(MAX_QUEUE_BYTES)).unwrap_err();
     assert!(matches!(never, SendError::TooLarge { .. }), "{never:?}");
     drop(held);
-    until(&to_two, "all taken", |stats| stats.queued_frames == 0).await;
+    wait_for_stats(&to_two, "all taken", |stats| stats.queued_frames == 0).await;
     let stats = to_two.stats();
     assert_eq!((stats.queued_bytes, stats.frames), (0, 11));
-    assert!((1000 << 10..=BYTES).contains(&stats.queued_bytes_max));
+    assert!((1000 << 10..=MAX_QUEUE_BYTES).contains(&stats.queued_bytes_max));
     send(&to_two, long_frame(100 << 10)).unwrap();
 }
 
 #[actix_rt::test]
 async fn frames_of_both_connections_arrive_before_their_end_is_reported() {
-    let (_one, mut two, to_two) = two_nodes("memory/last-words:2", limits()).await;
+    let (_one, mut two, to_two) = connected_nodes("memory/last-words:2", test_limits()).await;
     let held = block_receiver(&to_two, &mut two).await;
     for term in 2..1000 {
-        send(&to_two, commit(term)).unwrap();
+        send(&to_two, commit_frame(term)).unwrap();
     }
-    send(&to_two, heartbeat(1)).unwrap();
-    assert_eq!(two.batch().await.frames, [heartbeat(1)]);
-    send(&to_two, heartbeat(2)).unwrap();
+    send(&to_two, heartbeat_frame(1)).unwrap();
+    assert_eq!(two.next_batch().await.frames, [heartbeat_frame(1)]);
+    send(&to_two, heartbeat_frame(2)).unwrap();
     to_two.stop();
     to_two.stopped().await;
     let stats = to_two.stats();
@@ -157,9 +163,9 @@ async fn frames_of_both_connections_arrive_before_their_end_is_reported() {
     assert_eq!(stats.dropped_lost, 999, "what waited then counts as lost");
     drop(held);
     let frames = two.frames_until_closed().await.into_iter();
-    let (main, urgent): (Vec<_>, Vec<_>) = frames.partition(|frame| *frame != heartbeat(2));
-    assert_eq!(urgent, [heartbeat(2)]);
-    assert!(main.into_iter().eq((2..1000).map(commit)));
+    let (main, urgent): (Vec<_>, Vec<_>) = frames.partition(|frame| *frame != heartbeat_frame(2));
+    assert_eq!(urgent, [heartbeat_frame(2)]);
+    assert!(main.into_iter().eq((2..1000).map(commit_frame)));
     let stats = to_two.stats();
     assert_eq!((stats.queued_frames, stats.dropped_lost), (0, 999));
 }
@@ -169,17 +175,17 @@ async fn frames_arrive_although_the_last_ping_cannot_be_answered() {
     let ping_interval = Duration::from_millis(20);
     let frequent_pings = Limits {
         ping_interval,
-        ..limits()
+        ..test_limits()
     };
-    let (_one, mut two, to_two) = two_nodes("memory/last-ping:2", frequent_pings).await;
+    let (_one, mut two, to_two) = connected_nodes("memory/last-ping:2", frequent_pings).await;
     let held = block_receiver(&to_two, &mut two).await;
-    send(&to_two, commit(2)).unwrap();
+    send(&to_two, commit_frame(2)).unwrap();
     // The next ping is read only after the connection was closed.
     tokio::time::sleep(2 * ping_interval).await;
     to_two.stop();
     to_two.stopped().await;
     drop(held);
-    assert_eq!(two.frames_until_closed().await, [commit(2)]);
+    assert_eq!(two.frames_until_closed().await, [commit_frame(2)]);
 }
 
 #[actix_rt::test]
@@ -187,15 +193,15 @@ async fn pings_are_answered_during_a_flood_of_frames() {
     let short_timeouts = Limits {
         ping_interval: Duration::from_millis(20),
         idle_timeout: Duration::from_millis(500),
-        ..limits()
+        ..test_limits()
     };
-    let (_one, mut two, to_two) = two_nodes("memory/flood:2", short_timeouts).await;
+    let (_one, mut two, to_two) = connected_nodes("memory/flood:2", short_timeouts).await;
     let since = Instant::now();
     let mut term = 0;
     // There are always frames on the main connection, and none on the urgent one.
     while since.elapsed() < Duration::from_secs(2) {
         term += 1;
-        if send(&to_two, commit(term)).is_err() {
+        if send(&to_two, commit_frame(term)).is_err() {
             tokio::task::yield_now().await;
         }
         while two.inbound.try_recv().is_ok() {}
@@ -206,11 +212,11 @@ async fn pings_are_answered_during_a_flood_of_frames() {
     assert!(stats.round_trip.is_some());
 }
 
-fn payload(lengths: impl Strategy<Value = usize>) -> impl Strategy<Value = Bytes> {
+fn payload_strategy(lengths: impl Strategy<Value = usize>) -> impl Strategy<Value = Bytes> {
     lengths.prop_map(|len| Bytes::from(vec![b'x'; len]))
 }
 
-fn number() -> impl Strategy<Value = u64> {
+fn number_strategy() -> impl Strategy<Value = u64> {
     prop_oneof![
         4 => 0_u64..300,
         2 => MAX_NUMBER - 2..=MAX_NUMBER,
@@ -219,18 +225,23 @@ fn number() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn outcome() -> impl Strategy<Value = ForwardOutcome> {
-    let place = || (number().prop_map(LogIndex), number().prop_map(Term));
+fn outcome_strategy() -> impl Strategy<Value = ForwardOutcome> {
+    let place = || {
+        (
+            number_strategy().prop_map(LogIndex),
+            number_strategy().prop_map(Term),
+        )
+    };
     let reason = || {
         let long = REASON_LEN_MAX - 1..REASON_LEN_MAX + 2;
         prop_oneof![
-            payload(0_usize..20),
-            payload(long),
+            payload_strategy(0_usize..20),
+            payload_strategy(long),
             Just(Bytes::from_static(b"\xff"))
         ]
     };
     prop_oneof![
-        (place(), payload(0_usize..400)).prop_map(|((index, term), response)| {
+        (place(), payload_strategy(0_usize..400)).prop_map(|((index, term), response)| {
             ForwardOutcome::Committed {
                 index,
                 term,
@@ -258,13 +269,19 @@ fn outcome() -> impl Strategy<Value = ForwardOutcome> {
     ]
 }
 
-/// Entries that are usually consecutive.
-fn append() -> impl Strategy<Value = Frame> {
-    let entry = (0_u64..2, 0_u64..40, payload(0_usize..300))
+/// Generates AppendEntries frames whose entries are usually, but not always, consecutive.
+fn append_strategy() -> impl Strategy<Value = Frame> {
+    let entry = (0_u64..2, 0_u64..40, payload_strategy(0_usize..300))
         .prop_map(|(rise, gap, data)| (rise, u64::from(gap == 0), data));
     let entries = prop::collection::vec(entry, 0..12);
-    (number(), number(), number(), 0_u64..12, entries).prop_map(
-        |(prev_term, prev_index, commit, above, entries)| {
+    (
+        number_strategy(),
+        number_strategy(),
+        number_strategy(),
+        0_u64..12,
+        entries,
+    )
+        .prop_map(|(prev_term, prev_index, commit, above, entries)| {
             let (mut term, mut index) = (prev_term, prev_index);
             let entries: Arc<[Entry]> = entries
                 .into_iter()
@@ -281,16 +298,15 @@ fn append() -> impl Strategy<Value = Frame> {
                 commit: LogIndex(commit),
             };
             Frame::Raft(OpenMessage::AppendEntries(message).into())
-        },
-    )
+        })
 }
 
-fn frame() -> impl Strategy<Value = Frame> {
+fn frame_strategy() -> impl Strategy<Value = Frame> {
     let forwarded = || {
-        let item = (any::<u64>(), payload(0_usize..600));
+        let item = (any::<u64>(), payload_strategy(0_usize..600));
         item.prop_map(|(request, data)| Forwarded { request, data })
     };
-    let answer = (any::<u64>(), outcome());
+    let answer = (any::<u64>(), outcome_strategy());
     let answer = answer.prop_map(|(request, outcome)| Answer { request, outcome });
     let short = Forwarded {
         request: u64::MAX,
@@ -301,25 +317,28 @@ fn frame() -> impl Strategy<Value = Frame> {
         (ITEMS_MAX - 1..ITEMS_MAX + 2)
             .prop_map(move |items| Frame::Forward(vec![short.clone(); items])),
         prop::collection::vec(answer, 0..12).prop_map(Frame::Answers),
-        append(),
+        append_strategy(),
         (
             any::<u64>(),
-            payload(MANAGE_LEN_MAX - 2..MANAGE_LEN_MAX + 3)
+            payload_strategy(MANAGE_LEN_MAX - 2..MANAGE_LEN_MAX + 3)
         )
             .prop_map(|(request, data)| Frame::Manage { request, data }),
         (
             any::<u64>(),
-            payload(MANAGED_LEN_MAX - 2..MANAGED_LEN_MAX + 3)
+            payload_strategy(MANAGED_LEN_MAX - 2..MANAGED_LEN_MAX + 3)
         )
             .prop_map(|(request, data)| Frame::Managed { request, data }),
-        (number().prop_map(LogIndex), any::<u128>(), any::<bool>()).prop_map(
-            |(index, digest, announced)| Frame::Digest {
+        (
+            number_strategy().prop_map(LogIndex),
+            any::<u128>(),
+            any::<bool>()
+        )
+            .prop_map(|(index, digest, announced)| Frame::Digest {
                 index,
                 digest,
                 announced
-            }
-        ),
-        number().prop_map(heartbeat),
+            }),
+        number_strategy().prop_map(heartbeat_frame),
     ]
 }
 
@@ -328,21 +347,21 @@ proptest! {
     /// at most 40 bytes for each item.
     #[test]
     fn frames_within_a_process_obey_the_same_limits(
-        frame in frame(),
+        frame in frame_strategy(),
         frame_len_max in prop_oneof![500_usize..4000, Just(300_000), Just(8 << 20)],
     ) {
         let limits = Limits { frame_len_max, ..Limits::default() };
         let encoded = FrameEncoder::new(&limits).encode(&frame);
         match (check(&frame, frame_len_max), encoded) {
             (Ok(content), Ok(encoded)) => {
-                prop_assert!(content.len_max() >= encoded.len());
+                prop_assert!(content.max_encoded_len() >= encoded.len());
                 prop_assert_eq!(content.kind, encoded.kind());
                 let mut decoder = FrameDecoder::new(&limits);
                 decoder.feed(encoded.as_bytes());
                 prop_assert_eq!(decoder.next_frame().unwrap(), Some(frame));
             }
             (Ok(content), Err(EncodeError::TooLong { len, max })) => {
-                prop_assert!(len > max && content.len_max() >= len);
+                prop_assert!(len > max && content.max_encoded_len() >= len);
             }
             (Err(here), Err(there)) => prop_assert_eq!(here.to_string(), there.to_string()),
             (here, there) => prop_assert!(false, "{:?}, but {:?}", here, there),

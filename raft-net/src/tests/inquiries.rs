@@ -1,4 +1,4 @@
-//! Inquiries, including invalid ones, and their answers.
+//! Tests for inquiries (single requests that need no handshake), including invalid ones, and for their answers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,7 +10,10 @@ use tokio::task::JoinHandle;
 
 use super::codec::encode_unchecked;
 use super::tls::{CertificateSpec, Pki, tls_node};
-use super::{Node, ONE, TEST_TIMEOUT, TWO, commit, encode, limits, local, set_address_of};
+use super::{
+    NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, local_node, set_address_of,
+    test_limits,
+};
 use crate::handshake::read_frame;
 use crate::inquiry::MAX_INQUIRIES;
 use crate::{
@@ -23,16 +26,16 @@ use crate::{
 fn short_timeouts() -> Limits {
     Limits {
         handshake_timeout: Duration::from_millis(300),
-        ..limits()
+        ..test_limits()
     }
 }
 
 /// Sends an inquiry in the background.
-fn ask(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> InquiryTask {
+fn spawn_inquiry(address: SocketAddr, data: Vec<u8>, tls: Option<&Tls>) -> InquiryTask {
     let tls = tls.cloned();
     actix_rt::spawn(async move {
         let address = address.to_string();
-        inquire(&address, data.into(), tls.as_ref(), &limits()).await
+        inquire(&address, data.into(), tls.as_ref(), &test_limits()).await
     })
 }
 
@@ -52,7 +55,7 @@ impl Node {
     }
 }
 
-fn refusal(answer: Result<Bytes, InquiryError>) -> Refusal {
+fn expect_refusal(answer: Result<Bytes, InquiryError>) -> Refusal {
     match answer {
         Err(InquiryError::Refused { refusal, .. }) => refusal,
         other => panic!("not refused: {other:?}"),
@@ -61,9 +64,9 @@ fn refusal(answer: Result<Bytes, InquiryError>) -> Refusal {
 
 #[actix_rt::test]
 async fn an_inquiry_is_answered_and_creates_no_peer() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     for (question, answer) in [(0, 0), (5, 300), (INQUIRY_LEN_MAX, INQUIRY_ANSWER_LEN_MAX)] {
-        let asked = ask(two.address, vec![7; question], None);
+        let asked = spawn_inquiry(two.address, vec![7; question], None);
         let inquiry = two.next_inquiry().await;
         assert_eq!(inquiry.data, vec![7; question]);
         assert_eq!(
@@ -81,9 +84,9 @@ async fn an_inquiry_is_answered_and_creates_no_peer() {
 
 #[actix_rt::test]
 async fn inquiries_can_use_names() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     set_address_of("two.example:1", two.address);
-    let asked = async { inquire("two.example:1", Bytes::new(), None, &limits()).await };
+    let asked = async { inquire("two.example:1", Bytes::new(), None, &test_limits()).await };
     let answers = async { two.next_inquiry().await.reply.send(Ok(Bytes::new())) };
     let (asked, _) = tokio::join!(asked, answers);
     asked.unwrap();
@@ -91,22 +94,25 @@ async fn inquiries_can_use_names() {
 
 #[actix_rt::test]
 async fn both_sides_learn_why_an_inquiry_was_refused() {
-    let mut two = Node::new(local(TWO));
-    let asked = ask(two.address, vec![], None);
+    let mut two = Node::new(local_node(NODE_2));
+    let asked = spawn_inquiry(two.address, vec![], None);
     two.next_inquiry()
         .await
         .reply
         .send(Err(Refusal::NoJoins))
         .unwrap();
-    assert_eq!(refusal(wait_for_answer(asked).await), Refusal::NoJoins);
-    let sent = two.refused_connection().await;
+    assert_eq!(
+        expect_refusal(wait_for_answer(asked).await),
+        Refusal::NoJoins
+    );
+    let sent = two.next_refused_connection().await;
     assert_eq!(sent, (None, Refusal::NoJoins));
 }
 
 #[actix_rt::test]
 async fn an_inquiry_without_a_reply_is_closed() {
-    let mut two = Node::new(local(TWO));
-    let asked = ask(two.address, vec![], None);
+    let mut two = Node::new(local_node(NODE_2));
+    let asked = spawn_inquiry(two.address, vec![], None);
     drop(two.next_inquiry().await);
     let ended = wait_for_answer(asked).await;
     let closed = |error: &InquiryError| {
@@ -120,8 +126,13 @@ async fn an_inquiry_without_a_reply_is_closed() {
 
 #[actix_rt::test]
 async fn inquiries_that_are_too_long_are_neither_sent_nor_accepted() {
-    let mut two = Node::new(local(TWO));
-    let unsaid = wait_for_answer(ask(two.address, vec![7; INQUIRY_LEN_MAX + 1], None)).await;
+    let mut two = Node::new(local_node(NODE_2));
+    let unsaid = wait_for_answer(spawn_inquiry(
+        two.address,
+        vec![7; INQUIRY_LEN_MAX + 1],
+        None,
+    ))
+    .await;
     assert!(matches!(
         unsaid,
         Err(InquiryError::Question(EncodeError::Payload { .. }))
@@ -132,7 +143,7 @@ async fn inquiries_that_are_too_long_are_neither_sent_nor_accepted() {
         let frame = encode_unchecked(FrameKind::Visit, &[serde_bytes::Bytes::new(&data)]);
         // The connection may be refused before everything was sent.
         let _ = stream.write_all(&frame).await;
-        let (_, reason) = two.refused_connection().await;
+        let (_, reason) = two.next_refused_connection().await;
         assert!(matches!(reason, Refusal::Malformed { .. }), "{reason}");
     }
     assert!(two.inquiries.try_recv().is_err());
@@ -140,7 +151,7 @@ async fn inquiries_that_are_too_long_are_neither_sent_nor_accepted() {
 
 #[actix_rt::test]
 async fn invalid_inquiries_are_refused_with_the_reason() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let answer = encode_unchecked(FrameKind::VisitAnswer, &[serde_bytes::Bytes::new(b"")]);
     let bodies = [
         encode_unchecked(FrameKind::Visit, &[1]),
@@ -150,14 +161,14 @@ async fn invalid_inquiries_are_refused_with_the_reason() {
     for frame in bodies {
         let mut stream = TcpStream::connect(two.address).await.unwrap();
         stream.write_all(&frame).await.unwrap();
-        let (_, reason) = two.refused_connection().await;
+        let (_, reason) = two.next_refused_connection().await;
         assert!(matches!(reason, Refusal::Malformed { .. }), "{reason}");
     }
     assert!(two.inquiries.try_recv().is_err());
 }
 
-/// Sends the beginning of an inquiry.
-async fn send_beginning(address: SocketAddr) -> TcpStream {
+/// Connects to `address`, and sends only the first part of an inquiry.
+async fn send_partial_inquiry(address: SocketAddr) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let frame = encode_unchecked(FrameKind::Visit, &[serde_bytes::Bytes::new(b"who?")]);
     stream.write_all(&frame).await.unwrap();
@@ -172,19 +183,19 @@ async fn read_refusal(stream: &mut TcpStream) -> Refusal {
 
 #[actix_rt::test]
 async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let mut under_way = Vec::new();
     for _ in 0..MAX_INQUIRIES {
-        let stream = send_beginning(two.address).await;
+        let stream = send_partial_inquiry(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
-    let further = wait_for_answer(ask(two.address, vec![], None)).await;
-    assert_eq!(refusal(further), Refusal::TooManyConnections);
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    to_two.try_send(encode(&commit(1))).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
+    let further = wait_for_answer(spawn_inquiry(two.address, vec![], None)).await;
+    assert_eq!(expect_refusal(further), Refusal::TooManyConnections);
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
     // Once one inquiry has been answered, another one is accepted.
     let (inquiry, mut stream) = under_way.remove(0);
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
@@ -192,10 +203,10 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     drop(stream);
     let next = async {
         loop {
-            let mut asked = ask(two.address, vec![], None);
+            let mut asked = spawn_inquiry(two.address, vec![], None);
             tokio::select! {
                 inquiry = two.inquiries.recv() => return (inquiry.unwrap(), asked),
-                answer = &mut asked => assert_eq!(refusal(answer.unwrap()), Refusal::TooManyConnections),
+                answer = &mut asked => assert_eq!(expect_refusal(answer.unwrap()), Refusal::TooManyConnections),
             }
         }
     };
@@ -206,10 +217,10 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
 
 #[actix_rt::test]
 async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
-    let mut two = Node::with(local(TWO), short_timeouts());
+    let mut two = Node::with_limits(local_node(NODE_2), short_timeouts());
     let mut under_way = Vec::new();
     for _ in 0..MAX_INQUIRIES {
-        let stream = send_beginning(two.address).await;
+        let stream = send_partial_inquiry(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
     let since = Instant::now();
@@ -217,24 +228,24 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
         assert_eq!(read_refusal(stream).await, Refusal::Slow { limit_ms: 300 });
     }
     assert!(since.elapsed() < Duration::from_secs(5));
-    let asked = ask(two.address, vec![], None);
+    let asked = spawn_inquiry(two.address, vec![], None);
     two.next_inquiry()
         .await
         .reply
         .send(Ok(Bytes::new()))
         .unwrap();
     wait_for_answer(asked).await.unwrap();
-    // The answer is too late.
+    // This answer comes after the timeout, so it can no longer be sent.
     let (late, _) = under_way.remove(0);
     assert!(late.reply.send(Ok(Bytes::new())).is_err());
 }
 
 #[actix_rt::test]
 async fn a_sender_that_does_not_read_the_answer_is_closed() {
-    let mut two = Node::with(local(TWO), short_timeouts());
+    let mut two = Node::with_limits(local_node(NODE_2), short_timeouts());
     let mut deaf = Vec::new();
     for _ in 0..2 * MAX_INQUIRIES {
-        let stream = send_beginning(two.address).await;
+        let stream = send_partial_inquiry(two.address).await;
         let Some(inquiry) = tokio::time::timeout(TEST_TIMEOUT, two.inquiries.recv())
             .await
             .unwrap()
@@ -245,7 +256,7 @@ async fn a_sender_that_does_not_read_the_answer_is_closed() {
         inquiry.reply.send(Ok(answer.into())).unwrap();
         deaf.push(stream);
         if deaf.len() == MAX_INQUIRIES {
-            // All permits are in use until the timeout.
+            // All inquiry permits stay in use until the timeout, so no further inquiry is accepted.
             tokio::time::sleep(Duration::from_millis(1500)).await;
         }
     }
@@ -256,10 +267,10 @@ async fn unknown_hosts_can_evict_an_inquiry_but_not_a_peer() {
     let narrow = Limits {
         handshakes_max: 2,
         connections_max: 3,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO), narrow);
-    let mut next_inquiry = send_beginning(two.address).await;
+    let mut two = Node::with_limits(local_node(NODE_2), narrow);
+    let mut next_inquiry = send_partial_inquiry(two.address).await;
     let inquiry = two.next_inquiry().await;
     let mut others = Vec::new();
     for _ in 0..4 {
@@ -272,7 +283,7 @@ async fn unknown_hosts_can_evict_an_inquiry_but_not_a_peer() {
     drop((inquiry, others));
 }
 
-/// Sends `answer` on every connection, and closes the connection if `closes` is set.
+/// Starts a fake node that sends `answer` on every connection, and then closes the connection if `closes` is set.
 async fn fake_node(answer: Vec<u8>, closes: bool) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -295,9 +306,9 @@ async fn servers_without_inquiry_support_are_detected() {
     let refusal = Refusal::Malformed {
         what: "unknown kind of frame 7".into(),
     };
-    let frame = refusal.encode(&limits()).unwrap();
+    let frame = refusal.encode(&test_limits()).unwrap();
     let address = fake_node(frame.as_bytes().to_vec(), true).await;
-    let answer = wait_for_answer(ask(address, vec![], None)).await;
+    let answer = wait_for_answer(spawn_inquiry(address, vec![], None)).await;
     assert!(
         matches!(&answer, Err(InquiryError::NotUnderstood { address: at }) if *at == address.to_string()),
         "{answer:?}"
@@ -305,13 +316,13 @@ async fn servers_without_inquiry_support_are_detected() {
 }
 
 #[actix_rt::test]
-async fn invalid_answers_are_rejected_and_need_no_memory() {
+async fn invalid_answers_are_rejected_without_large_allocations() {
     let data = vec![8; INQUIRY_ANSWER_LEN_MAX + 1];
     let too_long = encode_unchecked(FrameKind::VisitAnswer, &[serde_bytes::Bytes::new(&data)]);
     let mut claims = too_long.clone();
     claims[16..20].copy_from_slice(&u32::MAX.to_be_bytes());
-    let welcome = local(TWO).handshake_info(ONE);
-    let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
+    let welcome = local_node(NODE_2).handshake_info(NODE_1);
+    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     for (bytes, name) in [
         (too_long, "payload"),
         (claims, "too_long"),
@@ -319,7 +330,8 @@ async fn invalid_answers_are_rejected_and_need_no_memory() {
         (b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec(), "magic"),
         (encode_unchecked(FrameKind::VisitAnswer, &(1, 2)), "body"),
     ] {
-        let answer = wait_for_answer(ask(fake_node(bytes, false).await, vec![], None)).await;
+        let answer =
+            wait_for_answer(spawn_inquiry(fake_node(bytes, false).await, vec![], None)).await;
         match answer {
             Err(InquiryError::Unreachable(DialError::Handshake {
                 source: DisconnectReason::Malformed(error),
@@ -352,7 +364,7 @@ async fn waiting_for_an_answer_has_a_timeout() {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         socket.local_addr().unwrap()
     };
-    let unreachable = wait_for_answer(ask(gone, vec![], None)).await;
+    let unreachable = wait_for_answer(spawn_inquiry(gone, vec![], None)).await;
     assert!(matches!(
         unreachable,
         Err(InquiryError::Unreachable(DialError::Connect { .. }))
@@ -362,14 +374,14 @@ async fn waiting_for_an_answer_has_a_timeout() {
 #[actix_rt::test]
 async fn the_names_in_the_certificate_of_a_sender_can_be_checked() {
     let pki = Pki::new();
-    // The name of the receiver does not matter.
-    let mut two = tls_node(TWO, &pki.tls(TWO));
+    // The sender of an inquiry does not check the name in the receiver's certificate.
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     let files = pki.write_files(
-        ONE,
-        &CertificateSpec::of(&["new.example", "*.shop.example"]),
+        NODE_1,
+        &CertificateSpec::for_names(&["new.example", "*.shop.example"]),
     );
     let tls = Tls::load(files, None).unwrap();
-    let asked = ask(two.address, b"join".to_vec(), Some(&tls));
+    let asked = spawn_inquiry(two.address, b"join".to_vec(), Some(&tls));
     let inquiry = two.next_inquiry().await;
     let shown = inquiry.shown.expect("a certificate");
     let holds = |name: &str| shown.holds(&TlsName::new(name).unwrap());
@@ -388,20 +400,23 @@ async fn the_names_in_the_certificate_of_a_sender_can_be_checked() {
 #[actix_rt::test]
 async fn inquiries_need_a_certificate_from_the_ca() {
     let pki = Pki::new();
-    let mut two = tls_node(TWO, &pki.tls(TWO));
-    let foreign = Pki::new().tls(ONE);
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
+    let foreign = Pki::new().tls(NODE_1);
     let certificate = |ours| Refusal::Certificate {
         ours,
         problem: CertificateProblem::Chain,
     };
     // The sender refuses the certificate of the receiver first.
-    let answer = wait_for_answer(ask(two.address, vec![], Some(&foreign))).await;
-    assert_eq!(refusal(answer), certificate(false));
-    assert_eq!(two.refused_connection().await, (None, certificate(true)));
-    let answer = wait_for_answer(ask(two.address, vec![], None)).await;
-    assert_eq!(refusal(answer), Refusal::TlsWanted);
-    let plain = Node::new(local(ONE));
-    let answer = wait_for_answer(ask(plain.address, vec![], Some(&foreign))).await;
-    assert_eq!(refusal(answer), Refusal::NoTls);
+    let answer = wait_for_answer(spawn_inquiry(two.address, vec![], Some(&foreign))).await;
+    assert_eq!(expect_refusal(answer), certificate(false));
+    assert_eq!(
+        two.next_refused_connection().await,
+        (None, certificate(true))
+    );
+    let answer = wait_for_answer(spawn_inquiry(two.address, vec![], None)).await;
+    assert_eq!(expect_refusal(answer), Refusal::TlsWanted);
+    let plain = Node::new(local_node(NODE_1));
+    let answer = wait_for_answer(spawn_inquiry(plain.address, vec![], Some(&foreign))).await;
+    assert_eq!(expect_refusal(answer), Refusal::NoTls);
     assert!(two.inquiries.try_recv().is_err());
 }

@@ -1,4 +1,4 @@
-//! A node that has no id yet.
+//! Tests for a node that is joining a cluster and has no id yet.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,10 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::tls::{CertificateSpec, Pki, tls_node};
-use super::{CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, commit, encode, folder, limits, local};
+use super::{
+    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, commit_frame, encode, folder_id,
+    local_node, test_limits,
+};
 use crate::handshake::read_frame;
 use crate::{
     ConnectionAttempt, FrameDecoder, Inquiry, InquiryError, JoiningListener, Limits, Listener,
@@ -21,7 +24,7 @@ struct Joiner {
     listener: JoiningListener,
     address: SocketAddr,
     inquiries: Receiver<Inquiry>,
-    dialled: Receiver<ConnectionAttempt>,
+    connection_attempts: Receiver<ConnectionAttempt>,
 }
 
 impl Joiner {
@@ -36,7 +39,7 @@ impl Joiner {
                 .unwrap(),
             address,
             inquiries: inquiries_told,
-            dialled: dialled_told,
+            connection_attempts: dialled_told,
         }
     }
 
@@ -50,7 +53,7 @@ impl Joiner {
     /// Answers the next inquiry.
     async fn answer_inquiry(&mut self, tls: Option<&Tls>) -> Result<Bytes, InquiryError> {
         let address = self.address.to_string();
-        let limits = limits();
+        let limits = test_limits();
         let asked = inquire(&address, b"you?".as_slice().into(), tls, &limits);
         let answers = async {
             let inquiry = self.next_inquiry().await;
@@ -64,8 +67,8 @@ impl Joiner {
     }
 }
 
-async fn refused(node: &mut Node) -> Refusal {
-    node.event(|event| match event {
+async fn wait_for_refusal(node: &mut Node) -> Refusal {
+    node.wait_for_event(|event| match event {
         PeerEvent::Refused { reason, .. } => Some(reason.clone()),
         _ => None,
     })
@@ -74,21 +77,21 @@ async fn refused(node: &mut Node) -> Refusal {
 
 #[actix_rt::test]
 async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
-    let mut joiner = Joiner::new(None, limits());
+    let mut joiner = Joiner::new(None, test_limits());
     assert_eq!(
         joiner.answer_inquiry(None).await.unwrap(),
         b"yes".as_slice()
     );
-    let mut one = Node::new(local(ONE));
-    let _to_three = one.dial(THREE, joiner.address);
-    assert_eq!(refused(&mut one).await, Refusal::Joining);
-    let dialled = tokio::time::timeout(TEST_TIMEOUT, joiner.dialled.recv()).await;
+    let mut one = Node::new(local_node(NODE_1));
+    let _to_three = one.dial(NODE_3, joiner.address);
+    assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
+    let dialled = tokio::time::timeout(TEST_TIMEOUT, joiner.connection_attempts.recv()).await;
     let dialled = dialled.unwrap().unwrap();
     let expected = ConnectionAttempt {
-        from: ONE,
-        to: THREE,
+        from: NODE_1,
+        to: NODE_3,
         cluster: Some(CLUSTER),
-        known: Some(folder(THREE)),
+        known: Some(folder_id(NODE_3)),
         remote: dialled.remote,
     };
     assert_eq!(dialled, expected);
@@ -99,10 +102,10 @@ async fn a_joining_node_receives_inquiries_and_learns_its_expected_id() {
 /// earlier can now reach it.
 #[actix_rt::test]
 async fn the_socket_stays_open_after_joining() {
-    let mut joiner = Joiner::new(None, limits());
-    let mut one = Node::new(local(ONE));
-    let to_three = one.dial(THREE, joiner.address);
-    assert_eq!(refused(&mut one).await, Refusal::Joining);
+    let mut joiner = Joiner::new(None, test_limits());
+    let mut one = Node::new(local_node(NODE_1));
+    let to_three = one.dial(NODE_3, joiner.address);
+    assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
     // This connection is in its handshake when the listener stops.
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -115,10 +118,10 @@ async fn the_socket_stays_open_after_joining() {
     // New connections wait in the backlog of the socket.
     let mut early = TcpStream::connect(joiner.address).await.unwrap();
     early.write_all(b"what?").await.unwrap();
-    let mut three = Node::with_listener(local(THREE), limits(), bound);
-    one.connected(THREE).await;
-    to_three.try_send(encode(&commit(1))).unwrap();
-    assert_eq!(three.batch().await.frames, [commit(1)]);
+    let mut three = Node::with_listener(local_node(NODE_3), test_limits(), bound);
+    one.wait_until_connected(NODE_3).await;
+    to_three.try_send(encode(&commit_frame(1))).unwrap();
+    assert_eq!(three.next_batch().await.frames, [commit_frame(1)]);
     let mut decoder = FrameDecoder::new(&Limits::default());
     let frame = read_frame(&mut early, &mut decoder).await.unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
@@ -127,7 +130,7 @@ async fn the_socket_stays_open_after_joining() {
 
 #[actix_rt::test]
 async fn dropping_the_listener_releases_all_resources() {
-    let joiner = Joiner::new(None, limits());
+    let joiner = Joiner::new(None, test_limits());
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     drop(joiner.listener);
     let ended = tokio::time::timeout(TEST_TIMEOUT, other.read(&mut [0])).await;
@@ -148,7 +151,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         handshakes_max: 4,
         connections_max: 6,
         handshake_timeout: Duration::from_millis(500),
-        ..limits()
+        ..test_limits()
     };
     let mut joiner = Joiner::new(None, narrow);
     let mut others = Vec::new();
@@ -164,8 +167,10 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
     assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 500 });
     // More nodes connect than the channel can hold, and the channel is not read.
-    let hello = local(ONE).handshake_info(THREE);
-    let hello = hello.encode(crate::FrameKind::Hello, &limits()).unwrap();
+    let hello = local_node(NODE_1).handshake_info(NODE_3);
+    let hello = hello
+        .encode(crate::FrameKind::Hello, &test_limits())
+        .unwrap();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(joiner.address).await.unwrap();
         stream.write_all(hello.as_bytes()).await.unwrap();
@@ -173,7 +178,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
         assert_eq!(Refusal::decode(&frame).unwrap(), Refusal::Joining);
     }
-    assert_eq!(joiner.dialled.len(), 8);
+    assert_eq!(joiner.connection_attempts.len(), 8);
     joiner.answer_inquiry(None).await.unwrap();
 }
 
@@ -181,29 +186,29 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
 async fn with_tls_unencrypted_connections_are_refused() {
     let pki = Pki::new();
     let name = TlsName::new("new.example").unwrap();
-    let own = pki.write_files(THREE, &CertificateSpec::of(&["new.example"]));
+    let own = pki.write_files(NODE_3, &CertificateSpec::for_names(&["new.example"]));
     let own = Tls::load(own, Some(name)).unwrap();
-    let mut joiner = Joiner::new(Some(own), limits());
-    let leader = pki.tls(ONE);
+    let mut joiner = Joiner::new(Some(own), test_limits());
+    let leader = pki.tls(NODE_1);
     assert_eq!(
         joiner.answer_inquiry(Some(&leader)).await.unwrap(),
         b"yes".as_slice()
     );
-    for tls in [None, Some(&Pki::new().tls(TWO))] {
+    for tls in [None, Some(&Pki::new().tls(NODE_2))] {
         let address = joiner.address.to_string();
-        let refused = inquire(&address, Bytes::new(), tls, &limits()).await;
+        let refused = inquire(&address, Bytes::new(), tls, &test_limits()).await;
         assert!(
             matches!(refused, Err(InquiryError::Refused { .. })),
             "{refused:?}"
         );
     }
     // This member knows the name in the certificate of the joining node.
-    let mut one = tls_node(ONE, &leader);
+    let mut one = tls_node(NODE_1, &leader);
     let mut members = super::members_with_folders();
-    members.get_mut(&THREE).unwrap().tls_name = Some(TlsName::new("new.example").unwrap());
-    one.local.set_members(members, THREE);
-    let _to_three = one.dial(THREE, joiner.address);
-    assert_eq!(refused(&mut one).await, Refusal::Joining);
-    assert_eq!(joiner.dialled.recv().await.unwrap().to, THREE);
+    members.get_mut(&NODE_3).unwrap().tls_name = Some(TlsName::new("new.example").unwrap());
+    one.local.set_members(members, NODE_3);
+    let _to_three = one.dial(NODE_3, joiner.address);
+    assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
+    assert_eq!(joiner.connection_attempts.recv().await.unwrap().to, NODE_3);
     assert!(joiner.inquiries.try_recv().is_err());
 }

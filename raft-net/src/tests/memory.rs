@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use raft_core::{AppendEntries, Entry, EntryKind, LogId, LogIndex, OpenMessage, Term};
 
 use super::codec::encode_unchecked;
-use super::{encode, heartbeat};
+use super::{encode, heartbeat_frame};
 use crate::frame::header::{HEADER_LEN, Header};
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
@@ -21,22 +21,22 @@ const MAX_MEMORY_PER_BYTE: u64 = 48;
 const MAX_FIXED_MEMORY: u64 = 32 << 10;
 
 /// Runs `work`, and returns its peak memory use in bytes along with its result.
-fn peak<T>(work: impl FnOnce() -> T) -> (u64, T) {
+fn measure_peak_memory<T>(work: impl FnOnce() -> T) -> (u64, T) {
     let mut result = None;
     let cost = measure(|| result = Some(work()));
     (cost.bytes_max, result.unwrap())
 }
 
-fn decoder(frame: &[u8]) -> FrameDecoder {
+fn decoder_with_input(frame: &[u8]) -> FrameDecoder {
     let mut decoder = FrameDecoder::new(&Limits::default());
     decoder.feed(frame);
     decoder
 }
 
-/// Decodes `frame`, and checks the memory that this needs.
+/// Decodes `frame`, and checks that decoding stays within the memory budget.
 fn decode_within_budget(what: &str, frame: &[u8]) -> Result<Frame, String> {
-    let mut decoder = decoder(frame);
-    let (peak, decoded) = peak(|| decoder.next_frame());
+    let mut decoder = decoder_with_input(frame);
+    let (peak, decoded) = measure_peak_memory(|| decoder.next_frame());
     let bound = frame.len() as u64 * MAX_MEMORY_PER_BYTE + MAX_FIXED_MEMORY;
     assert!(
         peak <= bound,
@@ -53,15 +53,15 @@ fn decode_within_budget(what: &str, frame: &[u8]) -> Result<Frame, String> {
     }
 }
 
-/// A frame with this body.
-fn raw(kind: FrameKind, body: &[u8]) -> Vec<u8> {
+/// Encodes a frame with the given kind and body.
+fn encode_frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; HEADER_LEN];
     frame.extend_from_slice(body);
     Header::write(&mut frame, kind);
     frame
 }
 
-fn bytes(frame: &EncodedFrame) -> Vec<u8> {
+fn frame_bytes(frame: &EncodedFrame) -> Vec<u8> {
     frame.as_bytes().to_vec()
 }
 
@@ -93,7 +93,7 @@ fn empty_items_need_little_memory() {
         ]),
     ];
     for frame in all {
-        let decoded = decode_within_budget("empty items", &bytes(&encode(&frame)));
+        let decoded = decode_within_budget("empty items", &frame_bytes(&encode(&frame)));
         assert!(decoded == Ok(frame));
     }
 }
@@ -112,27 +112,27 @@ fn invalid_frames_need_little_memory() {
         ),
         (
             "a claim of all items",
-            raw(K::Forward, &[0xdc, 0x10, 0]),
+            encode_frame(K::Forward, &[0xdc, 0x10, 0]),
             "",
         ),
         (
             "a claim of more",
-            raw(K::Answers, &[0xdd, 0xff, 0xff, 0xff, 0xff]),
+            encode_frame(K::Answers, &[0xdd, 0xff, 0xff, 0xff, 0xff]),
             "4096",
         ),
         (
             "a claim within",
-            raw(K::AppendEntries, &[0x95, 1, 1, 1, 1, 0xdc, 0x10, 0]),
+            encode_frame(K::AppendEntries, &[0x95, 1, 1, 1, 1, 0xdc, 0x10, 0]),
             "",
         ),
         (
             "a claim of bytes",
-            raw(K::Forward, &[0x91, 0x92, 1, 0xc6, 0xff, 0xff, 0xff, 0xff]),
+            encode_frame(K::Forward, &[0x91, 0x92, 1, 0xc6, 0xff, 0xff, 0xff, 0xff]),
             "",
         ),
         (
             "a thousand deep",
-            raw(K::Answers, &[0x91; 1000]),
+            encode_frame(K::Answers, &[0x91; 1000]),
             "body of a Answers frame",
         ),
         (
@@ -159,8 +159,8 @@ fn long_refusal_texts_are_truncated() {
         FrameKind::Refuse,
         &(200_u8, "x".repeat(1 << 20), serde_bytes::Bytes::new(b"")),
     );
-    let raw = decoder(&frame).next_raw().unwrap().unwrap();
-    let (peak, refusal) = peak(|| Refusal::decode(&raw).unwrap());
+    let raw = decoder_with_input(&frame).next_raw().unwrap().unwrap();
+    let (peak, refusal) = measure_peak_memory(|| Refusal::decode(&raw).unwrap());
     assert!(peak < 4 << 10, "{peak} bytes");
     assert!(refusal.to_string().len() <= 1024);
 }
@@ -181,8 +181,8 @@ fn an_oversized_configuration_needs_little_memory() {
         1_u32,
     );
     let frame = encode_unchecked(FrameKind::SnapshotOffer, &body);
-    let raw = decoder(&frame).next_raw().unwrap().unwrap();
-    let (peak, decoded) = peak(|| SnapshotFrame::decode(&raw).map(drop));
+    let raw = decoder_with_input(&frame).next_raw().unwrap().unwrap();
+    let (peak, decoded) = measure_peak_memory(|| SnapshotFrame::decode(&raw).map(drop));
     assert!(
         peak <= frame.len() as u64 * MAX_MEMORY_PER_BYTE,
         "{peak} bytes"
@@ -199,7 +199,7 @@ fn an_oversized_configuration_needs_little_memory() {
 fn a_payload_does_not_keep_other_frames_in_memory() {
     // Other frames that were read at the same time are not kept in memory.
     let beats: Vec<u8> = (0..10_000)
-        .flat_map(|_| bytes(&encode(&heartbeat(1))))
+        .flat_map(|_| frame_bytes(&encode(&heartbeat_frame(1))))
         .collect();
     for len in [1, 10 << 10, 64 << 10] {
         let data = Bytes::from(vec![7; len]);

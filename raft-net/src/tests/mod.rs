@@ -1,4 +1,4 @@
-//! Tests that need several modules.
+//! Tests that span several modules of this crate, and their shared fixtures.
 
 mod addresses;
 mod bodies;
@@ -44,27 +44,27 @@ use crate::{
     KnownMember, Limits, Listener, LocalNode, PeerConnection, PeerEvent, PeerSender, Recipients,
     SnapshotArrived, SnapshotSent, StopListener, TlsName,
 };
-use snapshots::{Folder, SharedFolder};
+use snapshots::{SharedSnapshotStore, SnapshotStore};
 
 /// The timeout for everything that a test waits for.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Locked while a test runs a child process. While the child starts, it holds copies of all tests' sockets, so other
 /// tests cannot bind those addresses again.
-pub(crate) static CHILD_PROCESS: Mutex<()> = Mutex::new(());
+pub(crate) static CHILD_PROCESS_LOCK: Mutex<()> = Mutex::new(());
 
-pub(super) const ONE: NodeId = NodeId(1);
-pub(super) const TWO: NodeId = NodeId(2);
-pub(super) const THREE: NodeId = NodeId(3);
+pub(super) const NODE_1: NodeId = NodeId(1);
+pub(super) const NODE_2: NodeId = NodeId(2);
+pub(super) const NODE_3: NodeId = NodeId(3);
 pub(super) const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// The data folder of a node in tests.
-pub(super) fn folder(node: NodeId) -> Incarnation {
+/// Returns the id of the data folder that `node` has in tests.
+pub(super) fn folder_id(node: NodeId) -> Incarnation {
     Incarnation(0xf0 + u128::from(node.0))
 }
 
-/// A member with a data folder.
-pub(super) fn known(node: NodeId, incarnation: Option<Incarnation>) -> KnownMember {
+/// Returns the description of a member whose data folder id is `incarnation`.
+pub(super) fn known_member(node: NodeId, incarnation: Option<Incarnation>) -> KnownMember {
     KnownMember {
         incarnation,
         address: String::new(),
@@ -72,32 +72,32 @@ pub(super) fn known(node: NodeId, incarnation: Option<Incarnation>) -> KnownMemb
     }
 }
 
-/// Members with known data folders.
+/// Returns `nodes` as members whose data folder ids are known.
 pub(super) fn with_folders<const N: usize>(nodes: [NodeId; N]) -> BTreeMap<NodeId, KnownMember> {
     nodes
-        .map(|node| (node, known(node, Some(folder(node)))))
+        .map(|node| (node, known_member(node, Some(folder_id(node)))))
         .into()
 }
 
-/// Members without known data folders.
+/// Returns `nodes` as members whose data folder ids are not known yet.
 pub(super) fn without_folders<const N: usize>(nodes: [NodeId; N]) -> BTreeMap<NodeId, KnownMember> {
-    nodes.map(|node| (node, known(node, None))).into()
+    nodes.map(|node| (node, known_member(node, None))).into()
 }
 
 /// Nodes 1 to 3 after they have formed a cluster.
 pub(super) fn members_with_folders() -> BTreeMap<NodeId, KnownMember> {
-    with_folders([ONE, TWO, THREE])
+    with_folders([NODE_1, NODE_2, NODE_3])
 }
 
 /// Nodes 1 to 3 before they have formed a cluster.
 pub(super) fn members_without_folders() -> BTreeMap<NodeId, KnownMember> {
-    without_folders([ONE, TWO, THREE])
+    without_folders([NODE_1, NODE_2, NODE_3])
 }
 
-pub(super) fn local(node: NodeId) -> LocalNode {
+pub(super) fn local_node(node: NodeId) -> LocalNode {
     LocalNode::new(
         node,
-        folder(node),
+        folder_id(node),
         1,
         Some(CLUSTER),
         members_with_folders(),
@@ -105,7 +105,7 @@ pub(super) fn local(node: NodeId) -> LocalNode {
     )
 }
 
-pub(super) fn limits() -> Limits {
+pub(super) fn test_limits() -> Limits {
     Limits {
         backoff_min: Duration::from_millis(1),
         backoff_max: Duration::from_millis(20),
@@ -115,7 +115,7 @@ pub(super) fn limits() -> Limits {
 
 /// Where a test can make the task of a connection panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Panic {
+pub(crate) enum PanicPoint {
     Read,
     Write,
     Log,
@@ -124,18 +124,18 @@ pub(crate) enum Panic {
 
 thread_local! {
     /// The panic that the test has requested. All tasks of a test run on its thread.
-    static REQUESTED_PANIC: Cell<Option<Panic>> = const { Cell::new(None) };
+    static REQUESTED_PANIC: Cell<Option<PanicPoint>> = const { Cell::new(None) };
 }
 
-/// Panics once if the test has requested it.
-pub(crate) fn panic_if_requested(here: Panic) {
+/// Panics once if the test has requested a panic at the point `here`.
+pub(crate) fn panic_if_requested(here: PanicPoint) {
     if REQUESTED_PANIC.get() == Some(here) {
         REQUESTED_PANIC.set(None);
         panic!("on purpose, at {here:?}");
     }
 }
 
-pub(super) fn request_panic(panic: Panic) {
+pub(super) fn request_panic(panic: PanicPoint) {
     REQUESTED_PANIC.set(Some(panic));
 }
 
@@ -146,7 +146,7 @@ thread_local! {
     static CONFIGURED: RefCell<BTreeSet<(SocketAddr, SocketAddr)>> = const { RefCell::new(BTreeSet::new()) };
 }
 
-/// The current address of `name`.
+/// Returns the address to which the fake DNS table currently resolves `name`.
 pub(crate) fn address_of(name: &str) -> String {
     NAMES.with_borrow(|names| names.get(name).map_or(name, String::as_str).to_owned())
 }
@@ -155,29 +155,29 @@ pub(super) fn set_address_of(name: &str, to: SocketAddr) {
     NAMES.with_borrow_mut(|names| names.insert(name.to_owned(), to.to_string()));
 }
 
-/// Records that `stream` has been configured.
+/// Records that the socket options of `stream` have been set.
 pub(crate) fn record_configured(stream: &TcpStream) {
     let ends = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
     CONFIGURED.with_borrow_mut(|all| all.insert(ends));
 }
 
-/// Receives everything that connections report, and passes it to the test.
-pub(super) struct Sink {
+/// An actor that receives everything that connections report, and passes it to the test.
+pub(super) struct EventCollector {
     events: UnboundedSender<PeerEvent>,
     inbound: UnboundedSender<Inbound>,
-    arrived: UnboundedSender<SnapshotArrived>,
-    sent: UnboundedSender<SnapshotSent>,
+    arrived_snapshots: UnboundedSender<SnapshotArrived>,
+    sent_snapshots: UnboundedSender<SnapshotSent>,
     inquiries: UnboundedSender<Inquiry>,
-    folder: Arc<Folder>,
-    /// The sink needs a permit to finish handling a batch, so a test can block it by holding the permit.
-    gate: Arc<Semaphore>,
+    snapshot_store: Arc<SnapshotStore>,
+    /// The collector needs a permit to finish handling a batch, so a test can block it by holding the permit.
+    batch_permits: Arc<Semaphore>,
 }
 
-impl Actor for Sink {
+impl Actor for EventCollector {
     type Context = Context<Self>;
 }
 
-impl Handler<PeerEvent> for Sink {
+impl Handler<PeerEvent> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, event: PeerEvent, _: &mut Self::Context) {
@@ -185,36 +185,36 @@ impl Handler<PeerEvent> for Sink {
     }
 }
 
-impl Handler<Inbound> for Sink {
+impl Handler<Inbound> for EventCollector {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, inbound: Inbound, _: &mut Self::Context) -> Self::Result {
         let _ = self.inbound.send(inbound);
-        let gate = Arc::clone(&self.gate);
+        let gate = Arc::clone(&self.batch_permits);
         Box::pin(async move {
             let _passed = gate.acquire_owned().await;
         })
     }
 }
 
-impl Handler<SnapshotArrived> for Sink {
+impl Handler<SnapshotArrived> for EventCollector {
     type Result = bool;
 
     fn handle(&mut self, arrived: SnapshotArrived, _: &mut Self::Context) -> bool {
-        let _ = self.arrived.send(arrived);
-        self.folder.is_wanted()
+        let _ = self.arrived_snapshots.send(arrived);
+        self.snapshot_store.accepts_install()
     }
 }
 
-impl Handler<SnapshotSent> for Sink {
+impl Handler<SnapshotSent> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, sent: SnapshotSent, _: &mut Self::Context) {
-        let _ = self.sent.send(sent);
+        let _ = self.sent_snapshots.send(sent);
     }
 }
 
-impl Handler<Inquiry> for Sink {
+impl Handler<Inquiry> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, inquiry: Inquiry, _: &mut Self::Context) {
@@ -230,21 +230,21 @@ pub(super) struct Node {
     pub(super) listener: Addr<Listener>,
     pub(super) events: UnboundedReceiver<PeerEvent>,
     pub(super) inbound: UnboundedReceiver<Inbound>,
-    pub(super) arrived: UnboundedReceiver<SnapshotArrived>,
-    pub(super) sent: UnboundedReceiver<SnapshotSent>,
+    pub(super) arrived_snapshots: UnboundedReceiver<SnapshotArrived>,
+    pub(super) sent_snapshots: UnboundedReceiver<SnapshotSent>,
     pub(super) inquiries: UnboundedReceiver<Inquiry>,
     /// Where received snapshots are stored.
-    folder: Arc<Folder>,
-    pub(super) gate: Arc<Semaphore>,
-    sink: Addr<Sink>,
+    snapshot_store: Arc<SnapshotStore>,
+    pub(super) batch_permits: Arc<Semaphore>,
+    collector: Addr<EventCollector>,
 }
 
 impl Node {
     pub(super) fn new(local: LocalNode) -> Self {
-        Self::with(local, limits())
+        Self::with_limits(local, test_limits())
     }
 
-    pub(super) fn with(local: LocalNode, limits: Limits) -> Self {
+    pub(super) fn with_limits(local: LocalNode, limits: Limits) -> Self {
         let bound = Listener::bind("127.0.0.1:0").unwrap();
         Self::with_listener(local, limits, bound)
     }
@@ -255,19 +255,20 @@ impl Node {
         let (arrived, arrived_told) = unbounded_channel();
         let (sent, sent_told) = unbounded_channel();
         let (inquiries, inquiries_told) = unbounded_channel();
-        let gate = Arc::new(Semaphore::new(1));
-        let folder = Arc::new(Folder::default());
-        let sink = Sink {
+        let batch_permits = Arc::new(Semaphore::new(1));
+        let snapshot_store = Arc::new(SnapshotStore::default());
+        let collector = EventCollector {
             events,
             inbound,
-            arrived,
-            sent,
+            arrived_snapshots: arrived,
+            sent_snapshots: sent,
             inquiries,
-            folder: Arc::clone(&folder),
-            gate: Arc::clone(&gate),
+            snapshot_store: Arc::clone(&snapshot_store),
+            batch_permits: Arc::clone(&batch_permits),
         }
         .start();
-        let (address, listener) = listen(bound, &local, &limits, &sink, &folder);
+        let (address, listener) =
+            start_listener(bound, &local, &limits, &collector, &snapshot_store);
         Self {
             local,
             limits,
@@ -275,16 +276,16 @@ impl Node {
             listener,
             events: events_told,
             inbound: inbound_told,
-            arrived: arrived_told,
-            sent: sent_told,
+            arrived_snapshots: arrived_told,
+            sent_snapshots: sent_told,
             inquiries: inquiries_told,
-            folder,
-            gate,
-            sink,
+            snapshot_store,
+            batch_permits,
+            collector,
         }
     }
 
-    /// Connects to `peer` at `address`, which is in the node's own list.
+    /// Adds `address` to the node's list of peers, and connects to `peer` there.
     pub(super) fn dial(&self, peer: NodeId, address: SocketAddr) -> PeerSender {
         self.local.list(peer, address.to_string());
         self.connect(peer)
@@ -295,30 +296,33 @@ impl Node {
             peer,
             self.local.clone(),
             self.limits.clone(),
-            self.sink.clone().recipient(),
+            self.collector.clone().recipient(),
         )
     }
 
     /// Closes the listener, and opens it again at the same address.
     pub(super) async fn restart_listener(&mut self) {
         self.listener.send(StopListener).await.unwrap();
-        self.reopen();
+        self.reopen_listener();
     }
 
-    pub(super) fn reopen(&mut self) {
-        let _no_child = lock(&CHILD_PROCESS);
-        self.listener = listen(
+    pub(super) fn reopen_listener(&mut self) {
+        let _no_child = lock(&CHILD_PROCESS_LOCK);
+        self.listener = start_listener(
             Listener::bind(self.address).expect("the address is free again"),
             &self.local,
             &self.limits,
-            &self.sink,
-            &self.folder,
+            &self.collector,
+            &self.snapshot_store,
         )
         .1;
     }
 
     /// Waits for the first event for which `wanted` returns a value.
-    pub(super) async fn event<T>(&mut self, wanted: impl Fn(&PeerEvent) -> Option<T>) -> T {
+    pub(super) async fn wait_for_event<T>(
+        &mut self,
+        wanted: impl Fn(&PeerEvent) -> Option<T>,
+    ) -> T {
         let mut seen = Vec::new();
         let search = async {
             while let Some(event) = self.events.recv().await {
@@ -335,21 +339,21 @@ impl Node {
         }
     }
 
-    pub(super) async fn connected(&mut self, to: NodeId) {
-        self.event(|event| {
+    pub(super) async fn wait_until_connected(&mut self, to: NodeId) {
+        self.wait_for_event(|event| {
             matches!(event, PeerEvent::Connected { peer, .. } if *peer == to).then_some(())
         })
         .await;
     }
 
-    pub(super) async fn batch(&mut self) -> Inbound {
+    pub(super) async fn next_batch(&mut self) -> Inbound {
         let batch = tokio::time::timeout(TEST_TIMEOUT, self.inbound.recv()).await;
         batch.expect("a batch arrives").expect("the sink exists")
     }
 
     /// Waits until a peer has closed its main connection, and returns the frames that the test has not taken yet.
     pub(super) async fn frames_until_closed(&mut self) -> Vec<Frame> {
-        self.event(|event| match event {
+        self.wait_for_event(|event| match event {
             PeerEvent::Closed { reason, .. } => reason.is_reset().then_some(()),
             _ => None,
         })
@@ -360,25 +364,28 @@ impl Node {
 
     /// Blocks the handling of batches until the returned permit is dropped.
     pub(super) async fn block_batches(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.gate).acquire_owned().await.unwrap()
+        Arc::clone(&self.batch_permits)
+            .acquire_owned()
+            .await
+            .unwrap()
     }
 }
 
-fn listen(
+fn start_listener(
     bound: BoundListener,
     local: &LocalNode,
     limits: &Limits,
-    sink: &Addr<Sink>,
-    folder: &Arc<Folder>,
+    sink: &Addr<EventCollector>,
+    folder: &Arc<SnapshotStore>,
 ) -> (SocketAddr, Addr<Listener>) {
     let address = bound.local_addr();
-    let folder = Arc::new(SharedFolder(Arc::clone(folder)));
+    let folder = Arc::new(SharedSnapshotStore(Arc::clone(folder)));
     let listener = bound.start(local.clone(), limits.clone(), recipients(sink), folder);
     (address, listener)
 }
 
 /// Recipients that all send to `sink`.
-pub(super) fn recipients(sink: &Addr<Sink>) -> Recipients {
+pub(super) fn recipients(sink: &Addr<EventCollector>) -> Recipients {
     Recipients {
         inbound: sink.clone().recipient(),
         events: sink.clone().recipient(),
@@ -387,15 +394,15 @@ pub(super) fn recipients(sink: &Addr<Sink>) -> Recipients {
     }
 }
 
-/// Sends `last` and resets the connection, so that the next write of the other side fails.
+/// Sends the bytes `last` and resets the connection, so that the next write of the other side fails.
 pub(super) async fn reset_after(mut stream: TcpStream, last: &[u8]) {
     stream.set_nodelay(true).unwrap();
     stream.write_all(last).await.unwrap();
     stream.set_zero_linger().unwrap();
 }
 
-/// A short frame for the main connection.
-pub(super) fn commit(term: u64) -> Frame {
+/// Returns a CommitAdvanced frame, as an example of a short frame for the main connection.
+pub(super) fn commit_frame(term: u64) -> Frame {
     let commit = CommitAdvanced {
         term: Term(term),
         commit: LogIndex(0),
@@ -403,8 +410,8 @@ pub(super) fn commit(term: u64) -> Frame {
     Frame::Raft(OpenMessage::CommitAdvanced(commit).into())
 }
 
-/// A short frame for the urgent connection.
-pub(super) fn heartbeat(term: u64) -> Frame {
+/// Returns a Heartbeat frame, as an example of a short frame for the urgent connection.
+pub(super) fn heartbeat_frame(term: u64) -> Frame {
     let heartbeat = Heartbeat {
         term: Term(term),
         commit: LogIndex(0),

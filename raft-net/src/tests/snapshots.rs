@@ -17,7 +17,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::{CLUSTER, Node, ONE, TEST_TIMEOUT, THREE, TWO, encode, heartbeat, limits, local};
+use super::{
+    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, encode, heartbeat_frame, local_node,
+    test_limits,
+};
 use crate::util::random_u64;
 use crate::{
     ChunkSink, ChunkSource, DiskState, Frame, GetListenerStats, Limits, LocalNode, NotTaken,
@@ -25,64 +28,64 @@ use crate::{
     StopListener, TransferError, WhyNotTaken,
 };
 
-pub(super) const CHUNK: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Where the snapshots of a test are stored, and what happened to them.
+/// An in-memory store for the snapshots that a test receives, with counters and switches to inject faults.
 #[derive(Default)]
-pub(super) struct Folder {
-    pub(super) finished: Mutex<Vec<Vec<u8>>>,
-    pub(super) begun: AtomicU64,
+pub(super) struct SnapshotStore {
+    pub(super) finished_snapshots: Mutex<Vec<Vec<u8>>>,
+    pub(super) begun_count: AtomicU64,
     /// The number of sinks that were dropped before they had finished.
-    pub(super) abandoned: AtomicU64,
-    pub(super) chunks: AtomicU64,
+    pub(super) abandoned_count: AtomicU64,
+    pub(super) written_chunks: AtomicU64,
     /// How long each write takes, in milliseconds.
-    pub(super) write_ms: AtomicU64,
-    refuses: AtomicBool,
-    unwanted: AtomicBool,
+    pub(super) write_delay_ms: AtomicU64,
+    refuses_offers: AtomicBool,
+    declines_install: AtomicBool,
     fail_at_chunk: AtomicU64,
-    panics: AtomicBool,
+    panics_on_write: AtomicBool,
 }
 
-impl Folder {
-    pub(super) fn is_wanted(&self) -> bool {
-        !self.unwanted.load(Ordering::SeqCst)
+impl SnapshotStore {
+    pub(super) fn accepts_install(&self) -> bool {
+        !self.declines_install.load(Ordering::SeqCst)
     }
 }
 
 struct MemorySink {
-    folder: Arc<Folder>,
+    store: Arc<SnapshotStore>,
     content: Vec<u8>,
-    finished: bool,
+    is_finished: bool,
 }
 
-/// A [`Folder`] that several listeners can use.
-pub(super) struct SharedFolder(pub(super) Arc<Folder>);
+/// A [`SnapshotStore`] that several listeners can use.
+pub(super) struct SharedSnapshotStore(pub(super) Arc<SnapshotStore>);
 
-impl SnapshotReceiver for SharedFolder {
+impl SnapshotReceiver for SharedSnapshotStore {
     fn begin(&self, _: NodeId, _: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
         let Self(folder) = self;
-        if folder.refuses.load(Ordering::SeqCst) {
+        if folder.refuses_offers.load(Ordering::SeqCst) {
             return Err("no room".to_owned());
         }
-        folder.begun.fetch_add(1, Ordering::SeqCst);
+        folder.begun_count.fetch_add(1, Ordering::SeqCst);
         Ok(Box::new(MemorySink {
-            folder: Arc::clone(folder),
+            store: Arc::clone(folder),
             content: Vec::new(),
-            finished: false,
+            is_finished: false,
         }))
     }
 }
 
 impl ChunkSink for MemorySink {
     fn write(&mut self, chunk: &Bytes) -> Result<(), String> {
-        let folder = &self.folder;
-        assert!(!folder.panics.load(Ordering::SeqCst), "on purpose");
-        let chunks = folder.chunks.fetch_add(1, Ordering::SeqCst) + 1;
+        let folder = &self.store;
+        assert!(!folder.panics_on_write.load(Ordering::SeqCst), "on purpose");
+        let chunks = folder.written_chunks.fetch_add(1, Ordering::SeqCst) + 1;
         if chunks == folder.fail_at_chunk.load(Ordering::SeqCst) {
             return Err("the disk is full".to_owned());
         }
         std::thread::sleep(Duration::from_millis(
-            folder.write_ms.load(Ordering::SeqCst),
+            folder.write_delay_ms.load(Ordering::SeqCst),
         ));
         self.content.extend_from_slice(chunk);
         Ok(())
@@ -90,32 +93,32 @@ impl ChunkSink for MemorySink {
 
     fn finish(mut self: Box<Self>) -> Result<(), String> {
         let content = std::mem::take(&mut self.content);
-        self.folder.finished.lock().unwrap().push(content);
-        self.finished = true;
+        self.store.finished_snapshots.lock().unwrap().push(content);
+        self.is_finished = true;
         Ok(())
     }
 }
 
 impl Drop for MemorySink {
     fn drop(&mut self) {
-        if !self.finished {
-            self.folder.abandoned.fetch_add(1, Ordering::SeqCst);
+        if !self.is_finished {
+            self.store.abandoned_count.fetch_add(1, Ordering::SeqCst);
         }
     }
 }
 
 /// Counts the chunks that a source has returned.
 #[derive(Default)]
-pub(super) struct ReturnedChunks {
-    chunks: AtomicU64,
-    /// The number of returned bytes that are still in memory. `peak` is the highest value so far.
-    live: AtomicI64,
-    peak: AtomicI64,
-    dropped: AtomicBool,
+pub(super) struct SourceStats {
+    returned_chunks: AtomicU64,
+    /// The number of returned bytes that are still in memory. `peak_bytes` is the highest value so far.
+    live_bytes: AtomicI64,
+    peak_bytes: AtomicI64,
+    is_source_dropped: AtomicBool,
 }
 
-/// A chunk that is counted in `ReturnedChunks::live` until it is dropped.
-struct CountedChunk(Vec<u8>, Arc<ReturnedChunks>);
+/// A chunk that is counted in `SourceStats::live_bytes` until it is dropped.
+struct CountedChunk(Vec<u8>, Arc<SourceStats>);
 
 impl AsRef<[u8]> for CountedChunk {
     fn as_ref(&self) -> &[u8] {
@@ -125,24 +128,26 @@ impl AsRef<[u8]> for CountedChunk {
 
 impl Drop for CountedChunk {
     fn drop(&mut self) {
-        self.1.live.fetch_sub(self.0.len() as i64, Ordering::SeqCst);
+        self.1
+            .live_bytes
+            .fetch_sub(self.0.len() as i64, Ordering::SeqCst);
     }
 }
 
 pub(super) struct TestSource {
-    bytes: u64,
-    returned: Arc<ReturnedChunks>,
+    total_bytes: u64,
+    stats: Arc<SourceStats>,
     panic_at_chunk: Option<u64>,
 }
 
 impl Drop for TestSource {
     fn drop(&mut self) {
-        self.returned.dropped.store(true, Ordering::SeqCst);
+        self.stats.is_source_dropped.store(true, Ordering::SeqCst);
     }
 }
 
 /// Generates a range of a snapshot's content. The content depends on the offset, so misplaced chunks are detected.
-pub(super) fn content(range: Range<u64>) -> Vec<u8> {
+pub(super) fn snapshot_content(range: Range<u64>) -> Vec<u8> {
     range
         .map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8)
         .collect()
@@ -151,20 +156,20 @@ pub(super) fn content(range: Range<u64>) -> Vec<u8> {
 impl ChunkSource for TestSource {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
         assert_ne!(self.panic_at_chunk, Some(number), "on purpose");
-        let start = number * CHUNK as u64;
-        let chunk = content(start..(start + CHUNK as u64).min(self.bytes));
-        self.returned.chunks.fetch_add(1, Ordering::SeqCst);
+        let start = number * CHUNK_BYTES as u64;
+        let chunk = snapshot_content(start..(start + CHUNK_BYTES as u64).min(self.total_bytes));
+        self.stats.returned_chunks.fetch_add(1, Ordering::SeqCst);
         let len = chunk.len() as i64;
-        let live = self.returned.live.fetch_add(len, Ordering::SeqCst) + len;
-        self.returned.peak.fetch_max(live, Ordering::SeqCst);
-        let counted = CountedChunk(chunk, Arc::clone(&self.returned));
+        let live = self.stats.live_bytes.fetch_add(len, Ordering::SeqCst) + len;
+        self.stats.peak_bytes.fetch_max(live, Ordering::SeqCst);
+        let counted = CountedChunk(chunk, Arc::clone(&self.stats));
         Ok(Bytes::from_owner(counted))
     }
 }
 
 pub(super) fn offer(bytes: u64) -> SnapshotOffer {
     let last = LogId::new(Term(2), LogIndex(300));
-    let configuration = Configuration::of([ONE, TWO, THREE]);
+    let configuration = Configuration::of([NODE_1, NODE_2, NODE_3]);
     SnapshotOffer {
         message: InstallSnapshot {
             term: Term(3),
@@ -175,7 +180,7 @@ pub(super) fn offer(bytes: u64) -> SnapshotOffer {
         },
         id: 77,
         bytes,
-        chunk_bytes: CHUNK as u32,
+        chunk_bytes: CHUNK_BYTES as u32,
     }
 }
 
@@ -186,19 +191,19 @@ impl Node {
         sender: &SnapshotSender,
         peer: NodeId,
         address: impl ToString,
-        bytes: u64,
-    ) -> Arc<ReturnedChunks> {
-        let returned = Arc::new(ReturnedChunks::default());
+        total_bytes: u64,
+    ) -> Arc<SourceStats> {
+        let returned = Arc::new(SourceStats::default());
         let source = TestSource {
-            bytes,
-            returned: Arc::clone(&returned),
+            total_bytes,
+            stats: Arc::clone(&returned),
             panic_at_chunk: None,
         };
-        let received = self.sink.clone().recipient();
+        let received = self.collector.clone().recipient();
         sender.send(
             peer,
             address.to_string(),
-            offer(bytes),
+            offer(total_bytes),
             Box::new(source),
             received,
         );
@@ -206,25 +211,25 @@ impl Node {
     }
 
     /// Waits for the result of the next transfer.
-    pub(super) async fn ended(&mut self) -> Result<(), TransferError> {
-        let received = timeout(TEST_TIMEOUT, self.sent.recv()).await;
+    pub(super) async fn next_transfer_result(&mut self) -> Result<(), TransferError> {
+        let received = timeout(TEST_TIMEOUT, self.sent_snapshots.recv()).await;
         received
             .expect("the result is reported")
             .expect("the sink exists")
             .arrived
     }
 
-    pub(super) async fn incoming_transfers(&self) -> ReceptionStats {
+    pub(super) async fn reception_stats(&self) -> ReceptionStats {
         let stats = self.listener.send(GetListenerStats).await.unwrap();
         stats.snapshots
     }
 
-    pub(super) fn snapshots(&self) -> SnapshotSender {
+    pub(super) fn snapshot_sender(&self) -> SnapshotSender {
         SnapshotSender::new(self.local.clone(), &self.limits)
     }
 }
 
-pub(super) async fn until(what: &str, done: impl Fn() -> bool) {
+pub(super) async fn wait_until(what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
         assert!(start.elapsed() < TEST_TIMEOUT, "timeout: {what}");
@@ -232,15 +237,15 @@ pub(super) async fn until(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-fn not_taken(result: Result<(), TransferError>) -> NotTaken {
+fn expect_rejection(result: Result<(), TransferError>) -> NotTaken {
     match result {
         Err(TransferError::NotTaken(not_taken)) => not_taken,
         other => panic!("{other:?}"),
     }
 }
 
-/// Forwards connections to `to`, and resets each of them after the next number of bytes in `lens`.
-async fn proxy(to: SocketAddr, lens: Vec<usize>) -> SocketAddr {
+/// Starts a proxy that forwards connections to `to`. It resets the n-th connection after `lens[n]` bytes.
+async fn resetting_proxy(to: SocketAddr, lens: Vec<usize>) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     actix_rt::spawn(async move {
@@ -260,13 +265,13 @@ async fn proxy(to: SocketAddr, lens: Vec<usize>) -> SocketAddr {
     address
 }
 
-/// A snapshot connection from `from` to `node` after its handshake.
+/// Opens a snapshot connection from `from` to `node`, and completes the handshake.
 pub(super) async fn connect_as(from: &LocalNode, node: &Node) -> TcpStream {
     let mut stream = TcpStream::connect(node.address).await.unwrap();
     let hello = from.handshake_info(node.local.node());
-    let hello = hello.encode(crate::FrameKind::SnapshotHello, &limits());
+    let hello = hello.encode(crate::FrameKind::SnapshotHello, &test_limits());
     stream.write_all(hello.unwrap().as_bytes()).await.unwrap();
-    let mut decoder = crate::FrameDecoder::for_handshake(&limits());
+    let mut decoder = crate::FrameDecoder::for_handshake(&test_limits());
     let frame = crate::handshake::read_frame(&mut stream, &mut decoder).await;
     let frame = frame.unwrap();
     assert_eq!(frame.kind, crate::FrameKind::Welcome);
@@ -274,7 +279,7 @@ pub(super) async fn connect_as(from: &LocalNode, node: &Node) -> TcpStream {
         .unwrap()
         .extra
         .nonce;
-    crate::handshake::confirm(&mut stream, nonce, &limits())
+    crate::handshake::send_confirm(&mut stream, nonce, &test_limits())
         .await
         .unwrap();
     stream

@@ -12,8 +12,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::codec::encode_unchecked;
-use super::snapshots::{CHUNK, connect_as, content, offer, until};
-use super::{Node, ONE, TEST_TIMEOUT, TWO, encode, heartbeat, limits, local, reset_after};
+use super::snapshots::{CHUNK_BYTES, connect_as, offer, snapshot_content, wait_until};
+use super::{
+    NODE_1, NODE_2, Node, TEST_TIMEOUT, encode, heartbeat_frame, local_node, reset_after,
+    test_limits,
+};
 use crate::handshake::read_frame;
 use crate::snapshot::wire::SnapshotFrame;
 use crate::{
@@ -22,21 +25,21 @@ use crate::{
     WhyNotTaken,
 };
 
-fn bytes_of(frame: &SnapshotFrame) -> Vec<u8> {
+fn encode_snapshot_frame(frame: &SnapshotFrame) -> Vec<u8> {
     let mut encoder = FrameEncoder::for_snapshots();
     frame.encode(&mut encoder).unwrap().as_bytes().to_vec()
 }
 
-fn offered(bytes: u64) -> Vec<u8> {
-    bytes_of(&SnapshotFrame::Offer(offer(bytes)))
+fn encoded_offer(bytes: u64) -> Vec<u8> {
+    encode_snapshot_frame(&SnapshotFrame::Offer(offer(bytes)))
 }
 
-fn chunk(number: u64, len: u64) -> Vec<u8> {
-    let data = Bytes::from(content(0..len));
-    bytes_of(&SnapshotFrame::Chunk { number, data })
+fn encoded_chunk(number: u64, len: u64) -> Vec<u8> {
+    let data = Bytes::from(snapshot_content(0..len));
+    encode_snapshot_frame(&SnapshotFrame::Chunk { number, data })
 }
 
-/// An offer that our encoder would refuse.
+/// Encodes a snapshot offer that `change` makes invalid, bypassing the checks of the encoder.
 fn invalid_offer(change: impl Fn(&mut SnapshotOffer)) -> Vec<u8> {
     let mut offer = offer(10);
     change(&mut offer);
@@ -58,11 +61,11 @@ fn invalid_offer(change: impl Fn(&mut SnapshotOffer)) -> Vec<u8> {
 
 /// Waits for the last answer of the receiver, and ignores the others.
 async fn last_answer(stream: &mut TcpStream) -> Result<(), NotTaken> {
-    let mut decoder = FrameDecoder::for_handshake(&limits());
+    let mut decoder = FrameDecoder::for_handshake(&test_limits());
     loop {
         let frame = timeout(TEST_TIMEOUT, read_frame(stream, &mut decoder)).await;
         match SnapshotFrame::decode(&frame.unwrap().unwrap()).unwrap() {
-            SnapshotFrame::Wanted { .. } => {}
+            SnapshotFrame::Accept { .. } => {}
             SnapshotFrame::Done(result) => return result,
             other => panic!("{other:?}"),
         }
@@ -72,8 +75,8 @@ async fn last_answer(stream: &mut TcpStream) -> Result<(), NotTaken> {
 #[actix_rt::test]
 async fn invalid_transfers_are_rejected_with_the_reason() {
     use WhyNotTaken as W;
-    let (one, two) = (local(ONE), Node::new(local(TWO)));
-    let len = CHUNK as u64;
+    let (one, two) = (local_node(NODE_1), Node::new(local_node(NODE_2)));
+    let len = CHUNK_BYTES as u64;
     let both = |first: Vec<u8>, second: Vec<u8>| [first, second].concat();
     let absurd = invalid_offer(|offer| offer.bytes = u64::MAX);
     let no_chunks = invalid_offer(|offer| offer.chunk_bytes = 0);
@@ -85,7 +88,7 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
     });
     let garbage = encode_unchecked(FrameKind::SnapshotOffer, &"what");
     let damaged = {
-        let mut bytes = chunk(0, len);
+        let mut bytes = encoded_chunk(0, len);
         bytes[100] ^= 1;
         bytes
     };
@@ -104,70 +107,76 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
         ("an index of 0", index, W::Unsound, 0),
         ("no members", no_members, W::Unsound, 0),
         ("no offer", garbage, W::Malformed, 0),
-        ("a chunk first", chunk(0, len), W::Malformed, 0),
+        ("a chunk first", encoded_chunk(0, len), W::Malformed, 0),
         (
             "a heartbeat first",
-            encode(&heartbeat(1)).as_bytes().to_vec(),
+            encode(&heartbeat_frame(1)).as_bytes().to_vec(),
             W::Malformed,
             0,
         ),
         (
             "the wrong chunk",
-            both(offered(3 * len), chunk(1, len)),
+            both(encoded_offer(3 * len), encoded_chunk(1, len)),
             W::OutOfOrder,
             1,
         ),
         (
             "a chunk twice",
-            both(both(offered(3 * len), chunk(0, len)), chunk(0, len)),
+            both(
+                both(encoded_offer(3 * len), encoded_chunk(0, len)),
+                encoded_chunk(0, len),
+            ),
             W::OutOfOrder,
             1,
         ),
         (
             "too few bytes",
-            both(offered(3 * len), chunk(0, len - 1)),
+            both(encoded_offer(3 * len), encoded_chunk(0, len - 1)),
             W::WrongLength,
             1,
         ),
         (
             "too many bytes",
-            both(offered(3 * len), chunk(0, len + 1)),
+            both(encoded_offer(3 * len), encoded_chunk(0, len + 1)),
             W::WrongLength,
             1,
         ),
         (
             "too many in the last",
-            both(offered(10), chunk(0, 11)),
+            both(encoded_offer(10), encoded_chunk(0, 11)),
             W::WrongLength,
             1,
         ),
         (
             "a frame that is too long",
-            both(offered(3 * len), too_long),
+            both(encoded_offer(3 * len), too_long),
             W::Malformed,
             1,
         ),
         (
             "a damaged chunk",
-            both(offered(3 * len), damaged),
+            both(encoded_offer(3 * len), damaged),
             W::Malformed,
             1,
         ),
         (
             "an offer twice",
-            both(offered(3 * len), offered(3 * len)),
+            both(encoded_offer(3 * len), encoded_offer(3 * len)),
             W::Malformed,
             1,
         ),
         (
             "bytes behind the end",
-            both(offered(10), both(chunk(0, 10), chunk(1, 1))),
+            both(
+                encoded_offer(10),
+                both(encoded_chunk(0, 10), encoded_chunk(1, 1)),
+            ),
             W::Trailing,
             1,
         ),
         (
             "a byte behind the end",
-            both(offered(10), both(chunk(0, 10), vec![0])),
+            both(encoded_offer(10), both(encoded_chunk(0, 10), vec![0])),
             W::Trailing,
             1,
         ),
@@ -178,25 +187,31 @@ async fn invalid_transfers_are_rejected_with_the_reason() {
             let counted = stats.not_taken.get(&expected.number());
             counted.copied().unwrap_or_default()
         };
-        let before = counted(&two.incoming_transfers().await);
+        let before = counted(&two.reception_stats().await);
         let mut stream = connect_as(&one, &two).await;
         stream.write_all(&bytes).await.unwrap();
         let refused = last_answer(&mut stream).await.unwrap_err();
         assert_eq!(refused.why, expected, "{name}: {refused}");
         begun += sinks;
-        let folder = &two.folder;
-        assert_eq!(folder.begun.load(Ordering::SeqCst), begun, "{name}");
-        assert_eq!(folder.abandoned.load(Ordering::SeqCst), begun, "{name}");
+        let folder = &two.snapshot_store;
+        assert_eq!(folder.begun_count.load(Ordering::SeqCst), begun, "{name}");
         assert_eq!(
-            counted(&two.incoming_transfers().await),
-            before + 1,
+            folder.abandoned_count.load(Ordering::SeqCst),
+            begun,
             "{name}"
         );
+        assert_eq!(counted(&two.reception_stats().await), before + 1, "{name}");
     }
-    assert!(two.folder.finished.lock().unwrap().is_empty());
+    assert!(
+        two.snapshot_store
+            .finished_snapshots
+            .lock()
+            .unwrap()
+            .is_empty()
+    );
     // The node still accepts a valid snapshot afterwards.
     let mut stream = connect_as(&one, &two).await;
-    let good = both(offered(10), chunk(0, 10));
+    let good = both(encoded_offer(10), encoded_chunk(0, 10));
     stream.write_all(&good).await.unwrap();
     last_answer(&mut stream).await.unwrap();
 }
@@ -206,15 +221,19 @@ fn short_timeouts() -> Limits {
         stall_timeout: Duration::from_millis(200),
         snapshot_chunk_timeout: Duration::from_millis(300),
         snapshot_finish_timeout: Duration::from_millis(300),
-        ..limits()
+        ..test_limits()
     }
 }
 
 #[actix_rt::test]
 async fn a_slow_sender_is_rejected_and_can_resume() {
-    let mut one = Node::new(local(ONE));
-    let two = Node::with(local(TWO), short_timeouts());
-    let begin = [offered(10 * CHUNK as u64), chunk(0, CHUNK as u64)].concat();
+    let mut one = Node::new(local_node(NODE_1));
+    let two = Node::with_limits(local_node(NODE_2), short_timeouts());
+    let begin = [
+        encoded_offer(10 * CHUNK_BYTES as u64),
+        encoded_chunk(0, CHUNK_BYTES as u64),
+    ]
+    .concat();
 
     let mut silent = connect_as(&one.local, &two).await;
     silent.write_all(&begin).await.unwrap();
@@ -223,65 +242,68 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
 
     // One byte at a time is too slow, even though there is progress.
     let mut trickling = connect_as(&one.local, &two).await;
-    let again = offered(10 * CHUNK as u64);
+    let again = encoded_offer(10 * CHUNK_BYTES as u64);
     trickling.write_all(&again).await.unwrap();
     let start = Instant::now();
-    for byte in chunk(1, CHUNK as u64) {
+    for byte in encoded_chunk(1, CHUNK_BYTES as u64) {
         if trickling.write_all(&[byte]).await.is_err() {
             break;
         }
         assert!(start.elapsed() < TEST_TIMEOUT, "it is read for ever");
         sleep(Duration::from_millis(20)).await;
     }
-    let stats = two.incoming_transfers().await;
+    let stats = two.reception_stats().await;
     assert_eq!(
         stats.not_taken.get(&WhyNotTaken::Slow.number()),
         Some(&2),
         "{stats:?}"
     );
-    let sender = one.snapshots();
-    one.offer_snapshot(&sender, TWO, two.address, 10 * CHUNK as u64);
-    one.ended().await.unwrap();
-    let stats = two.incoming_transfers().await;
+    let sender = one.snapshot_sender();
+    one.offer_snapshot(&sender, NODE_2, two.address, 10 * CHUNK_BYTES as u64);
+    one.next_transfer_result().await.unwrap();
+    let stats = two.reception_stats().await;
     assert_eq!((stats.resumed, stats.chunks), (2, 10));
 }
 
 /// Accepts a connection as node 2, and answers the handshake and the offer.
 async fn accept_as_receiver(socket: &TcpListener, local: &LocalNode, wanted: u64) -> TcpStream {
     let (mut stream, _) = socket.accept().await.unwrap();
-    let mut decoder = FrameDecoder::new(&limits());
+    let mut decoder = FrameDecoder::new(&test_limits());
     let hello = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(hello.kind, FrameKind::SnapshotHello);
-    let welcome = local.handshake_info(ONE);
-    let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
+    let welcome = local.handshake_info(NODE_1);
+    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(confirm.kind, FrameKind::Confirm);
     let offer = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(offer.kind, FrameKind::SnapshotOffer);
-    let wanted = bytes_of(&SnapshotFrame::Wanted { from: wanted });
+    let wanted = encode_snapshot_frame(&SnapshotFrame::Accept { from: wanted });
     stream.write_all(&wanted).await.unwrap();
     stream
 }
 
 #[actix_rt::test]
 async fn a_receiver_that_does_not_respond_ends_the_transfer() {
-    let mut one = Node::with(local(ONE), short_timeouts());
-    let (two, socket) = (local(TWO), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let mut one = Node::with_limits(local_node(NODE_1), short_timeouts());
+    let (two, socket) = (
+        local_node(NODE_2),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = socket.local_addr().unwrap();
-    let sender = one.snapshots();
+    let sender = one.snapshot_sender();
 
-    one.offer_snapshot(&sender, TWO, address, 64 << 20);
+    one.offer_snapshot(&sender, NODE_2, address, 64 << 20);
     let _reads_nothing = accept_as_receiver(&socket, &two, 0).await;
-    let stalled = one.ended().await;
+    let stalled = one.next_transfer_result().await;
     assert!(
         matches!(stalled, Err(TransferError::Lost(_))),
         "{stalled:?}"
     );
 
-    one.offer_snapshot(&sender, TWO, address, 10);
+    one.offer_snapshot(&sender, NODE_2, address, 10);
     let _answers_nothing = accept_as_receiver(&socket, &two, 0).await;
-    let silent = one.ended().await;
+    let silent = one.next_transfer_result().await;
     assert!(
         matches!(
             silent,
@@ -291,23 +313,29 @@ async fn a_receiver_that_does_not_respond_ends_the_transfer() {
     );
 
     // The receiver sends nothing.
-    one.offer_snapshot(&sender, TWO, address, 10);
+    one.offer_snapshot(&sender, NODE_2, address, 10);
     let (_mute, _) = socket.accept().await.unwrap();
     let limit = Duration::from_millis(100);
-    assert!(timeout(limit, one.sent.recv()).await.is_err());
+    assert!(timeout(limit, one.sent_snapshots.recv()).await.is_err());
     sender.stop();
-    assert!(matches!(one.ended().await, Err(TransferError::Stopped)));
+    assert!(matches!(
+        one.next_transfer_result().await,
+        Err(TransferError::Stopped)
+    ));
 }
 
 #[actix_rt::test]
 async fn an_invalid_answer_ends_the_transfer() {
-    let mut one = Node::new(local(ONE));
-    let (two, socket) = (local(TWO), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let mut one = Node::new(local_node(NODE_1));
+    let (two, socket) = (
+        local_node(NODE_2),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = socket.local_addr().unwrap();
-    let sender = one.snapshots();
-    one.offer_snapshot(&sender, TWO, address, 10);
+    let sender = one.snapshot_sender();
+    one.offer_snapshot(&sender, NODE_2, address, 10);
     let _beyond = accept_as_receiver(&socket, &two, 2).await;
-    let beyond = one.ended().await;
+    let beyond = one.next_transfer_result().await;
     assert!(
         matches!(
             beyond,
@@ -316,11 +344,11 @@ async fn an_invalid_answer_ends_the_transfer() {
         "{beyond:?}"
     );
     // The receiver confirms the snapshot before it was sent.
-    one.offer_snapshot(&sender, TWO, address, 64 << 20);
+    one.offer_snapshot(&sender, NODE_2, address, 64 << 20);
     let mut early = accept_as_receiver(&socket, &two, 0).await;
-    let arrived = bytes_of(&SnapshotFrame::Done(Ok(())));
+    let arrived = encode_snapshot_frame(&SnapshotFrame::Done(Ok(())));
     early.write_all(&arrived).await.unwrap();
-    let early = one.ended().await;
+    let early = one.next_transfer_result().await;
     assert!(
         matches!(
             early,
@@ -330,34 +358,40 @@ async fn an_invalid_answer_ends_the_transfer() {
     );
 }
 
-/// Reports that it was asked for a chunk, and returns the chunk when the test sends it.
+/// A chunk source that reports each requested chunk number, and blocks until the test sends the chunk.
 struct SlowSource {
-    asked: mpsc::Sender<u64>,
+    requested_chunks: mpsc::Sender<u64>,
     chunks: mpsc::Receiver<Bytes>,
 }
 
 impl ChunkSource for SlowSource {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
-        self.asked.send(number).unwrap();
+        self.requested_chunks.send(number).unwrap();
         Ok(self.chunks.recv().unwrap())
     }
 }
 
 #[actix_rt::test]
 async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection() {
-    let mut one = Node::new(local(ONE));
-    let (two, socket) = (local(TWO), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let mut one = Node::new(local_node(NODE_1));
+    let (two, socket) = (
+        local_node(NODE_2),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = socket.local_addr().unwrap().to_string();
     let (asked, requests) = mpsc::channel();
     let (disk, chunks) = mpsc::channel();
-    let source = Box::new(SlowSource { asked, chunks });
-    let sender = one.snapshots();
+    let source = Box::new(SlowSource {
+        requested_chunks: asked,
+        chunks,
+    });
+    let sender = one.snapshot_sender();
     sender.send(
-        TWO,
+        NODE_2,
         address,
         offer(10),
         source,
-        one.sink.clone().recipient(),
+        one.collector.clone().recipient(),
     );
     let stream = accept_as_receiver(&socket, &two, 0).await;
     assert_eq!(requests.recv_timeout(TEST_TIMEOUT), Ok(0));
@@ -366,10 +400,10 @@ async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection
         why: WhyNotTaken::Failed,
         text: "no space left on device".to_owned(),
     };
-    let last = bytes_of(&SnapshotFrame::Done(Err(rejection.clone())));
+    let last = encode_snapshot_frame(&SnapshotFrame::Done(Err(rejection.clone())));
     reset_after(stream, &last).await;
-    disk.send(content(0..10).into()).unwrap();
-    match one.ended().await {
+    disk.send(snapshot_content(0..10).into()).unwrap();
+    match one.next_transfer_result().await {
         Err(TransferError::NotTaken(reported)) => assert_eq!(reported, rejection),
         other => panic!("{other:?}"),
     }
@@ -377,16 +411,18 @@ async fn a_sender_with_a_slow_disk_learns_why_the_receiver_closed_the_connection
 
 #[actix_rt::test]
 async fn snapshot_connections_are_validated_like_others() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    two.folder.write_ms.store(10, Ordering::SeqCst);
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    two.snapshot_store
+        .write_delay_ms
+        .store(10, Ordering::SeqCst);
     two.local
         .set_members(super::members_with_folders(), NodeId(9));
     let other = {
-        let members = super::without_folders([ONE, TWO, NodeId(9)]);
+        let members = super::without_folders([NODE_1, NODE_2, NodeId(9)]);
         let held = DiskState::default();
         LocalNode::new(
             NodeId(9),
-            super::folder(NodeId(9)),
+            super::folder_id(NodeId(9)),
             1,
             Some(super::CLUSTER),
             members,
@@ -394,30 +430,36 @@ async fn snapshot_connections_are_validated_like_others() {
         )
     };
     let mut nine = Node::new(other);
-    let strange = nine.snapshots();
-    nine.offer_snapshot(&strange, TWO, two.address, 10);
-    assert!(matches!(nine.ended().await, Err(TransferError::Refused(_))));
-    let sent = two.event(|event| match event {
+    let strange = nine.snapshot_sender();
+    nine.offer_snapshot(&strange, NODE_2, two.address, 10);
+    assert!(matches!(
+        nine.next_transfer_result().await,
+        Err(TransferError::Refused(_))
+    ));
+    let sent = two.wait_for_event(|event| match event {
         PeerEvent::Turned { peer, .. } => Some(*peer),
         _ => None,
     });
     assert_eq!(sent.await, Some(NodeId(9)));
 
-    let sender = one.snapshots();
-    one.offer_snapshot(&sender, TWO, two.address, 8 << 20);
-    until("it runs", || two.folder.chunks.load(Ordering::SeqCst) > 1).await;
+    let sender = one.snapshot_sender();
+    one.offer_snapshot(&sender, NODE_2, two.address, 8 << 20);
+    wait_until("it runs", || {
+        two.snapshot_store.written_chunks.load(Ordering::SeqCst) > 1
+    })
+    .await;
     // A connection from the restarted node 1 ends the transfers of its previous process.
     let later = LocalNode::new(
-        ONE,
-        super::folder(ONE),
+        NODE_1,
+        super::folder_id(NODE_1),
         2,
         Some(super::CLUSTER),
         super::members_with_folders(),
         DiskState::default(),
     );
     let mut later = Node::new(later);
-    let _to_two = later.dial(TWO, two.address);
-    later.connected(TWO).await;
-    let ended = one.ended().await;
+    let _to_two = later.dial(NODE_2, two.address);
+    later.wait_until_connected(NODE_2).await;
+    let ended = one.next_transfer_result().await;
     assert!(matches!(ended, Err(TransferError::Lost(_))), "{ended:?}");
 }

@@ -1,4 +1,4 @@
-//! Programs without a valid certificate.
+//! Tests with TLS clients and servers that have no valid certificate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::tls::{CertificateSpec, Pki, tls_node};
-use super::{Node, ONE, TWO, limits, local};
+use super::{NODE_1, NODE_2, Node, local_node, test_limits};
 use crate::handshake::read_frame;
 use crate::tls::files::crypto_provider;
 use crate::transport::stream::MAX_HANDSHAKE_LEN;
@@ -63,7 +63,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     }
 }
 
-/// A certificate with a key, which can be the wrong one.
+/// Pairs a certificate with a private key, without checking that they match.
 fn certificate_with_key((cert, key): &(String, String)) -> Arc<SingleCertAndKey> {
     let chain = vec![CertificateDer::from_pem_slice(cert.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
@@ -74,7 +74,7 @@ fn certificate_with_key((cert, key): &(String, String)) -> Arc<SingleCertAndKey>
     Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))
 }
 
-fn client(certificate_and_key: Option<&(String, String)>) -> TlsConnector {
+fn tls_connector(certificate_and_key: Option<&(String, String)>) -> TlsConnector {
     let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -90,16 +90,19 @@ fn client(certificate_and_key: Option<&(String, String)>) -> TlsConnector {
 }
 
 /// Connects to `node` as a TLS client with this certificate, and returns the alert that it receives.
-async fn alert(node: &Node, certificate_and_key: Option<&(String, String)>) -> AlertDescription {
+async fn provoke_alert(
+    node: &Node,
+    certificate_and_key: Option<&(String, String)>,
+) -> AlertDescription {
     let socket = TcpStream::connect(node.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
-    let mut stream = client(certificate_and_key)
+    let mut stream = tls_connector(certificate_and_key)
         .connect(name, socket)
         .await
         .unwrap();
     // The client sends its hello at once, like a node.
-    let hello = local(ONE).handshake_info(TWO);
-    let hello = hello.encode(FrameKind::Hello, &limits()).unwrap();
+    let hello = local_node(NODE_1).handshake_info(NODE_2);
+    let hello = hello.encode(FrameKind::Hello, &test_limits()).unwrap();
     stream.write_all(hello.as_bytes()).await.unwrap();
     let error = stream.read(&mut [0; 64]).await.unwrap_err();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -109,8 +112,8 @@ async fn alert(node: &Node, certificate_and_key: Option<&(String, String)>) -> A
     }
 }
 
-async fn refused_connection(node: &mut Node) -> Refusal {
-    node.event(|event| match event {
+async fn wait_for_refused_connection(node: &mut Node) -> Refusal {
+    node.wait_for_event(|event| match event {
         PeerEvent::Turned {
             peer: None, reason, ..
         } => Some(reason.clone()),
@@ -119,26 +122,27 @@ async fn refused_connection(node: &mut Node) -> Refusal {
     .await
 }
 
-async fn stats(node: &Node) -> ListenerStats {
+async fn listener_stats(node: &Node) -> ListenerStats {
     node.listener.send(GetListenerStats).await.unwrap()
 }
 
 #[actix_rt::test]
 async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
-    let mut two = tls_node(TWO, &pki.tls(TWO));
-    let good = pki.issue_certificate(&CertificateSpec::of(&["node-1"]));
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
+    let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]));
     let early = CertificateSpec {
-        from: 3600,
-        ..CertificateSpec::of(&["node-1"])
+        not_before_secs: 3600,
+        ..CertificateSpec::for_names(&["node-1"])
     };
     let expired = CertificateSpec {
-        to: -3600,
-        ..CertificateSpec::of(&["node-1"])
+        not_after_secs: -3600,
+        ..CertificateSpec::for_names(&["node-1"])
     };
     let stolen = (
         good.0.clone(),
-        pki.issue_certificate(&CertificateSpec::of(&["node-1"])).1,
+        pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]))
+            .1,
     );
     for (certificate_and_key, alerted, number) in [
         (
@@ -152,38 +156,42 @@ async fn a_client_without_a_valid_certificate_is_refused_with_the_reason() {
             17,
         ),
         (
-            Some(Pki::new().issue_certificate(&CertificateSpec::of(&["node-1"]))),
+            Some(Pki::new().issue_certificate(&CertificateSpec::for_names(&["node-1"]))),
             AlertDescription::UnknownCA,
             19,
         ),
         (Some(stolen), AlertDescription::DecryptError, 20),
         (None, AlertDescription::CertificateRequired, 21),
     ] {
-        assert_eq!(alert(&two, certificate_and_key.as_ref()).await, alerted);
-        let refusal = refused_connection(&mut two).await;
+        assert_eq!(
+            provoke_alert(&two, certificate_and_key.as_ref()).await,
+            alerted
+        );
+        let refusal = wait_for_refused_connection(&mut two).await;
         assert!(
             matches!(refusal, Refusal::Certificate { ours: false, .. }),
             "{refusal}"
         );
         assert_eq!(refusal.number(), number, "{refusal}");
-        assert_eq!(stats(&two).await.refused[&number], 1);
+        assert_eq!(listener_stats(&two).await.refused[&number], 1);
     }
-    assert_eq!(stats(&two).await.accepted, 0);
+    assert_eq!(listener_stats(&two).await.accepted, 0);
     assert!(two.inbound.try_recv().is_err());
 }
 
 #[actix_rt::test]
 async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
     let pki = Pki::new();
-    let mut one = tls_node(ONE, &pki.tls(ONE));
-    let good = pki.issue_certificate(&CertificateSpec::of(&["node-2"]));
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+    let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-2"]));
     let early = CertificateSpec {
-        from: 3600,
-        ..CertificateSpec::of(&["node-2"])
+        not_before_secs: 3600,
+        ..CertificateSpec::for_names(&["node-2"])
     };
     let stolen = (
         good.0,
-        pki.issue_certificate(&CertificateSpec::of(&["node-2"])).1,
+        pki.issue_certificate(&CertificateSpec::for_names(&["node-2"]))
+            .1,
     );
     for (certificate_and_key, number) in [(pki.issue_certificate(&early), 17), (stolen, 20)] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -192,11 +200,11 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
             .unwrap()
             .with_no_client_auth()
             .with_cert_resolver(certificate_with_key(&certificate_and_key));
-        let sender = one.dial(TWO, socket.local_addr().unwrap());
+        let sender = one.dial(NODE_2, socket.local_addr().unwrap());
         let (stream, _) = socket.accept().await.unwrap();
         let error = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
         assert!(error.unwrap_err().to_string().contains("alert"));
-        let refused = one.event(|event| match event {
+        let refused = one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some(reason.clone()),
             _ => None,
         });
@@ -210,23 +218,23 @@ async fn a_server_without_a_valid_certificate_is_refused_with_the_reason() {
     }
 }
 
-/// An attacker could have sent the unencrypted refusal.
+/// An unencrypted refusal is ignored, because an attacker could have sent it.
 #[actix_rt::test]
 async fn a_forged_unencrypted_refusal_is_ignored() {
     let pki = Pki::new();
-    let mut one = tls_node(ONE, &pki.tls(ONE));
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
     for (said, believed) in [
-        (Refusal::DuplicateNode { node: ONE }, false),
-        (Refusal::UnknownNode { node: ONE }, false),
+        (Refusal::DuplicateNode { node: NODE_1 }, false),
+        (Refusal::UnknownNode { node: NODE_1 }, false),
         (Refusal::TooManyConnections, true),
         (Refusal::NoTls, true),
     ] {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let sender = one.dial(TWO, socket.local_addr().unwrap());
+        let sender = one.dial(NODE_2, socket.local_addr().unwrap());
         let (mut stream, _) = socket.accept().await.unwrap();
-        let frame = said.encode(&limits()).unwrap();
+        let frame = said.encode(&test_limits()).unwrap();
         stream.write_all(frame.as_bytes()).await.unwrap();
-        let received = one.event(|event| match event {
+        let received = one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some(Ok(reason.clone())),
             PeerEvent::Unreachable { reason, .. } => Some(Err(reason.to_string())),
             _ => None,
@@ -245,31 +253,31 @@ async fn a_forged_unencrypted_refusal_is_ignored() {
 #[actix_rt::test]
 async fn invalid_data_does_not_affect_the_listener() {
     let pki = Pki::new();
-    let mut two = tls_node(TWO, &pki.tls(TWO));
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     for (bytes, expected) in [
         (&b"GET / HTTP/1.1\r\n\r\n"[..], 14),
         (&[0; 100][..], 14),
-        // A TLS handshake record without a valid message.
+        // Send a TLS handshake record without a valid message.
         (&[0x16, 3, 1, 0, 5, 9, 9, 9, 9, 9][..], 9),
-        // A record that announces more bytes than allowed.
+        // Send a TLS record that announces more bytes than allowed.
         (&[0x16, 3, 1, 0xff, 0xff, 1, 0, 0, 0][..], 9),
     ] {
         let mut stream = TcpStream::connect(two.address).await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        let refusal = refused_connection(&mut two).await;
+        let refusal = wait_for_refused_connection(&mut two).await;
         assert_eq!(refusal.number(), expected, "{refusal}");
     }
-    let mut one = tls_node(ONE, &pki.tls(ONE));
-    let _to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    assert_eq!(stats(&two).await.accepted, 1);
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+    let _to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    assert_eq!(listener_stats(&two).await.accepted, 1);
 }
 
-/// A valid ClientHello of 60 KiB.
+/// The client sends a valid ClientHello of 60 KiB, which exceeds the limit for a TLS handshake.
 #[actix_rt::test]
 async fn a_long_tls_handshake_is_refused() {
     let pki = Pki::new();
-    let mut two = tls_node(TWO, &pki.tls(TWO));
+    let mut two = tls_node(NODE_2, &pki.tls(NODE_2));
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     let len: usize = 60 << 10;
     let mut hello = vec![1, 0, (len >> 8) as u8, len as u8];
@@ -284,12 +292,12 @@ async fn a_long_tls_handshake_is_refused() {
         sent += record.len();
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    let refusal = refused_connection(&mut two).await;
+    let refusal = wait_for_refused_connection(&mut two).await;
     assert!(
         refusal.to_string().contains("longer than 16384"),
         "{refusal}"
     );
-    assert_eq!(stats(&two).await.refused[&9], 1);
+    assert_eq!(listener_stats(&two).await.refused[&9], 1);
     assert!(sent >= MAX_HANDSHAKE_LEN, "{sent}");
 }
 
@@ -299,19 +307,19 @@ async fn an_incomplete_tls_handshake_times_out() {
     let narrow = Limits {
         handshake_timeout: Duration::from_millis(300),
         handshakes_max: 4,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO).with_tls(pki.tls(TWO)), narrow);
+    let mut two = Node::with_limits(local_node(NODE_2).with_tls(pki.tls(NODE_2)), narrow);
     let mut hello = Vec::new();
     let name = ServerName::try_from("node-2").unwrap();
-    let config = Arc::clone(client(None).config());
+    let config = Arc::clone(tls_connector(None).config());
     let mut connection = rustls::ClientConnection::new(config, name).unwrap();
     connection.write_tls(&mut hello).unwrap();
     let began = Instant::now();
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     stream.write_all(&hello[..hello.len() / 2]).await.unwrap();
     assert_eq!(
-        refused_connection(&mut two).await,
+        wait_for_refused_connection(&mut two).await,
         Refusal::Slow { limit_ms: 300 }
     );
     assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
@@ -324,9 +332,9 @@ async fn an_incomplete_tls_handshake_times_out() {
         other.write_all(&hello[..hello.len() / 2]).await.unwrap();
         others.push(other);
     }
-    let mut one = tls_node(ONE, &pki.tls(ONE));
-    let _to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut one = tls_node(NODE_1, &pki.tls(NODE_1));
+    let _to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
 }
 
 /// The TLS handshake is complete, but no hello follows.
@@ -335,14 +343,17 @@ async fn a_silent_member_is_refused_as_too_slow() {
     let pki = Pki::new();
     let quick = Limits {
         handshake_timeout: Duration::from_millis(500),
-        ..limits()
+        ..test_limits()
     };
-    let two = Node::with(local(TWO).with_tls(pki.tls(TWO)), quick);
+    let two = Node::with_limits(local_node(NODE_2).with_tls(pki.tls(NODE_2)), quick);
     let socket = TcpStream::connect(two.address).await.unwrap();
     let name = ServerName::try_from("node-2").unwrap();
-    let good = pki.issue_certificate(&CertificateSpec::of(&["node-1"]));
-    let mut stream = client(Some(&good)).connect(name, socket).await.unwrap();
-    let mut decoder = FrameDecoder::for_handshake(&limits());
+    let good = pki.issue_certificate(&CertificateSpec::for_names(&["node-1"]));
+    let mut stream = tls_connector(Some(&good))
+        .connect(name, socket)
+        .await
+        .unwrap();
+    let mut decoder = FrameDecoder::for_handshake(&test_limits());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
     assert_eq!(refusal, Refusal::Slow { limit_ms: 500 });

@@ -1,4 +1,4 @@
-//! The urgent connection, and how a silent peer is noticed.
+//! Tests for the urgent connection (votes and heartbeats), and for detecting a silent peer.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +6,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::codec::encode_unchecked;
-use super::hostile::{connect_as, established};
+use super::hostile::{connect_as, open_main_connection};
 use super::{
-    CLUSTER, Node, ONE, TEST_TIMEOUT, TWO, commit, encode, folder, heartbeat, limits, local,
-    long_frame, members_with_folders, reset_after,
+    CLUSTER, NODE_1, NODE_2, Node, TEST_TIMEOUT, commit_frame, encode, folder_id, heartbeat_frame,
+    local_node, long_frame, members_with_folders, reset_after, test_limits,
 };
 use crate::handshake::read_frame;
 use crate::{
@@ -22,11 +22,11 @@ fn short_timeouts() -> Limits {
     Limits {
         ping_interval: Duration::from_millis(20),
         idle_timeout: Duration::from_millis(300),
-        ..limits()
+        ..test_limits()
     }
 }
 
-async fn until(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
+async fn wait_for_stats(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> bool) {
     let since = Instant::now();
     while !wanted(&sender.stats()) {
         assert!(
@@ -39,14 +39,14 @@ async fn until(sender: &PeerSender, what: &str, wanted: impl Fn(&PeerStats) -> b
 }
 
 async fn wait_for_both_connections(sender: &PeerSender) {
-    until(sender, "both lanes", |stats| {
+    wait_for_stats(sender, "both lanes", |stats| {
         stats.connected && stats.urgent_connected
     })
     .await;
 }
 
 impl Node {
-    async fn lost(&mut self) -> DisconnectReason {
+    async fn wait_for_disconnect(&mut self) -> DisconnectReason {
         let event = tokio::time::timeout(TEST_TIMEOUT, async {
             loop {
                 match self.events.recv().await {
@@ -66,12 +66,12 @@ impl Node {
 async fn a_heartbeat_does_not_wait_for_large_frames() {
     let narrow = Limits {
         queue_bytes_max: 1 << 20,
-        ..limits()
+        ..test_limits()
     };
-    let mut one = Node::with(local(ONE), narrow);
-    let mut two = Node::new(local(TWO));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut one = Node::with_limits(local_node(NODE_1), narrow);
+    let mut two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     wait_for_both_connections(&to_two).await;
     // While a batch is not handled, the buffers of the sockets fill up, and then the queue.
     let _held = two.block_batches().await;
@@ -88,53 +88,53 @@ async fn a_heartbeat_does_not_wait_for_large_frames() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert_ne!(two.batch().await.frames, [heartbeat(1)]);
+    assert_ne!(two.next_batch().await.frames, [heartbeat_frame(1)]);
     for term in 1..=3 {
         let since = Instant::now();
-        to_two.try_send(encode(&heartbeat(term))).unwrap();
+        to_two.try_send(encode(&heartbeat_frame(term))).unwrap();
         if term == 1 {
-            assert_eq!(two.batch().await.frames, [heartbeat(term)]);
+            assert_eq!(two.next_batch().await.frames, [heartbeat_frame(term)]);
         }
         // The first heartbeat is not handled either, so the next ones wait in their queue.
         assert!(since.elapsed() < Duration::from_millis(500));
     }
     let stats = to_two.stats();
     assert!(stats.queued_bytes_max > 900 << 10 && stats.queued_bytes_max <= 1 << 20);
-    until(&to_two, "urgent frames", |stats| stats.urgent_frames == 3).await;
+    wait_for_stats(&to_two, "urgent frames", |stats| stats.urgent_frames == 3).await;
 }
 
 #[actix_rt::test]
 async fn the_urgent_connection_has_its_own_limit() {
     let narrow = Limits {
         urgent_frames_max: 4,
-        ..limits()
+        ..test_limits()
     };
-    let mut one = Node::with(local(ONE), narrow);
-    let two = Node::new(local(TWO));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut one = Node::with_limits(local_node(NODE_1), narrow);
+    let two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     wait_for_both_connections(&to_two).await;
     for term in 1..=4 {
-        to_two.try_send(encode(&heartbeat(term))).unwrap();
+        to_two.try_send(encode(&heartbeat_frame(term))).unwrap();
     }
     // No other task has had a chance to run yet.
-    let full = to_two.try_send(encode(&heartbeat(5)));
+    let full = to_two.try_send(encode(&heartbeat_frame(5)));
     assert!(
         matches!(full, Err(SendError::Full { frames: 4, .. })),
         "{full:?}"
     );
-    to_two.try_send(encode(&commit(6))).unwrap();
+    to_two.try_send(encode(&commit_frame(6))).unwrap();
 }
 
 #[actix_rt::test]
 async fn urgent_frames_fall_back_to_the_main_connection() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, socket.local_addr().unwrap());
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, socket.local_addr().unwrap());
     // The operating system accepts the second connection, but there is no handshake.
-    let (mut stream, mut decoder) = welcome(&socket).await;
-    one.connected(TWO).await;
-    to_two.try_send(encode(&heartbeat(1))).unwrap();
+    let (mut stream, mut decoder) = accept_handshake(&socket).await;
+    one.wait_until_connected(NODE_2).await;
+    to_two.try_send(encode(&heartbeat_frame(1))).unwrap();
     let mut kinds = Vec::new();
     while kinds.len() < 2 {
         kinds.push(read_frame(&mut stream, &mut decoder).await.unwrap().kind);
@@ -150,17 +150,17 @@ async fn an_unresponsive_urgent_connection_is_bypassed() {
         idle_timeout: TEST_TIMEOUT,
         ..short_timeouts()
     };
-    let mut one = Node::with(local(ONE), patient);
-    let to_two = one.dial(TWO, socket.local_addr().unwrap());
-    let two = local(TWO);
-    let (mut main, mut decoder) = welcome_as(&two, &socket).await;
-    one.connected(TWO).await;
+    let mut one = Node::with_limits(local_node(NODE_1), patient);
+    let to_two = one.dial(NODE_2, socket.local_addr().unwrap());
+    let two = local_node(NODE_2);
+    let (mut main, mut decoder) = accept_handshake_as(&two, &socket).await;
+    one.wait_until_connected(NODE_2).await;
     // After the handshake, the fake peer answers nothing.
-    let (mut silent, mut silent_decoder) = welcome_as(&two, &socket).await;
+    let (mut silent, mut silent_decoder) = accept_handshake_as(&two, &socket).await;
     let ping = read_frame(&mut silent, &mut silent_decoder).await.unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
     tokio::time::sleep(short_timeouts().ping_interval * 4).await;
-    to_two.try_send(encode(&heartbeat(2))).unwrap();
+    to_two.try_send(encode(&heartbeat_frame(2))).unwrap();
     let received = async {
         loop {
             let frame = read_frame(&mut main, &mut decoder).await.unwrap();
@@ -170,28 +170,28 @@ async fn an_unresponsive_urgent_connection_is_bypassed() {
         }
     };
     let received = tokio::time::timeout(TEST_TIMEOUT, received).await.unwrap();
-    assert_eq!(received, heartbeat(2));
+    assert_eq!(received, heartbeat_frame(2));
     assert!(to_two.stats().urgent_connected);
 }
 
 #[actix_rt::test]
 async fn the_urgent_connection_reconnects_and_closes_with_the_main_connection() {
-    let mut two = Node::new(local(TWO));
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut two = Node::new(local_node(NODE_2));
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     wait_for_both_connections(&to_two).await;
     // A second urgent connection from the same process replaces the first one.
     let _stream = connect_as(&two, &one.local, FrameKind::UrgentHello).await;
-    until(&to_two, "a new lane", |stats| stats.urgent_connects == 2).await;
+    wait_for_stats(&to_two, "a new lane", |stats| stats.urgent_connects == 2).await;
     wait_for_both_connections(&to_two).await;
-    to_two.try_send(encode(&heartbeat(7))).unwrap();
-    assert_eq!(two.batch().await.frames, [heartbeat(7)]);
+    to_two.try_send(encode(&heartbeat_frame(7))).unwrap();
+    assert_eq!(two.next_batch().await.frames, [heartbeat_frame(7)]);
     assert_eq!(to_two.stats().connects, 1, "the main one stayed");
     let stats = two.listener.send(GetListenerStats).await.unwrap();
     assert_eq!((stats.accepted, stats.accepted_urgent), (1, 3));
     two.restart_listener().await;
-    one.connected(TWO).await;
+    one.wait_until_connected(NODE_2).await;
     wait_for_both_connections(&to_two).await;
     to_two.stop();
     to_two.stopped().await;
@@ -201,12 +201,12 @@ async fn the_urgent_connection_reconnects_and_closes_with_the_main_connection() 
 
 #[actix_rt::test]
 async fn a_restarted_peer_replaces_all_its_old_connections() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let started = |starts| {
         let cluster = Some(CLUSTER);
         LocalNode::new(
-            ONE,
-            folder(ONE),
+            NODE_1,
+            folder_id(NODE_1),
             starts,
             cluster,
             members_with_folders(),
@@ -216,11 +216,11 @@ async fn a_restarted_peer_replaces_all_its_old_connections() {
     let _main = connect_as(&two, &started(1), FrameKind::Hello).await;
     // A connection from the restarted peer closes the main connection of its previous process.
     let mut urgent = connect_as(&two, &started(2), FrameKind::UrgentHello).await;
-    let reason = two.lost().await;
+    let reason = two.wait_for_disconnect().await;
     assert!(matches!(reason, DisconnectReason::Replaced), "{reason}");
-    let beat = encode(&heartbeat(3));
+    let beat = encode(&heartbeat_frame(3));
     urgent.write_all(beat.as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.starts, 2);
+    assert_eq!(two.next_batch().await.starts, 2);
     let _main = connect_as(&two, &started(3), FrameKind::Hello).await;
     let end = tokio::time::timeout(TEST_TIMEOUT, urgent.read(&mut [0])).await;
     assert_eq!(end.expect("it ends").unwrap_or(0), 0);
@@ -229,58 +229,58 @@ async fn a_restarted_peer_replaces_all_its_old_connections() {
 #[actix_rt::test]
 async fn outgoing_connections_are_closed_when_the_peer_restarts() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut one = Node::new(local(ONE));
+    let mut one = Node::new(local_node(NODE_1));
     let started = |starts| {
         let cluster = Some(CLUSTER);
         LocalNode::new(
-            TWO,
-            folder(TWO),
+            NODE_2,
+            folder_id(NODE_2),
             starts,
             cluster,
             members_with_folders(),
             DiskState::default(),
         )
     };
-    let _to_two = one.dial(TWO, socket.local_addr().unwrap());
-    let _silent = welcome_as(&started(1), &socket).await;
-    one.connected(TWO).await;
+    let _to_two = one.dial(NODE_2, socket.local_addr().unwrap());
+    let _silent = accept_handshake_as(&started(1), &socket).await;
+    one.wait_until_connected(NODE_2).await;
     // The old host does not respond any more, and the node connects from another one.
     let _again = connect_as(&one, &started(2), FrameKind::Hello).await;
-    let reason = one.lost().await;
+    let reason = one.wait_for_disconnect().await;
     assert!(matches!(reason, DisconnectReason::Replaced), "{reason}");
 }
 
 #[actix_rt::test]
 async fn a_disconnect_is_reported_after_the_last_urgent_frame() {
-    let mut two = Node::new(local(TWO));
-    let one = local(ONE);
+    let mut two = Node::new(local_node(NODE_2));
+    let one = local_node(NODE_1);
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let mut urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
     let held = two.block_batches().await;
-    let beat = encode(&heartbeat(1));
+    let beat = encode(&heartbeat_frame(1));
     urgent.write_all(beat.as_bytes()).await.unwrap();
-    two.batch().await;
+    two.next_batch().await;
     // The process dies while its last heartbeat is being handled.
     drop((main, urgent));
-    let early = tokio::time::timeout(Duration::from_millis(100), two.lost()).await;
+    let early = tokio::time::timeout(Duration::from_millis(100), two.wait_for_disconnect()).await;
     assert!(early.is_err(), "the end is received too early");
     drop(held);
-    let reason = two.lost().await;
+    let reason = two.wait_for_disconnect().await;
     assert!(reason.is_reset(), "{reason}");
     // The urgent connection stays open this time, so the close is reported after a timeout.
     let main = connect_as(&two, &one, FrameKind::Hello).await;
     let _urgent = connect_as(&two, &one, FrameKind::UrgentHello).await;
     drop(main);
-    two.lost().await;
+    two.wait_for_disconnect().await;
 }
 
 #[actix_rt::test]
 async fn the_round_trip_is_measured() {
-    let mut one = Node::with(local(ONE), short_timeouts());
-    let two = Node::new(local(TWO));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    until(&to_two, "a round trip", |stats| stats.round_trip.is_some()).await;
+    let mut one = Node::with_limits(local_node(NODE_1), short_timeouts());
+    let two = Node::new(local_node(NODE_2));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    wait_for_stats(&to_two, "a round trip", |stats| stats.round_trip.is_some()).await;
     let trip = to_two.stats().round_trip.unwrap();
     assert!(trip.smoothed > Duration::ZERO && trip.smoothed < Duration::from_secs(5));
     // Pings do not count as frames.
@@ -294,17 +294,17 @@ async fn the_round_trip_is_measured() {
 }
 
 /// Accepts a connection, and completes the handshake as node 2.
-async fn welcome(socket: &TcpListener) -> (TcpStream, FrameDecoder) {
-    welcome_as(&local(TWO), socket).await
+async fn accept_handshake(socket: &TcpListener) -> (TcpStream, FrameDecoder) {
+    accept_handshake_as(&local_node(NODE_2), socket).await
 }
 
-/// Like [`welcome`], but answers as `two`, so that several connections reach the same process.
-async fn welcome_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameDecoder) {
+/// Like [`accept_handshake`], but answers as `two`, so that several connections reach the same process.
+async fn accept_handshake_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameDecoder) {
     let (mut stream, _) = socket.accept().await.unwrap();
     let mut decoder = FrameDecoder::new(&Limits::default());
     read_frame(&mut stream, &mut decoder).await.unwrap();
-    let welcome = two.handshake_info(ONE);
-    let welcome = welcome.encode(FrameKind::Welcome, &limits()).unwrap();
+    let welcome = two.handshake_info(NODE_1);
+    let welcome = welcome.encode(FrameKind::Welcome, &test_limits()).unwrap();
     stream.write_all(welcome.as_bytes()).await.unwrap();
     let confirm = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(confirm.kind, FrameKind::Confirm);
@@ -314,31 +314,31 @@ async fn welcome_as(two: &LocalNode, socket: &TcpListener) -> (TcpStream, FrameD
 #[actix_rt::test]
 async fn a_peer_that_does_not_answer_pings_is_disconnected() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut one = Node::with(local(ONE), short_timeouts());
-    let to_two = one.dial(TWO, socket.local_addr().unwrap());
-    let (_stream, _) = welcome(&socket).await;
-    one.connected(TWO).await;
-    // Writing does not prove that the peer is alive.
+    let mut one = Node::with_limits(local_node(NODE_1), short_timeouts());
+    let to_two = one.dial(NODE_2, socket.local_addr().unwrap());
+    let (_stream, _) = accept_handshake(&socket).await;
+    one.wait_until_connected(NODE_2).await;
+    // Successful writes do not prove that the peer is running.
     let chatter = async {
         loop {
-            let _ = to_two.try_send(encode(&commit(1)));
+            let _ = to_two.try_send(encode(&commit_frame(1)));
             let waits = to_two.stats().round_trip.map(|trip| trip.last);
             assert!(waits.is_none_or(|waits| waits < Duration::from_secs(10)));
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::select! {
-        reason = one.lost() => assert!(matches!(reason, DisconnectReason::Idle(_)), "{reason}"),
+        reason = one.wait_for_disconnect() => assert!(matches!(reason, DisconnectReason::Idle(_)), "{reason}"),
         () = chatter => {}
     }
 }
 
 #[actix_rt::test]
 async fn a_silent_peer_is_disconnected() {
-    let mut two = Node::with(local(TWO), short_timeouts());
-    let _stream = established(&two).await;
+    let mut two = Node::with_limits(local_node(NODE_2), short_timeouts());
+    let _stream = open_main_connection(&two).await;
     let since = Instant::now();
-    let reason = two.lost().await;
+    let reason = two.wait_for_disconnect().await;
     assert!(matches!(reason, DisconnectReason::Idle(_)), "{reason}");
     assert!(since.elapsed() >= Duration::from_millis(250));
 }
@@ -349,24 +349,24 @@ async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
         idle_timeout: Duration::from_secs(2),
         ..short_timeouts()
     };
-    let mut two = Node::with(local(TWO), impatient);
+    let mut two = Node::with_limits(local_node(NODE_2), impatient);
     let patient = Limits {
         idle_timeout: TEST_TIMEOUT,
         ..short_timeouts()
     };
-    let mut one = Node::with(local(ONE), patient);
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut one = Node::with_limits(local_node(NODE_1), patient);
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     // Handling the batch takes longer than the idle timeout. The time does not count, because nothing is read
     // meanwhile.
     let held = two.block_batches().await;
-    to_two.try_send(encode(&commit(1))).unwrap();
-    two.batch().await;
+    to_two.try_send(encode(&commit_frame(1))).unwrap();
+    two.next_batch().await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     drop(held);
-    to_two.try_send(encode(&commit(2))).unwrap();
-    assert_eq!(two.batch().await.frames, [commit(2)]);
+    to_two.try_send(encode(&commit_frame(2))).unwrap();
+    assert_eq!(two.next_batch().await.frames, [commit_frame(2)]);
     let stats = to_two.stats();
     assert_eq!((stats.connects, stats.urgent_connects), (1, 1));
 }
@@ -374,9 +374,9 @@ async fn pings_keep_a_connection_alive_while_a_batch_is_handled() {
 #[actix_rt::test]
 async fn an_unexpected_pong_closes_the_connection() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut one = Node::new(local(ONE));
-    let _to_two = one.dial(TWO, socket.local_addr().unwrap());
-    let (mut stream, mut decoder) = welcome(&socket).await;
+    let mut one = Node::new(local_node(NODE_1));
+    let _to_two = one.dial(NODE_2, socket.local_addr().unwrap());
+    let (mut stream, mut decoder) = accept_handshake(&socket).await;
     let ping = read_frame(&mut stream, &mut decoder).await.unwrap();
     assert_eq!(ping.kind, FrameKind::Ping);
     // Send the correct pong, and then a duplicate.
@@ -384,21 +384,21 @@ async fn an_unexpected_pong_closes_the_connection() {
         let pong = encode_unchecked(FrameKind::Pong, &(1_u64,));
         stream.write_all(&pong).await.unwrap();
     }
-    let reason = one.lost().await;
+    let reason = one.wait_for_disconnect().await;
     assert!(matches!(reason, DisconnectReason::Malformed(_)), "{reason}");
 }
 
 #[actix_rt::test]
 async fn the_accepting_side_sends_a_pong_for_each_ping() {
-    let mut two = Node::new(local(TWO));
-    let mut stream = established(&two).await;
+    let mut two = Node::new(local_node(NODE_2));
+    let mut stream = open_main_connection(&two).await;
     let pong = encode_unchecked(FrameKind::Pong, &(1_u64,));
     stream.write_all(&pong).await.unwrap();
-    let reason = two.lost().await;
+    let reason = two.wait_for_disconnect().await;
     assert!(matches!(reason, DisconnectReason::Malformed(_)), "{reason}");
     // Pings that arrive together get one answer.
-    let two = Node::new(local(TWO));
-    let mut stream = established(&two).await;
+    let two = Node::new(local_node(NODE_2));
+    let mut stream = open_main_connection(&two).await;
     let pings: Vec<u8> = (1_u64..=100)
         .flat_map(|n| encode_unchecked(FrameKind::Ping, &(n,)))
         .collect();
@@ -418,11 +418,11 @@ async fn the_accepting_side_sends_a_pong_for_each_ping() {
 async fn frames_are_delivered_even_if_the_pong_cannot_be_sent() {
     let small_batches = Limits {
         batch_frames_max: 2,
-        ..limits()
+        ..test_limits()
     };
-    let mut two = Node::with(local(TWO), small_batches);
-    let stream = established(&two).await;
-    let frames = [1, 2, 3, 4, 5].map(commit);
+    let mut two = Node::with_limits(local_node(NODE_2), small_batches);
+    let stream = open_main_connection(&two).await;
+    let frames = [1, 2, 3, 4, 5].map(commit_frame);
     let mut bytes = Vec::new();
     for (number, frame) in (1_u64..).zip(&frames) {
         bytes.extend(encode(frame).as_bytes());

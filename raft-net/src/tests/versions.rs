@@ -1,4 +1,5 @@
-//! Nodes of different versions exchange what they support, and use only what both support.
+//! Tests that nodes of different versions tell each other which features they support, and use only the features that
+//! both support.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
@@ -6,12 +7,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::codec::encode_unchecked;
-use super::{Node, ONE, TWO, commit, encode, heartbeat, limits, local};
+use super::{NODE_1, NODE_2, Node, commit_frame, encode, heartbeat_frame, local_node, test_limits};
 use crate::frame::header::{HEADER_LEN, MAX_VERSION, MIN_VERSION};
-use crate::handshake::{HandshakeInfo, confirm, read_frame};
+use crate::handshake::{HandshakeInfo, read_frame, send_confirm};
 use crate::{Abilities, FrameDecoder, FrameKind, Limits, PeerEvent};
 
-const ABILITIES: Abilities = Abilities {
+const TEST_ABILITIES: Abilities = Abilities {
     features: Abilities::VERSION_SWITCH | 1 << 63,
     machine_version: 7,
     max_command_bytes: 4 << 20,
@@ -41,7 +42,7 @@ struct FirstReleaseHandshake {
 impl FirstReleaseHandshake {
     /// Encodes `introduction`, replacing its `extra` field with the given bytes.
     fn encode(introduction: &HandshakeInfo, kind: FrameKind, extra: &[u8]) -> Vec<u8> {
-        let frame = introduction.encode(kind, &limits()).unwrap();
+        let frame = introduction.encode(kind, &test_limits()).unwrap();
         let mut body = Self::decode(&frame.as_bytes()[HEADER_LEN..]);
         body.extra = ByteBuf::from(extra);
         encode_unchecked(kind, &body)
@@ -51,14 +52,15 @@ impl FirstReleaseHandshake {
         rmp_serde::from_slice(body).unwrap()
     }
 
-    /// The only part of `extra` that the first release reads.
+    /// Returns the nonce, which is the only part of the `extra` field that the first release reads.
     fn nonce(&self) -> u64 {
         let nonce = self.extra.first_chunk();
         nonce.map_or(0, |nonce| u64::from_be_bytes(*nonce))
     }
 }
 
-/// Reads the next frame as the first release does: frames of the handshake have version 0, and others version 1.
+/// Reads the next frame as the first release of this library does: handshake frames have version 0, and all other
+/// frames have version 1.
 async fn read_as_first_release(stream: &mut TcpStream) -> (u8, Vec<u8>) {
     let mut header = [0; HEADER_LEN];
     stream.read_exact(&mut header).await.unwrap();
@@ -71,46 +73,50 @@ async fn read_as_first_release(stream: &mut TcpStream) -> (u8, Vec<u8>) {
 }
 
 #[actix_rt::test]
-async fn nodes_exchange_their_abilities() {
-    let (mut one, mut two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    two.local.set_abilities(ABILITIES);
-    assert_eq!(one.local.abilities_of(TWO), None);
-    let sender = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    two.event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
+async fn nodes_exchange_their_supported_features() {
+    let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    two.local.set_abilities(TEST_ABILITIES);
+    assert_eq!(one.local.abilities_of(NODE_2), None);
+    let sender = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
-    assert_eq!(one.local.abilities_of(TWO), Some(ABILITIES));
-    assert_eq!(two.local.abilities_of(ONE), Some(Abilities::default()));
+    assert_eq!(one.local.abilities_of(NODE_2), Some(TEST_ABILITIES));
+    assert_eq!(two.local.abilities_of(NODE_1), Some(Abilities::default()));
     sender.stop();
     sender.stopped().await;
-    assert_eq!(one.local.abilities_of(TWO), Some(ABILITIES), "it is kept");
-    one.local.set_abilities(ABILITIES);
-    let _sender = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    two.event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
+    assert_eq!(
+        one.local.abilities_of(NODE_2),
+        Some(TEST_ABILITIES),
+        "it is kept"
+    );
+    one.local.set_abilities(TEST_ABILITIES);
+    let _sender = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
-    assert_eq!(two.local.abilities_of(ONE), Some(ABILITIES));
+    assert_eq!(two.local.abilities_of(NODE_1), Some(TEST_ABILITIES));
 }
 
 #[actix_rt::test]
-async fn abilities_of_a_removed_member_are_forgotten() {
-    let (mut one, two) = (Node::new(local(ONE)), Node::new(local(TWO)));
-    let _sender = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    assert!(one.local.abilities_of(TWO).is_some());
-    one.local.set_members(super::with_folders([ONE]), TWO);
-    assert_eq!(one.local.abilities_of(TWO), None);
+async fn features_of_a_removed_member_are_forgotten() {
+    let (mut one, two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
+    let _sender = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    assert!(one.local.abilities_of(NODE_2).is_some());
+    one.local.set_members(super::with_folders([NODE_1]), NODE_2);
+    assert_eq!(one.local.abilities_of(NODE_2), None);
 }
 
 #[actix_rt::test]
 async fn a_node_of_a_later_version_is_accepted() {
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let future = HandshakeInfo {
         version_max: MAX_VERSION + 5,
-        ..local(ONE).handshake_info(TWO)
+        ..local_node(NODE_1).handshake_info(NODE_2)
     };
     let mut extra = vec![0; 8];
-    ABILITIES.encode(&mut extra);
+    TEST_ABILITIES.encode(&mut extra);
     extra.extend([0xff; 100]);
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     let hello = FirstReleaseHandshake::encode(&future, FrameKind::Hello, &extra);
@@ -118,18 +124,18 @@ async fn a_node_of_a_later_version_is_accepted() {
     let mut decoder = FrameDecoder::new(&Limits::default());
     let welcome = read_frame(&mut stream, &mut decoder).await.unwrap();
     let welcome = HandshakeInfo::decode(&welcome).unwrap();
-    confirm(&mut stream, welcome.extra.nonce, &limits())
+    send_confirm(&mut stream, welcome.extra.nonce, &test_limits())
         .await
         .unwrap();
-    let known = encode(&commit(1));
+    let known = encode(&commit_frame(1));
     stream.write_all(known.as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
-    assert_eq!(two.local.abilities_of(ONE), Some(ABILITIES));
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
+    assert_eq!(two.local.abilities_of(NODE_1), Some(TEST_ABILITIES));
     // Node 2 has announced in the handshake that it supports only versions up to `MAX_VERSION`.
     let mut unknown = known.as_bytes().to_vec();
     (unknown[4], unknown[5]) = (MAX_VERSION + 1, 200);
     stream.write_all(&unknown).await.unwrap();
-    let reason = two.event(|event| match event {
+    let reason = two.wait_for_event(|event| match event {
         PeerEvent::Closed { reason, .. } => Some(reason.to_string()),
         _ => None,
     });
@@ -143,10 +149,10 @@ async fn a_node_of_a_later_version_is_accepted() {
 #[actix_rt::test]
 async fn a_node_can_connect_to_a_first_release_peer() {
     const NONCE: u64 = 0x0102_0304_0506_0708;
-    let mut one = Node::new(local(ONE));
-    one.local.set_abilities(ABILITIES);
+    let mut one = Node::new(local_node(NODE_1));
+    one.local.set_abilities(TEST_ABILITIES);
     let released = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let sender = one.dial(TWO, released.local_addr().unwrap());
+    let sender = one.dial(NODE_2, released.local_addr().unwrap());
     let (mut stream, _) = released.accept().await.unwrap();
     let (kind, body) = read_as_first_release(&mut stream).await;
     assert_eq!(kind, FrameKind::Hello as u8);
@@ -156,7 +162,7 @@ async fn a_node_can_connect_to_a_first_release_peer() {
     let welcome = HandshakeInfo {
         version_min: 1,
         version_max: 1,
-        ..local(TWO).handshake_info(ONE)
+        ..local_node(NODE_2).handshake_info(NODE_1)
     };
     let welcome = FirstReleaseHandshake::encode(&welcome, FrameKind::Welcome, &NONCE.to_be_bytes());
     stream.write_all(&welcome).await.unwrap();
@@ -164,9 +170,9 @@ async fn a_node_can_connect_to_a_first_release_peer() {
     assert_eq!(kind, FrameKind::Confirm as u8);
     let (confirmed,): (u64,) = rmp_serde::from_slice(&body).unwrap();
     assert_eq!(confirmed, NONCE);
-    one.connected(TWO).await;
-    assert_eq!(one.local.abilities_of(TWO), Some(Abilities::default()));
-    for frame in [commit(1), heartbeat(1)] {
+    one.wait_until_connected(NODE_2).await;
+    assert_eq!(one.local.abilities_of(NODE_2), Some(Abilities::default()));
+    for frame in [commit_frame(1), heartbeat_frame(1)] {
         sender.try_send(encode(&frame)).unwrap();
         let kind = loop {
             match read_as_first_release(&mut stream).await.0 {
@@ -180,12 +186,12 @@ async fn a_node_can_connect_to_a_first_release_peer() {
 
 #[actix_rt::test]
 async fn a_node_accepts_a_first_release_peer() {
-    let mut two = Node::new(local(TWO));
-    two.local.set_abilities(ABILITIES);
+    let mut two = Node::new(local_node(NODE_2));
+    two.local.set_abilities(TEST_ABILITIES);
     let released = HandshakeInfo {
         version_min: 1,
         version_max: 1,
-        ..local(ONE).handshake_info(TWO)
+        ..local_node(NODE_1).handshake_info(NODE_2)
     };
     let mut stream = TcpStream::connect(two.address).await.unwrap();
     let hello = FirstReleaseHandshake::encode(&released, FrameKind::Hello, b"");
@@ -194,17 +200,17 @@ async fn a_node_accepts_a_first_release_peer() {
     assert_eq!(kind, FrameKind::Welcome as u8);
     let welcome = FirstReleaseHandshake::decode(&body);
     assert_eq!(welcome.version_min, 1, "the only version that it has");
-    confirm(&mut stream, welcome.nonce(), &limits())
+    send_confirm(&mut stream, welcome.nonce(), &test_limits())
         .await
         .unwrap();
-    let frame = encode(&commit(1));
+    let frame = encode(&commit_frame(1));
     stream.write_all(frame.as_bytes()).await.unwrap();
-    assert_eq!(two.batch().await.frames, [commit(1)]);
-    assert_eq!(two.local.abilities_of(ONE), Some(Abilities::default()));
+    assert_eq!(two.next_batch().await.frames, [commit_frame(1)]);
+    assert_eq!(two.local.abilities_of(NODE_1), Some(Abilities::default()));
 }
 
 #[test]
-fn every_kind_has_the_version_that_introduced_it() {
+fn every_frame_kind_has_the_version_that_introduced_it() {
     for kind in FrameKind::ALL {
         let version = kind.version();
         let announced = (MIN_VERSION..=MAX_VERSION).contains(&version);

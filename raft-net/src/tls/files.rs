@@ -1,4 +1,4 @@
-//! Loads and checks the three TLS files.
+//! Loads and checks a node's three TLS files: the CA file, the certificate and the private key.
 //!
 //! Invariant: other nodes with the same CA file accept the loaded certificate. It matches the key, was issued by a
 //! trusted CA, is currently valid, contains the name of this node if that is known, and can be used for both sides of a
@@ -21,7 +21,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
 use super::problem::now;
-use super::validity::Validity;
+use super::validity::ValidityPeriod;
 use super::verify::{ClientVerifier, ServerVerifier};
 use super::{CertificateProblem, TlsName};
 
@@ -48,7 +48,7 @@ pub enum TlsFile {
     /// The file with the certificate of the node.
     #[error("the certificate file")]
     Cert,
-    /// The file with the private key of that certificate.
+    /// The file with the private key of the node's certificate.
     #[error("the key file")]
     Key,
 }
@@ -72,7 +72,7 @@ pub enum TlsFileProblem {
     /// The file does not exist.
     #[error("the file does not exist")]
     Missing,
-    /// The file cannot be read. This is the error of the operating system.
+    /// The file cannot be read. The value is the error of the operating system.
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
     /// The file is larger than 1 MiB, so it is probably the wrong file.
@@ -87,7 +87,7 @@ pub enum TlsFileProblem {
         /// The permissions of the file, as in `chmod`.
         mode: u32,
     },
-    /// The file is not in PEM format. The text is the reason.
+    /// The file is not in PEM format. The string describes the parse error.
     #[error("is not PEM: {0}")]
     NotPem(String),
     /// The file contains no certificate.
@@ -96,7 +96,7 @@ pub enum TlsFileProblem {
     /// The file contains no private key, or only an encrypted one.
     #[error("contains no unencrypted private key (PKCS#8, SEC1 or PKCS#1)")]
     NoKey,
-    /// The private key is damaged, or has a type that is not supported. The text is the reason.
+    /// The private key is damaged, or has a type that is not supported. The string describes the problem.
     #[error("contains a key that cannot be used: {0}")]
     BadKey(String),
     /// The private key does not belong to the certificate.
@@ -107,37 +107,37 @@ pub enum TlsFileProblem {
     Certificate(CertificateProblem),
 }
 
-/// The contents of the files.
+/// The raw bytes of the CA file, the certificate file and the key file.
 #[derive(PartialEq, Eq)]
 pub(super) struct FileContents {
-    ca: Vec<u8>,
-    cert: Vec<u8>,
-    key: Vec<u8>,
+    ca_pem: Vec<u8>,
+    cert_pem: Vec<u8>,
+    key_pem: Vec<u8>,
 }
 
 impl FileContents {
     pub(super) fn read(files: &TlsFiles) -> Result<Self, TlsFileError> {
         let read = |file| read_file(files.path(file), file).map_err(|why| files.error(file, why));
         Ok(Self {
-            ca: read(TlsFile::Ca)?,
-            cert: read(TlsFile::Cert)?,
-            key: read(TlsFile::Key)?,
+            ca_pem: read(TlsFile::Ca)?,
+            cert_pem: read(TlsFile::Cert)?,
+            key_pem: read(TlsFile::Key)?,
         })
     }
 }
 
-/// Valid files, ready for use.
+/// The TLS files after validation, with the rustls configurations that were built from them.
 pub(crate) struct LoadedFiles {
     pub(super) content: FileContents,
     /// The configuration for connecting to a node whose certificate must contain a specific name.
-    pub(super) client: Arc<ClientConfig>,
+    pub(super) client_config: Arc<ClientConfig>,
     /// The configuration for connecting to any node with a certificate from the CA.
-    pub(super) client_for_any_name: Arc<ClientConfig>,
-    pub(super) server: Arc<ServerConfig>,
+    pub(super) any_name_client_config: Arc<ClientConfig>,
+    pub(super) server_config: Arc<ServerConfig>,
     /// Checks whether a certificate is from a trusted CA.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     /// The validity period of the node's certificate chain.
-    pub(super) validity: Validity,
+    pub(super) validity: ValidityPeriod,
 }
 
 impl LoadedFiles {
@@ -153,20 +153,20 @@ impl LoadedFiles {
         let in_ca = |problem| (TlsFile::Ca, problem);
         let in_cert = |problem| (TlsFile::Cert, problem);
         let refused = |error: Error| in_cert(certificate_problem(&error));
-        let roots = Arc::new(trusted_cas(&content.ca).map_err(in_ca)?);
-        let chain = certificates(&content.cert).map_err(in_cert)?;
+        let roots = Arc::new(parse_trusted_cas(&content.ca_pem).map_err(in_ca)?);
+        let chain = parse_certificates(&content.cert_pem).map_err(in_cert)?;
         let provider = Arc::new(crypto_provider());
-        let own = Arc::new(own_certificate(&chain, &content.key, &provider)?);
+        let own = Arc::new(load_cert_and_key(&chain, &content.key_pem, &provider)?);
 
-        // The CA file contains a certificate, so this cannot fail.
+        // The CA file is known to contain a certificate, so building the verifiers cannot fail.
         let unusable = |error: &dyn ToString| in_ca(TlsFileProblem::NotPem(error.to_string()));
         let servers = ServerVerifier::new(&roots, &provider).map_err(|error| unusable(&error))?;
-        let any_server = servers.accepting_any_name();
+        let any_server = servers.without_name_check();
         let clients = ClientVerifier::new(&roots, &provider).map_err(|error| unusable(&error))?;
         let (leaf, rest) = chain
             .split_first()
             .ok_or_else(|| in_cert(TlsFileProblem::NoCertificate))?;
-        let any = TlsName::any();
+        let any = TlsName::placeholder();
         let verified = match name {
             Some(TlsName(name)) => servers.verify_server_cert(leaf, rest, name, &[], now()),
             None => any_server.verify_server_cert(leaf, rest, &any.0, &[], now()),
@@ -174,16 +174,18 @@ impl LoadedFiles {
         verified.map_err(refused)?;
         let verified = clients.verify_client_cert(leaf, rest, now());
         verified.map_err(refused)?;
-        let validity = Validity::of(leaf, rest, &clients);
+        let validity = ValidityPeriod::from_chain(leaf, rest, &clients);
         let verifier: Arc<dyn ClientCertVerifier> = Arc::new(clients);
 
         let for_name = client(&provider, servers, Arc::clone(&own)).map_err(refused)?;
         let for_any_name = client(&provider, any_server, Arc::clone(&own)).map_err(refused)?;
         Ok(Self {
             content,
-            client: Arc::new(for_name),
-            client_for_any_name: Arc::new(for_any_name),
-            server: Arc::new(server(&provider, Arc::clone(&verifier), own).map_err(refused)?),
+            client_config: Arc::new(for_name),
+            any_name_client_config: Arc::new(for_any_name),
+            server_config: Arc::new(
+                server(&provider, Arc::clone(&verifier), own).map_err(refused)?,
+            ),
             verifier,
             validity,
         })
@@ -194,19 +196,19 @@ impl LoadedFiles {
 type InvalidFile = (TlsFile, TlsFileProblem);
 
 fn certificate_problem(error: &Error) -> TlsFileProblem {
-    TlsFileProblem::Certificate(CertificateProblem::of(error))
+    TlsFileProblem::Certificate(CertificateProblem::from_tls_error(error))
 }
 
-fn trusted_cas(pem: &[u8]) -> Result<RootCertStore, TlsFileProblem> {
+fn parse_trusted_cas(pem: &[u8]) -> Result<RootCertStore, TlsFileProblem> {
     let mut roots = RootCertStore::empty();
-    for ca in certificates(pem)? {
+    for ca in parse_certificates(pem)? {
         roots.add(ca).map_err(|error| certificate_problem(&error))?;
     }
     Ok(roots)
 }
 
 /// Combines the certificate of the node with its private key.
-fn own_certificate(
+fn load_cert_and_key(
     chain: &[CertificateDer<'static>],
     key: &[u8],
     provider: &CryptoProvider,
@@ -257,7 +259,7 @@ fn server(
     Ok(config)
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
+fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileProblem> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = certificates.map_err(|error| TlsFileProblem::NotPem(error.to_string()))?;
     if certificates.is_empty() {

@@ -48,18 +48,18 @@ pub struct Tls(Arc<TlsInner>);
 
 struct TlsInner {
     files: TlsFiles,
-    /// The name that the node's own certificate must contain.
-    name: Option<TlsName>,
-    loaded: RwLock<Arc<LoadedFiles>>,
+    /// The DNS name that this node's own certificate must contain.
+    required_name: Option<TlsName>,
+    loaded_files: RwLock<Arc<LoadedFiles>>,
     watch_state: Mutex<WatchState>,
 }
 
 /// Statistics of the TLS files of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsStats {
-    /// How often changed files were loaded since the start.
+    /// The number of times that changed TLS files were reloaded since the node started.
     pub reloads: u64,
-    /// How often changed files were invalid, so that the previous ones stayed in use.
+    /// The number of times that changed TLS files were invalid, so that the previous files stayed in use.
     pub reloads_failed: u64,
     /// When the node's own certificate or one of its intermediate certificates expires. From then on, other nodes
     /// refuse it.
@@ -79,8 +79,8 @@ impl Tls {
         let loaded = LoadedFiles::parse(files::FileContents::read(&files)?, &files, name.as_ref())?;
         let tls = Self(Arc::new(TlsInner {
             files,
-            name,
-            loaded: RwLock::new(Arc::new(loaded)),
+            required_name: name,
+            loaded_files: RwLock::new(Arc::new(loaded)),
             watch_state: Mutex::default(),
         }));
         tls.warn_about_expiry();
@@ -94,28 +94,28 @@ impl Tls {
         format!("node-{node}")
     }
 
-    /// Returns the statistics of the files.
+    /// Returns the reload counters and the expiry time of the node's certificate.
     #[must_use]
     pub fn stats(&self) -> TlsStats {
         let watch_state = self.watch_state();
         TlsStats {
-            reloads: watch_state.reloads,
-            reloads_failed: watch_state.reloads_failed,
-            not_after: self.loaded().validity.not_after,
+            reloads: watch_state.reload_count,
+            reloads_failed: watch_state.failed_reload_count,
+            not_after: self.loaded_files().validity.not_after,
         }
     }
 
     /// Completes the TLS handshake on the accepting side. The caller sets a deadline.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Result<Stream, TlsHandshakeError> {
-        let own = self.loaded();
-        let acceptor = TlsAcceptor::from(Arc::clone(&own.server));
+        let own = self.loaded_files();
+        let acceptor = TlsAcceptor::from(Arc::clone(&own.server_config));
         match acceptor
             .accept(HandshakeSocket::new(socket))
             .into_fallible()
             .await
         {
             Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
-            Err((error, socket)) => Err(self.handshake_error(error, socket, &own).await),
+            Err((error, socket)) => Err(self.fail_handshake(error, socket, &own).await),
         }
     }
 
@@ -132,17 +132,17 @@ impl Tls {
         let Stream::Plain(socket) = stream else {
             return Err(HandshakeError::Ended(DisconnectReason::NotTls));
         };
-        let own = self.loaded();
+        let own = self.loaded_files();
         let client = match name {
-            Some(_) => &own.client,
-            None => &own.client_for_any_name,
+            Some(_) => &own.client_config,
+            None => &own.any_name_client_config,
         };
         let connector = TlsConnector::from(Arc::clone(client));
-        let TlsName(name) = name.unwrap_or_else(TlsName::any);
+        let TlsName(name) = name.unwrap_or_else(TlsName::placeholder);
         let connected = connector.connect(name, HandshakeSocket::new(socket));
         match connected.into_fallible().await {
             Ok(stream) => Ok(Stream::tls(stream, self.trust(own))),
-            Err((error, socket)) => Err(match self.handshake_error(error, socket, &own).await {
+            Err((error, socket)) => Err(match self.fail_handshake(error, socket, &own).await {
                 TlsHandshakeError::Plaintext(socket) => plaintext_refusal(socket, decoder).await,
                 TlsHandshakeError::Failed(error) => error,
             }),
@@ -150,7 +150,7 @@ impl Tls {
     }
 
     /// Gives the other side time to read the reason for a failed TLS handshake, and then returns the error.
-    async fn handshake_error(
+    async fn fail_handshake(
         &self,
         error: io::Error,
         socket: HandshakeSocket,
@@ -181,7 +181,8 @@ impl Tls {
         TlsHandshakeError::Failed(error.into())
     }
 
-    /// Returns the trust check for a connection that has just completed its handshake with `files`.
+    /// Returns the [`TrustCheck`] that verifies the peer's certificate again after a reload. `files` are the TLS files
+    /// with which the connection has just completed its handshake.
     fn trust(&self, files: Arc<LoadedFiles>) -> TrustCheck {
         TrustCheck {
             tls: self.clone(),
@@ -190,8 +191,8 @@ impl Tls {
         }
     }
 
-    fn loaded(&self) -> Arc<LoadedFiles> {
-        let loaded = unpoisoned(self.0.loaded.read());
+    fn loaded_files(&self) -> Arc<LoadedFiles> {
+        let loaded = unpoisoned(self.0.loaded_files.read());
         Arc::clone(&loaded)
     }
 
@@ -208,19 +209,20 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Checks the other side of an established connection again when the TLS files have changed.
+/// Verifies the peer's certificate on an established connection again whenever the TLS files have changed.
 pub(crate) struct TrustCheck {
     tls: Tls,
-    /// The latest files with which the other side was accepted.
+    /// The most recent version of the TLS files against which the peer's certificate was verified.
     pub(crate) files: Arc<LoadedFiles>,
-    /// When the connection was established. Later checks use this time, so an expired certificate does not close it.
+    /// When the connection was established. Later certificate checks use this time, so the connection stays open if the
+    /// peer's certificate expires.
     connected_at: UnixTime,
 }
 
 impl TrustCheck {
     /// Fails if the current CA file does not accept `chain`, the certificates of the other side.
     pub(crate) fn check(&mut self, chain: Option<&[CertificateDer<'_>]>) -> io::Result<()> {
-        let current = self.tls.loaded();
+        let current = self.tls.loaded_files();
         if Arc::ptr_eq(&current, &self.files) {
             return Ok(());
         }
@@ -244,13 +246,13 @@ impl TrustCheck {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsName(ServerName<'static>);
 
-/// The text is not a DNS name.
+/// The error for a string that is not a valid DNS name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid DNS name")]
 pub struct TlsNameError(String);
 
 impl TlsName {
-    /// Creates a name from a DNS name.
+    /// Parses a DNS name that a certificate is expected to contain.
     ///
     /// # Errors
     /// `name` is not a DNS name.
@@ -272,7 +274,7 @@ impl TlsName {
     }
 
     /// Returns a placeholder name, for calls where rustls requires a name that is never checked.
-    fn any() -> Self {
+    fn placeholder() -> Self {
         Self::of(NodeId(0))
     }
 
@@ -285,20 +287,20 @@ impl TlsName {
         let certificate = certificate.ok_or_else(|| refused(CertificateProblem::Missing))?;
         ParsedCertificate::try_from(certificate)
             .and_then(|certificate| rustls::client::verify_server_name(&certificate, &self.0))
-            .map_err(|error| refused(CertificateProblem::of(&error)))
+            .map_err(|error| refused(CertificateProblem::from_tls_error(&error)))
     }
 }
 
-/// Why there is no TLS connection.
+/// Why a TLS handshake did not result in a connection.
 pub(crate) enum TlsHandshakeError {
     /// The other side does not use TLS. None of its data has been read from the socket.
     Plaintext(TcpStream),
-    /// The handshake has failed for another reason.
+    /// The peer uses TLS, but the handshake has failed.
     Failed(HandshakeError),
 }
 
-/// Reads the unencrypted refusal of the node at the dialled address. An attacker could have sent it, so only reasons
-/// that explain why there is no connection are accepted.
+/// Reads the unencrypted refusal message that the dialled node sent instead of a TLS handshake. An attacker could have
+/// forged the message, so the only refusal reasons accepted are those that explain why there is no connection.
 async fn plaintext_refusal(mut socket: TcpStream, decoder: &mut FrameDecoder) -> HandshakeError {
     if let Ok(frame) = read_frame(&mut socket, decoder).await
         && frame.kind == FrameKind::Refuse

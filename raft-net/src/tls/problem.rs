@@ -1,4 +1,4 @@
-//! What is wrong with a certificate, whether this node or the other one has refused it.
+//! Describes what is wrong with a certificate that this node or its peer has rejected.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -8,11 +8,11 @@ use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use super::files::LoadedFiles;
-use super::validity::Validity;
+use super::validity::ValidityPeriod;
 use crate::Refusal;
 use crate::refusal::sanitize_text;
 
-/// The latest time in a certificate: the end of the year 9999.
+/// The latest time that a certificate can contain (the end of the year 9999), in seconds since 1970.
 const MAX_UNIX_SECONDS: u64 = 253_402_300_799;
 /// The maximum number of a certificate's names that an error message shows.
 const MAX_NAMES: usize = 4;
@@ -54,7 +54,7 @@ pub enum CertificateProblem {
     /// The node has not sent a certificate.
     #[error("is missing: give every node a CA file, a certificate and its key")]
     Missing,
-    /// The certificate cannot be used for another reason.
+    /// The certificate is unusable for a reason that no other variant covers.
     #[error("cannot be used: {what}")]
     Unfit {
         /// The problem as reported by the TLS library or by the other node.
@@ -63,13 +63,13 @@ pub enum CertificateProblem {
 }
 
 impl CertificateProblem {
-    /// Returns why this node has refused the certificate.
-    pub(crate) fn of(error: &Error) -> Self {
+    /// Converts the rustls error with which this node has rejected a certificate.
+    pub(crate) fn from_tls_error(error: &Error) -> Self {
         use CertificateError as E;
         let Error::InvalidCertificate(wrong) = error else {
             return match error {
                 Error::NoCertificatesPresented => Self::Missing,
-                error => Self::unfit(error),
+                error => Self::other_problem(error),
             };
         };
         match wrong {
@@ -100,11 +100,11 @@ impl CertificateProblem {
             }
             E::UnknownIssuer => Self::Chain,
             E::BadSignature => Self::Key,
-            wrong => Self::unfit(wrong),
+            wrong => Self::other_problem(wrong),
         }
     }
 
-    /// Returns why the other node has refused this node's certificate, according to its alert.
+    /// Converts the TLS alert with which the peer has rejected this node's certificate.
     fn from_alert(alert: AlertDescription, own: &LoadedFiles) -> Option<Self> {
         use AlertDescription as A;
         Some(match alert {
@@ -112,7 +112,7 @@ impl CertificateProblem {
             // clocks differ, and the alert refers to the nearer end of the validity period.
             A::CertificateExpired => {
                 let now = SystemTime::now();
-                let Validity {
+                let ValidityPeriod {
                     not_before,
                     not_after,
                     ..
@@ -125,7 +125,8 @@ impl CertificateProblem {
                     Self::Expired { not_after }
                 }
             }
-            // The other causes of this alert were ruled out when the certificate was loaded.
+            // The alert must be about the certificate's name, because its other possible causes were ruled out when the
+            // certificate was loaded.
             A::BadCertificate => Self::Name {
                 expected: "that the other node expects".into(),
             },
@@ -142,7 +143,7 @@ impl CertificateProblem {
         })
     }
 
-    fn unfit(what: impl ToString) -> Self {
+    fn other_problem(what: impl ToString) -> Self {
         Self::Unfit {
             what: sanitize_text(&what.to_string()),
         }
@@ -156,7 +157,7 @@ pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
         .and_then(|inner| inner.downcast_ref::<Error>());
     let refusal = match tls {
         Some(tls @ (Error::InvalidCertificate(_) | Error::NoCertificatesPresented)) => {
-            Some((false, CertificateProblem::of(tls)))
+            Some((false, CertificateProblem::from_tls_error(tls)))
         }
         Some(Error::AlertReceived(alert)) => {
             CertificateProblem::from_alert(*alert, own).map(|problem| (true, problem))
@@ -171,7 +172,7 @@ pub(crate) fn attach_refusal(error: io::Error, own: &LoadedFiles) -> io::Error {
     }
 }
 
-/// Converts a time from a certificate or from another node.
+/// Converts seconds since 1970, read from a certificate or received from another node, to a `SystemTime`.
 pub(crate) fn from_unix_seconds(unix_seconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(unix_seconds.min(MAX_UNIX_SECONDS))
 }

@@ -12,20 +12,20 @@ use rustls::{CertificateError, Error};
 
 use super::problem::{from_unix_seconds, now};
 
-/// The period around the present in which a chain is accepted without interruption.
+/// The continuous period, including the present, in which a certificate chain is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Validity {
-    /// When the period began.
+pub(super) struct ValidityPeriod {
+    /// When the certificate chain became valid.
     pub(super) not_before: SystemTime,
-    /// When the period ends.
+    /// When the certificate chain expires.
     pub(super) not_after: SystemTime,
-    /// Whether an intermediate certificate expires first, and not the node's own.
+    /// Whether an intermediate certificate expires before the node's own certificate.
     pub(super) issuer_expires_first: bool,
 }
 
-impl Validity {
+impl ValidityPeriod {
     /// Determines the validity of a chain that `verifier` accepts now.
-    pub(super) fn of(
+    pub(super) fn from_chain(
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         verifier: &dyn ClientCertVerifier,

@@ -18,15 +18,15 @@ use rustls::{
     SignatureScheme,
 };
 
-/// Verifies the certificates of accepting nodes.
+/// Verifies the certificate of a node that this node connects to.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     verifier: Arc<WebPkiServerVerifier>,
     /// If `true`, the name in the certificate is not checked.
-    accepting_any_name: bool,
+    accepts_any_name: bool,
 }
 
-/// Verifies the certificates of connecting nodes.
+/// Verifies the certificate of a node that connects to this node.
 #[derive(Debug)]
 pub(super) struct ClientVerifier(Arc<dyn ClientCertVerifier>);
 
@@ -40,15 +40,15 @@ impl ServerVerifier {
             .build()
             .map(|verifier| Self {
                 verifier,
-                accepting_any_name: false,
+                accepts_any_name: false,
             })
     }
 
-    /// Returns a verifier that accepts any name.
-    pub(super) fn accepting_any_name(&self) -> Self {
+    /// Returns a copy of this verifier that does not check the name in the certificate.
+    pub(super) fn without_name_check(&self) -> Self {
         Self {
             verifier: Arc::clone(&self.verifier),
-            accepting_any_name: true,
+            accepts_any_name: true,
         }
     }
 }
@@ -93,7 +93,7 @@ impl ServerCertVerifier for ServerVerifier {
         ) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.accepting_any_name => Ok(ServerCertVerified::assertion()),
+            )) if self.accepts_any_name => Ok(ServerCertVerified::assertion()),
             verified => verified.map_err(bad_signature_as_unknown_issuer),
         }
     }

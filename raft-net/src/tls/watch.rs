@@ -15,12 +15,12 @@ use humantime::format_rfc3339_seconds;
 use tokio::time::MissedTickBehavior;
 
 use super::files::{FileContents, LoadedFiles};
-use super::validity::Validity;
+use super::validity::ValidityPeriod;
 use super::{Tls, TlsFileError};
 use crate::util::unpoisoned;
 
-/// How often the files are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// How often the TLS files are checked for changes.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// A warning is logged daily once the certificate expires within this period.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -28,11 +28,11 @@ const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The results of the periodic checks of the TLS files.
 #[derive(Debug, Default)]
 pub(super) struct WatchState {
-    pub(super) reloads: u64,
-    pub(super) reloads_failed: u64,
-    /// The error of the last check, and whether it was reported.
+    pub(super) reload_count: u64,
+    pub(super) failed_reload_count: u64,
+    /// The error message from the last check of the TLS files, and whether that error was already logged.
     last_error: Option<(String, bool)>,
-    warned_at: Option<Instant>,
+    expiry_warned_at: Option<Instant>,
 }
 
 impl Tls {
@@ -51,14 +51,14 @@ impl Tls {
         Ok(any)
     }
 
-    /// Checks the files regularly.
-    pub(crate) async fn watch(&self) -> Infallible {
-        let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    /// Checks the TLS files for changes at a regular interval, and reloads them. Never returns.
+    pub(crate) async fn watch_files(&self) -> Infallible {
+        let mut ticks = tokio::time::interval(FILE_CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let tls = self.clone();
-            // After a panic, the next check tries again.
+            // A panic in the check is ignored, because the next periodic check tries again.
             let _ = tokio::task::spawn_blocking(move || tls.check_files()).await;
         }
     }
@@ -88,52 +88,52 @@ impl Tls {
         self.warn_about_expiry();
     }
 
-    /// Returns the files if they have changed.
+    /// Reads the TLS files, and returns their parsed content if it differs from the content in use.
     fn load_if_changed(&self) -> Result<Option<LoadedFiles>, TlsFileError> {
         let content = FileContents::read(&self.0.files)?;
-        if content == self.loaded().content {
+        if content == self.loaded_files().content {
             return Ok(None);
         }
-        LoadedFiles::parse(content, &self.0.files, self.0.name.as_ref()).map(Some)
+        LoadedFiles::parse(content, &self.0.files, self.0.required_name.as_ref()).map(Some)
     }
 
     fn replace_files(&self, loaded: LoadedFiles) {
         let until = format_rfc3339_seconds(loaded.validity.not_after);
-        *unpoisoned(self.0.loaded.write()) = Arc::new(loaded);
+        *unpoisoned(self.0.loaded_files.write()) = Arc::new(loaded);
         let mut watch_state = self.watch_state();
-        watch_state.reloads += 1;
-        watch_state.warned_at = None;
+        watch_state.reload_count += 1;
+        watch_state.expiry_warned_at = None;
         tracing::info!(cert = %self.cert_path(), %until, "TLS: loaded the new certificate files");
     }
 
-    /// The path of the certificate, which identifies it in log lines.
+    /// Returns the path of the certificate file, which identifies the certificate in log lines.
     fn cert_path(&self) -> Display<'_> {
         self.0.files.cert.display()
     }
 
     fn report_failure(&self, error: &TlsFileError) {
-        self.watch_state().reloads_failed += 1;
+        self.watch_state().failed_reload_count += 1;
         tracing::error!(%error, "TLS: cannot use the new certificate files, so the previous ones stay in use");
     }
 
     pub(super) fn warn_about_expiry(&self) {
-        let Validity {
+        let ValidityPeriod {
             not_after,
             issuer_expires_first,
             ..
-        } = self.loaded().validity;
+        } = self.loaded_files().validity;
         let left = not_after
             .duration_since(SystemTime::now())
             .unwrap_or_default();
         let mut watch_state = self.watch_state();
         if left > EXPIRY_WARNING_PERIOD
             || watch_state
-                .warned_at
+                .expiry_warned_at
                 .is_some_and(|last| last.elapsed() < DAY)
         {
             return;
         }
-        watch_state.warned_at = Some(Instant::now());
+        watch_state.expiry_warned_at = Some(Instant::now());
         let until = format_rfc3339_seconds(not_after);
         let which = match issuer_expires_first {
             true => "an intermediate certificate in this node's certificate file",

@@ -1,4 +1,4 @@
-//! Closing a connection from another task.
+//! Lets one task close a connection that another task is running.
 
 use std::sync::{Arc, OnceLock};
 
@@ -6,23 +6,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{DisconnectReason, Refusal};
 
-/// Why another task closes a connection.
+/// The reason for which a connection is closed from outside its own task.
 #[derive(Clone, Debug)]
 pub(crate) enum CloseReason {
     Replaced,
-    Contradicted(Refusal),
+    PeerRefused(Refusal),
     Evicted,
 }
 
-/// Closes a connection. Clones close the same one.
+/// A handle with which any task can close a connection. All clones refer to the same connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Closer {
+pub(crate) struct CloseHandle {
     token: CancellationToken,
     reason: Arc<OnceLock<CloseReason>>,
 }
 
-impl Closer {
-    /// Creates a closer for a connection that also ends when `stop` is cancelled.
+impl CloseHandle {
+    /// Creates a close handle for a connection that also ends when `stop` is cancelled.
     pub(crate) fn child_of(stop: &CancellationToken) -> Self {
         Self {
             token: stop.child_token(),
@@ -43,7 +43,7 @@ impl Closer {
             None => DisconnectReason::Stopped,
             Some(CloseReason::Replaced) => DisconnectReason::Replaced,
             Some(CloseReason::Evicted) => DisconnectReason::Evicted,
-            Some(CloseReason::Contradicted(refusal)) => {
+            Some(CloseReason::PeerRefused(refusal)) => {
                 DisconnectReason::Contradicted(refusal.clone())
             }
         }

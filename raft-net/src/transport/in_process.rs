@@ -24,12 +24,13 @@ use crate::frame::outgoing::{InProcessReceiver, InProcessSender};
 use crate::peer::queue::FastPath;
 use crate::util::lock;
 
-/// The prefix of addresses within a process. No host name can begin with it.
-const PREFIX: &str = "memory/";
+/// The prefix of in-process addresses. No host name can begin with this prefix.
+const IN_PROCESS_PREFIX: &str = "memory/";
 /// The size of a pipe in each direction, in bytes: about as much as the operating system buffers for a connection over
 /// loopback.
 const MAX_PIPE_LEN: usize = 256 << 10;
-/// How many connections can wait to be accepted. When the limit is reached, connecting waits, until it times out.
+/// The maximum number of in-process connections that can wait to be accepted. At the limit, a further connection
+/// attempt waits until it times out.
 const BACKLOG: usize = 128;
 
 /// The placeholder network address of in-process connections, used for connection limits and log lines.
@@ -39,7 +40,7 @@ pub(crate) const IN_PROCESS_ADDRESS: SocketAddr =
 /// Whether `address` is an address within a process (`memory/NAME:PORT`), which other processes cannot reach.
 #[must_use]
 pub fn is_within_process(address: &str) -> bool {
-    address.starts_with(PREFIX)
+    address.starts_with(IN_PROCESS_PREFIX)
 }
 
 /// The listeners of this process, by address.
@@ -49,7 +50,7 @@ fn listeners() -> MutexGuard<'static, BTreeMap<String, mpsc::Sender<Pipe>>> {
     lock(&LISTENERS)
 }
 
-/// One end of a connection.
+/// One end of an in-process connection.
 #[derive(Debug)]
 pub(crate) struct Pipe {
     pub(crate) bytes: DuplexStream,
@@ -58,10 +59,10 @@ pub(crate) struct Pipe {
 
 #[derive(Debug)]
 enum Frames {
-    Send(InProcessSender),
-    Receive(InProcessReceiver),
+    Sender(InProcessSender),
+    Receiver(InProcessReceiver),
     /// The receiver has been removed by `take_receiver`.
-    None,
+    Taken,
 }
 
 impl Pipe {
@@ -69,24 +70,25 @@ impl Pipe {
         Self { bytes, frames }
     }
 
-    /// How frames can bypass the pipe.
+    /// Returns the fast path of this connection: the way to send frames without writing them to the byte stream.
     pub(crate) fn fast_path(&self) -> FastPath {
         match &self.frames {
-            Frames::Send(sender) => FastPath::InProcess(sender.clone()),
-            Frames::Receive(_) | Frames::None => FastPath::None,
+            Frames::Sender(sender) => FastPath::InProcess(sender.clone()),
+            Frames::Receiver(_) | Frames::Taken => FastPath::None,
         }
     }
 
     /// Takes the channel from which the accepting side receives frames. Later calls return `None`.
     pub(crate) fn take_receiver(&mut self) -> Option<InProcessReceiver> {
-        match mem::replace(&mut self.frames, Frames::None) {
-            Frames::Receive(receiver) => Some(receiver),
-            Frames::Send(_) | Frames::None => None,
+        match mem::replace(&mut self.frames, Frames::Taken) {
+            Frames::Receiver(receiver) => Some(receiver),
+            Frames::Sender(_) | Frames::Taken => None,
         }
     }
 }
 
-/// Listens at an address until it is dropped. Connections that are still waiting then are closed.
+/// Listens at an in-process address. Dropping the listener frees the address and closes the connections that were not
+/// accepted yet.
 #[derive(Debug)]
 pub(crate) struct InProcessListener {
     address: String,
@@ -130,8 +132,8 @@ pub(crate) async fn connect(address: &str) -> io::Result<Pipe> {
     let (near, far) = duplex(MAX_PIPE_LEN);
     let (sender, receiver) = mpsc::unbounded_channel();
     let (near, far) = (
-        Pipe::new(near, Frames::Send(sender)),
-        Pipe::new(far, Frames::Receive(receiver)),
+        Pipe::new(near, Frames::Sender(sender)),
+        Pipe::new(far, Frames::Receiver(receiver)),
     );
     listener.send(far).await.map_err(|_| refused())?;
     Ok(near)
@@ -144,13 +146,13 @@ mod tests {
 
     use super::*;
 
-    async fn pair(address: &str) -> (DuplexStream, DuplexStream) {
+    async fn connected_pair(address: &str) -> (DuplexStream, DuplexStream) {
         let listener = InProcessListener::bind(address).unwrap();
         let near = connect(address).await.unwrap();
         (near.bytes, listener.accept().await.unwrap().bytes)
     }
 
-    fn kind<T: std::fmt::Debug>(result: io::Result<T>) -> io::ErrorKind {
+    fn error_kind<T: std::fmt::Debug>(result: io::Result<T>) -> io::ErrorKind {
         result.unwrap_err().kind()
     }
 
@@ -158,10 +160,10 @@ mod tests {
     async fn an_address_has_one_listener_at_a_time() {
         const ADDRESS: &str = "memory/one-at-a-time:1";
         let refused = connect(ADDRESS).await;
-        assert_eq!(kind(refused), io::ErrorKind::ConnectionRefused);
+        assert_eq!(error_kind(refused), io::ErrorKind::ConnectionRefused);
         let listener = InProcessListener::bind(ADDRESS).unwrap();
         assert_eq!(
-            kind(InProcessListener::bind(ADDRESS)),
+            error_kind(InProcessListener::bind(ADDRESS)),
             io::ErrorKind::AddrInUse
         );
         let mut waiting = connect(ADDRESS).await.unwrap();
@@ -172,11 +174,11 @@ mod tests {
             "it was not accepted"
         );
         let refused = connect(ADDRESS).await;
-        assert_eq!(kind(refused), io::ErrorKind::ConnectionRefused);
+        assert_eq!(error_kind(refused), io::ErrorKind::ConnectionRefused);
         drop(InProcessListener::bind(ADDRESS).unwrap());
         for nonsense in ["memory/x", "memory/x:0", "memory/a b:1", "x:1"] {
             assert_eq!(
-                kind(InProcessListener::bind(nonsense)),
+                error_kind(InProcessListener::bind(nonsense)),
                 io::ErrorKind::InvalidInput
             );
         }
@@ -197,12 +199,12 @@ mod tests {
         let mut never = Box::pin(connect(ADDRESS));
         assert!(never.as_mut().now_or_never().is_none());
         drop(listener);
-        assert_eq!(kind(never.await), io::ErrorKind::ConnectionRefused);
+        assert_eq!(error_kind(never.await), io::ErrorKind::ConnectionRefused);
     }
 
     #[actix_rt::test]
     async fn writing_waits_while_the_pipe_is_full() {
-        let (mut near, mut far) = pair("memory/waits:1").await;
+        let (mut near, mut far) = connected_pair("memory/waits:1").await;
         let more = vec![7; MAX_PIPE_LEN + 1];
         let mut write = Box::pin(near.write_all(&more));
         assert!(write.as_mut().now_or_never().is_none());
@@ -218,12 +220,12 @@ mod tests {
 
     #[actix_rt::test]
     async fn a_closed_pipe_can_be_read_to_its_end() {
-        let (mut near, mut far) = pair("memory/ends:1").await;
+        let (mut near, mut far) = connected_pair("memory/ends:1").await;
         near.write_all(b"rest").await.unwrap();
         drop(near);
         let mut read = Vec::new();
         far.read_to_end(&mut read).await.unwrap();
         assert_eq!(read, b"rest");
-        assert_eq!(kind(far.write(b"?").await), io::ErrorKind::BrokenPipe);
+        assert_eq!(error_kind(far.write(b"?").await), io::ErrorKind::BrokenPipe);
     }
 }

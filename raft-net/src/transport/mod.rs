@@ -1,4 +1,4 @@
-//! The bytes of a connection: over TCP, with or without TLS, or within a process.
+//! Byte transports for connections: TCP, TLS over TCP, and in-process pipes.
 
 pub(crate) mod close;
 pub(crate) mod in_process;

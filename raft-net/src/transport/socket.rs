@@ -14,13 +14,13 @@ use crate::transport::stream::Stream;
 use crate::{DisconnectReason, EncodeError, EncodedFrame, Limits};
 
 /// Configures the socket of a new connection. Small frames are sent at once (`TCP_NODELAY`).
-pub(crate) fn configure(stream: &Stream, limits: &Limits) -> io::Result<()> {
+pub(crate) fn configure_socket(stream: &Stream, limits: &Limits) -> io::Result<()> {
     let Stream::Plain(stream) = stream else {
         return Ok(());
     };
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
-    // Three unanswered keepalive probes use up the second half of the timeout.
+    // Space the keepalive probes so that three unanswered probes take the second half of `stall_timeout`.
     let probe = (limits.stall_timeout / 6).max(Duration::from_secs(1));
     let keepalive = TcpKeepalive::new()
         .with_time((limits.stall_timeout / 2).max(Duration::from_secs(1)))
@@ -45,7 +45,7 @@ pub(crate) const MAX_DRAIN_LEN: usize = 64 << 10;
 
 /// Closes this side of the connection, and waits until the other side has read everything.
 pub(crate) async fn close_gracefully(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
-    let _ = timeout(DRAIN_TIMEOUT, shutdown_and_read(stream, MAX_DRAIN_LEN)).await;
+    let _ = timeout(DRAIN_TIMEOUT, shutdown_and_drain(stream, MAX_DRAIN_LEN)).await;
 }
 
 /// Writes the last frame of a connection, and waits until the other side has read it and closes the connection. Until
@@ -57,13 +57,13 @@ pub(crate) async fn write_final_frame(
 ) {
     let last = async {
         write_frame(stream, frame).await?;
-        Ok::<_, DisconnectReason>(shutdown_and_read(stream, len_max).await?)
+        Ok::<_, DisconnectReason>(shutdown_and_drain(stream, len_max).await?)
     };
     let _ = timeout(DRAIN_TIMEOUT, last).await;
 }
 
 /// Closes this side of the connection. Then reads until the other side does the same, or has sent `len_max` bytes.
-async fn shutdown_and_read(
+async fn shutdown_and_drain(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     len_max: usize,
 ) -> io::Result<()> {
@@ -75,7 +75,7 @@ async fn shutdown_and_read(
 
 /// Writes `first` and then `second` completely, and returns the number of system calls. Fails if there is no progress
 /// for `stall_timeout`.
-pub(crate) async fn write_both(
+pub(crate) async fn write_two_buffers(
     stream: &mut (impl AsyncWrite + Unpin),
     mut first: &[u8],
     mut second: &[u8],
@@ -118,7 +118,7 @@ mod tests {
         let first: Vec<u8> = (0..50).collect();
         let second: Vec<u8> = (50..151).collect();
         let write = async {
-            write_both(&mut near, &first, &second, Duration::from_secs(5))
+            write_two_buffers(&mut near, &first, &second, Duration::from_secs(5))
                 .await
                 .unwrap();
             drop(near);
@@ -133,7 +133,7 @@ mod tests {
     async fn writing_fails_when_the_other_side_does_not_read() {
         let (mut near, _far) = tokio::io::duplex(7);
         let limit = Duration::from_millis(10);
-        let result = write_both(&mut near, &[0; 50], &[], limit).await;
+        let result = write_two_buffers(&mut near, &[0; 50], &[], limit).await;
         assert!(matches!(result, Err(DisconnectReason::Stalled(_))));
     }
 }

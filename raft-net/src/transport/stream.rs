@@ -26,16 +26,16 @@ use crate::transport::vectored::poll_write_vectored;
 pub(crate) const MAX_HANDSHAKE_LEN: usize = 16 << 10;
 
 /// The first byte of a TLS connection: the type of a handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
-/// The first byte if the other side aborts at once: the type of an alert.
-const TLS_ALERT: u8 = 0x15;
+const TLS_HANDSHAKE_RECORD: u8 = 0x16;
+/// The type of a TLS alert record, which is the first byte received if the peer aborts the handshake at once.
+const TLS_ALERT_RECORD: u8 = 0x15;
 
 /// The byte stream of a connection.
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsConnection>),
     /// A connection within this process. It never uses TLS.
-    Process(Pipe),
+    InProcess(Pipe),
 }
 
 /// A TLS connection to a node with a trusted certificate.
@@ -48,20 +48,22 @@ impl Stream {
     /// The certificate of the other side, if the connection uses TLS.
     pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
-            Self::Plain(_) | Self::Process(_) => None,
+            Self::Plain(_) | Self::InProcess(_) => None,
             Self::Tls(tls) => tls.stream.get_ref().1.peer_certificates()?.first(),
         }
     }
 
-    /// How frames can bypass the task of the connection.
+    /// Returns the fast path of this stream: the way for a sender to write frames directly, without waking the
+    /// connection's task.
     pub(crate) fn fast_path(&self) -> FastPath {
         match self {
-            // Cloning fails if there are too many open files. In that case, the connection's task writes all frames.
+            // Cloning the socket fails if there are too many open files. In that case, the connection's task writes all
+            // frames.
             Self::Plain(socket) => match SockRef::from(socket).try_clone() {
                 Ok(socket) => FastPath::Socket(Arc::new(socket.into())),
                 Err(_) => FastPath::None,
             },
-            Self::Process(pipe) => pipe.fast_path(),
+            Self::InProcess(pipe) => pipe.fast_path(),
             Self::Tls(_) => FastPath::None,
         }
     }
@@ -74,29 +76,29 @@ impl Stream {
     }
 
     /// Removes the stream from the runtime of this thread, so that it can continue on another thread.
-    pub(crate) fn detach(self) -> io::Result<Detached> {
+    pub(crate) fn detach(self) -> io::Result<DetachedStream> {
         let (socket, tls) = match self {
             Self::Plain(socket) => (Some(socket), None),
             Self::Tls(mut tls) => (tls.stream.get_mut().0.socket.take(), Some(tls)),
-            Self::Process(pipe) => return Ok(Detached::Process(pipe)),
+            Self::InProcess(pipe) => return Ok(DetachedStream::InProcess(pipe)),
         };
         let socket = socket.ok_or_else(detached_error)?.into_std()?;
-        Ok(Detached::Socket(socket, tls))
+        Ok(DetachedStream::Socket(socket, tls))
     }
 }
 
-/// A stream that belongs to no runtime.
-pub(crate) enum Detached {
+/// A stream that is not registered with any tokio runtime, so that it can move to another thread.
+pub(crate) enum DetachedStream {
     Socket(std::net::TcpStream, Option<Box<TlsConnection>>),
-    Process(Pipe),
+    InProcess(Pipe),
 }
 
-impl Detached {
-    /// Adds the stream to the runtime of this thread.
+impl DetachedStream {
+    /// Registers the stream with the tokio runtime of the current thread.
     pub(crate) fn attach(self) -> io::Result<Stream> {
         let (socket, tls) = match self {
             Self::Socket(socket, tls) => (TcpStream::from_std(socket)?, tls),
-            Self::Process(pipe) => return Ok(Stream::Process(pipe)),
+            Self::InProcess(pipe) => return Ok(Stream::InProcess(pipe)),
         };
         Ok(match tls {
             None => Stream::Plain(socket),
@@ -125,7 +127,7 @@ macro_rules! on_stream {
                 let $stream = Pin::new(stream);
                 $call.map_err(|error| attach_refusal(error, &trust.files))
             }
-            Stream::Process(pipe) => {
+            Stream::InProcess(pipe) => {
                 let $stream = Pin::new(&mut pipe.bytes);
                 $call
             }
@@ -178,9 +180,9 @@ impl AsyncWrite for Stream {
 
 /// A socket that reads a limited number of bytes during the TLS handshake.
 pub(crate) struct HandshakeSocket {
-    /// `None` while the stream is [`Detached`].
+    /// The TCP socket, or `None` while the stream is a [`DetachedStream`].
     socket: Option<TcpStream>,
-    /// How many more bytes the other side may send. `None` after the handshake.
+    /// How many more bytes the peer may send during the TLS handshake. `None` after the handshake.
     remaining: Option<usize>,
 }
 
@@ -211,7 +213,7 @@ impl HandshakeSocket {
         Ok(Pin::new(socket.ok_or_else(detached_error)?))
     }
 
-    /// Reads at most `remaining` bytes, and fails if the first one does not begin a TLS handshake.
+    /// Reads at most `remaining` bytes, and fails if the peer's first byte does not begin a TLS handshake.
     fn poll_read_limited(
         &mut self,
         remaining: usize,
@@ -225,7 +227,7 @@ impl HandshakeSocket {
         if remaining == MAX_HANDSHAKE_LEN {
             let mut first = [0];
             let peeked = ready!(socket.poll_peek(cx, &mut ReadBuf::new(&mut first)))?;
-            if peeked > 0 && !matches!(first[0], TLS_HANDSHAKE | TLS_ALERT) {
+            if peeked > 0 && !matches!(first[0], TLS_HANDSHAKE_RECORD | TLS_ALERT_RECORD) {
                 return Poll::Ready(Err(io::Error::other(NotTls)));
             }
         }
@@ -242,7 +244,7 @@ impl HandshakeSocket {
 pub(crate) async fn begins_with_tls(socket: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     let peeked = socket.peek(&mut first).await?;
-    Ok(peeked > 0 && first[0] == TLS_HANDSHAKE)
+    Ok(peeked > 0 && first[0] == TLS_HANDSHAKE_RECORD)
 }
 
 impl AsyncRead for HandshakeSocket {

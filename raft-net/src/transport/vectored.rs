@@ -11,12 +11,14 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 #[cfg(not(target_vendor = "apple"))]
-const FLAGS: SendFlags = SendFlags::NOSIGNAL;
-/// Apple systems use a socket option instead of a flag. `socket::configure` sets that option.
+const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL;
+/// Apple systems suppress `SIGPIPE` with a socket option instead of a send flag. `socket::configure_socket` sets that
+/// option.
 #[cfg(target_vendor = "apple")]
-const FLAGS: SendFlags = SendFlags::empty();
+const SEND_FLAGS: SendFlags = SendFlags::empty();
 
-/// Like [`AsyncWrite::poll_write_vectored`](tokio::io::AsyncWrite::poll_write_vectored).
+/// Writes several buffers like [`AsyncWrite::poll_write_vectored`](tokio::io::AsyncWrite::poll_write_vectored), but
+/// never raises `SIGPIPE`.
 pub(crate) fn poll_write_vectored(
     socket: &TcpStream,
     cx: &mut Context<'_>,
@@ -26,7 +28,7 @@ pub(crate) fn poll_write_vectored(
         ready!(socket.poll_write_ready(cx))?;
         let written = socket.try_io(Interest::WRITABLE, || {
             let mut nothing = SendAncillaryBuffer::default();
-            Ok(sendmsg(socket, slices, &mut nothing, FLAGS)?)
+            Ok(sendmsg(socket, slices, &mut nothing, SEND_FLAGS)?)
         });
         match written {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -46,22 +48,22 @@ mod tests {
     use tokio::io::AsyncWriteExt;
     use tokio::net::{TcpListener, TcpStream};
 
-    use crate::transport::socket::write_both;
+    use crate::transport::socket::write_two_buffers;
     use crate::transport::stream::Stream;
 
     /// The environment variable that the test sets for its child process.
-    const CHILD: &str = "RAFT_NET_TEST_SIGPIPE";
+    const CHILD_ENV_VAR: &str = "RAFT_NET_TEST_SIGPIPE";
 
-    /// Runs in a process of its own, because signals concern the whole process. The handler counts signals that would
-    /// end the process by default.
+    /// This test runs in a child process, because signals affect the whole process. A signal handler counts the signals
+    /// that would end the process by default.
     #[actix_rt::test]
     async fn writing_to_a_closed_connection_raises_no_sigpipe() {
-        if std::env::var_os(CHILD).is_none() {
+        if std::env::var_os(CHILD_ENV_VAR).is_none() {
             let name =
                 "transport::vectored::tests::writing_to_a_closed_connection_raises_no_sigpipe";
             let mut child = Command::new(std::env::current_exe().unwrap());
-            let child = child.args(["--exact", name]).env(CHILD, "1");
-            let _running = crate::util::lock(&crate::tests::CHILD_PROCESS);
+            let child = child.args(["--exact", name]).env(CHILD_ENV_VAR, "1");
+            let _running = crate::util::lock(&crate::tests::CHILD_PROCESS_LOCK);
             let output = child.output().unwrap();
             assert!(output.status.success(), "{output:?}");
             return;
@@ -73,7 +75,7 @@ mod tests {
             let mut socket = TcpStream::connect(listener.local_addr().unwrap())
                 .await
                 .unwrap();
-            // Writing fails at once, as after a reset.
+            // Shut down the socket, so that the next write fails at once, as it would after a connection reset.
             socket.shutdown().await.unwrap();
             let failed = if secured {
                 let mut metered = crate::transport::stream::HandshakeSocket::new(socket);
@@ -83,13 +85,14 @@ mod tests {
                     .is_err()
             } else {
                 let mut stream = Stream::Plain(socket);
-                write_both(&mut stream, b"a", b"b", Duration::from_secs(5))
+                write_two_buffers(&mut stream, b"a", b"b", Duration::from_secs(5))
                     .await
                     .is_err()
             };
             assert!(failed);
         }
-        // Signals are handled in order, so once this signal arrives, any earlier `SIGPIPE` has arrived too.
+        // Send `SIGUSR1` to this process. Signals are handled in order, so once it arrives, any earlier `SIGPIPE` has
+        // arrived too.
         let own = std::process::id().to_string();
         let sent = Command::new("kill").args(["-USR1", &own]).status().unwrap();
         assert!(sent.success());

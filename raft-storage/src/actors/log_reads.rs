@@ -13,7 +13,7 @@ use crate::{LogReader, StorageError};
 /// is dropped and all requests are answered.
 pub struct LogReads {
     reader: Arc<dyn LogReader>,
-    /// Whether the last message was a request. If so, the mailbox may contain more.
+    /// Whether the last handled message was a read request. If so, the mailbox may contain more requests.
     last_was_request: bool,
     has_own_thread: bool,
 }
@@ -49,7 +49,8 @@ impl Actor for LogReads {
         if !std::mem::take(&mut self.last_was_request) {
             return Running::Stop;
         }
-        // Actix handles 256 messages at a time, and calls `stopping` again after the next batch.
+        // Actix handles 256 messages at a time, and then calls `stopping` again. Keep running until all read requests
+        // are answered.
         ctx.address().do_send(Wake);
         Running::Continue
     }
@@ -61,7 +62,7 @@ impl Actor for LogReads {
     }
 }
 
-/// Makes actix poll the actor again.
+/// A message without content that makes actix poll the actor again.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Wake;
@@ -81,7 +82,8 @@ pub struct ReadEntries {
     pub from: LogIndex,
     /// The index of the last entry to read.
     pub through: LogIndex,
-    /// The size limit in bytes. The read stops after the entry that makes the total [`Entry::size_bytes`] reach it.
+    /// The size limit of the read, in bytes. The read stops after the entry with which the total [`Entry::size_bytes`]
+    /// reaches the limit.
     pub bytes_max: usize,
 }
 

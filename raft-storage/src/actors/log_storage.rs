@@ -28,8 +28,8 @@ use crate::{Batch, LogStore, MetadataUpdate, StorageError};
 /// A batch with this many bytes of entries is written even if more writes are waiting.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// How often [`LogStore::settle`] is called.
-const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often [`LogStore::settle`] is called to sync the data that no acknowledgement depends on.
+const PERIODIC_SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Writes that take longer than this are logged. The value is the usual minimum election timeout.
 const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(500);
@@ -37,18 +37,18 @@ const SLOW_WRITE_THRESHOLD: Duration = Duration::from_millis(500);
 /// The actor that writes the log. Send it a [`Write`] with `do_send`: if the future of a `send` is dropped, the message
 /// is withdrawn, which must not happen to a vote.
 pub struct LogStorage {
-    /// `None` after the store was closed.
+    /// The log store, or `None` after it was closed.
     store: Option<Box<dyn LogStore>>,
     listener: Box<dyn WriteListener>,
-    pending: PendingWrites,
+    pending_writes: PendingWrites,
     /// Whether a [`Flush`] has been sent and not handled yet.
     flush_scheduled: bool,
-    settled_at: Instant,
+    last_periodic_sync: Instant,
     failure: Option<StorageError>,
     has_own_thread: bool,
 }
 
-/// A running [`LogStorage`].
+/// A handle to a running [`LogStorage`] actor.
 #[derive(Clone, Debug)]
 pub struct LogStorageHandle {
     /// The address that accepts [`Write`], [`MetadataUpdate`] and [`Close`].
@@ -63,10 +63,10 @@ pub struct Write(pub Vec<Persist>);
 /// Receives the result of each write after its sync, on the writing thread. The next batch waits until the listener
 /// returns. Every recipient of [`WriteResult`] is a listener.
 pub trait WriteListener: Send {
-    /// Handles a result. After an error, there are no more results.
+    /// Receives the result of a write. After an error, no further results are delivered.
     fn hear(&mut self, result: WriteResult);
 
-    /// Returns whether results are still needed. If not, the actor ends.
+    /// Returns whether the listener still needs write results. If not, the storage actor stops.
     fn is_there(&self) -> bool;
 }
 
@@ -88,9 +88,10 @@ pub struct WriteResult(pub Result<DurableWrites, StorageError>);
 /// All writes up to and including `through` are durable.
 #[derive(Clone, Debug)]
 pub struct DurableWrites {
-    /// The value for [`Input::Persisted`](raft_core::Input::Persisted).
+    /// The id of the last durable write, to be passed to [`Input::Persisted`](raft_core::Input::Persisted).
     pub through: WriteId,
-    /// The messages that can be sent now, in order, with their receivers.
+    /// The Raft messages that were waiting for these writes and can be sent now, in order, each with its destination
+    /// node.
     pub messages: Vec<(NodeId, DurableMessage)>,
 }
 
@@ -111,19 +112,19 @@ struct Flush;
 #[derive(Default)]
 struct PendingWrites {
     batch: Batch,
-    through: Option<WriteId>,
-    withheld: Vec<WithheldMessages>,
-    bytes: usize,
+    last_write_id: Option<WriteId>,
+    withheld_messages: Vec<WithheldMessages>,
+    entry_bytes: usize,
 }
 
 impl PendingWrites {
     fn push(&mut self, persist: Persist) {
         if let Some(from) = persist.removes_log_from() {
-            for withheld in &mut self.withheld {
+            for withheld in &mut self.withheld_messages {
                 withheld.drop_claims_from(from);
             }
         }
-        self.bytes += persist
+        self.entry_bytes += persist
             .append
             .iter()
             .map(raft_core::Entry::size_bytes)
@@ -133,8 +134,8 @@ impl PendingWrites {
         }
         self.batch
             .push(persist.hard_state, persist.truncate_from, persist.append);
-        self.through = Some(persist.write);
-        self.withheld.push(persist.then);
+        self.last_write_id = Some(persist.write);
+        self.withheld_messages.push(persist.then);
     }
 }
 
@@ -177,9 +178,9 @@ impl LogStorage {
         Self {
             store: Some(store),
             listener,
-            pending: PendingWrites::default(),
+            pending_writes: PendingWrites::default(),
             flush_scheduled: false,
-            settled_at: Instant::now(),
+            last_periodic_sync: Instant::now(),
             failure: None,
             has_own_thread,
         }
@@ -187,14 +188,15 @@ impl LogStorage {
 
     /// Makes all waiting writes durable, and then releases the messages that depend on them.
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        let pending = std::mem::take(&mut self.pending);
-        let Some(through) = pending.through else {
+        let pending = std::mem::take(&mut self.pending_writes);
+        let Some(through) = pending.last_write_id else {
             return;
         };
         let began = Instant::now();
-        // Under load, the timer can be delayed by 256 messages, and each of them can be a full batch.
-        if began >= self.settled_at + SETTLE_INTERVAL {
-            self.settle();
+        // Run the periodic sync here if it is overdue. Under load, its timer can be delayed by 256 messages, each of
+        // which can be a full batch.
+        if began >= self.last_periodic_sync + PERIODIC_SYNC_INTERVAL {
+            self.run_periodic_sync();
         }
         if self
             .call_store(|store| store.write(&pending.batch))
@@ -204,7 +206,8 @@ impl LogStorage {
         }
         let took = began.elapsed();
         if took >= SLOW_WRITE_THRESHOLD {
-            // During the write, the node logs a warning itself, unless this actor runs on the node's thread.
+            // The node itself warns about a slow write while the write is in progress. It cannot do so if this actor
+            // blocks the node's thread, so the warning is logged here in that case.
             if self.has_own_thread {
                 tracing::debug!(?took, "a write of the log took long");
             } else {
@@ -214,14 +217,14 @@ impl LogStorage {
                 );
             }
         }
-        let withheld = pending.withheld.into_iter();
+        let withheld = pending.withheld_messages.into_iter();
         let messages = withheld.flat_map(WithheldMessages::release).collect();
-        self.report(Ok(DurableWrites { through, messages }));
-        self.end_if_unneeded(ctx);
+        self.notify_listener(Ok(DurableWrites { through, messages }));
+        self.stop_if_unneeded(ctx);
     }
 
-    fn settle(&mut self) {
-        self.settled_at = Instant::now();
+    fn run_periodic_sync(&mut self) {
+        self.last_periodic_sync = Instant::now();
         let _ = self.call_store(|store| store.settle());
     }
 
@@ -240,12 +243,12 @@ impl LogStorage {
         if let Err(error) = &result {
             tracing::error!(%error, "the log can no longer be written");
             self.failure = Some(error.clone());
-            self.report(Err(error.clone()));
+            self.notify_listener(Err(error.clone()));
         }
         result
     }
 
-    fn report(&mut self, result: Result<DurableWrites, StorageError>) {
+    fn notify_listener(&mut self, result: Result<DurableWrites, StorageError>) {
         self.listener.hear(WriteResult(result));
     }
 
@@ -267,7 +270,7 @@ impl LogStorage {
 
     /// Stops the actor if the listener no longer needs results, or if the actor's last address was dropped. Actix does
     /// not stop an actor that has a timer when its last address is dropped.
-    fn end_if_unneeded(&mut self, ctx: &mut Context<Self>) {
+    fn stop_if_unneeded(&mut self, ctx: &mut Context<Self>) {
         if !self.listener.is_there() || !ctx.connected() {
             // The mailbox may still contain writes, which must be handled before the actor stops.
             ctx.address().do_send(Close);
@@ -295,16 +298,17 @@ impl Actor for LogStorage {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(SETTLE_INTERVAL, |actor, ctx| {
-            actor.settle();
-            actor.end_if_unneeded(ctx);
+        ctx.run_interval(PERIODIC_SYNC_INTERVAL, |actor, ctx| {
+            actor.run_periodic_sync();
+            actor.stop_if_unneeded(ctx);
         });
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        // Without a `Close`, writes may remain in the mailbox.
+        // The actor stopped without a `Close` message, so writes may be left in the mailbox. Report this to the
+        // listener.
         if self.store.is_some() && self.failure.is_none() {
-            self.report(Err(StorageError::Ended));
+            self.notify_listener(Err(StorageError::Ended));
         }
         let _ = self.close();
         if self.has_own_thread {
@@ -314,10 +318,11 @@ impl Actor for LogStorage {
 }
 
 impl Drop for LogStorage {
-    /// If this actor panics or its thread ends, the node must not mistake this for a slow disk.
+    /// Reports an error to the listener if the actor panics or its thread ends, so that the node does not mistake the
+    /// missing results for a slow disk.
     fn drop(&mut self) {
         if self.store.is_some() && self.failure.is_none() {
-            self.report(Err(StorageError::Ended));
+            self.notify_listener(Err(StorageError::Ended));
         }
     }
 }
@@ -330,9 +335,9 @@ impl Handler<Write> for LogStorage {
             return;
         }
         for persist in persists {
-            self.pending.push(persist);
+            self.pending_writes.push(persist);
         }
-        if self.pending.bytes >= MAX_BATCH_BYTES {
+        if self.pending_writes.entry_bytes >= MAX_BATCH_BYTES {
             self.flush(ctx);
         } else if !self.flush_scheduled {
             self.flush_scheduled = true;

@@ -16,28 +16,30 @@ use raft_core::{Entry, LogIndex, Term};
 use super::segments::frame::HEADER_LEN;
 use crate::format::run;
 
-// Item kinds start at 16, because in a segment, lower values mark the start of padding or of a frame header.
-const RECORD: u8 = 16;
-const DELETE_RECORD: u8 = 17;
-const RUN: u8 = 18;
-const DELETE_RUNS: u8 = 19;
+// The kind bytes of change items start at 16, because in a segment file, a lower byte marks the start of padding or of
+// a frame header.
+const KIND_PUT_RECORD: u8 = 16;
+const KIND_DELETE_RECORD: u8 = 17;
+const PUT_RUN: u8 = 18;
+const KIND_DELETE_ENTRIES: u8 = 19;
 
 const ITEM_HEADER_LEN: usize = 7;
 /// The maximum buffer capacity that is kept for reuse by the next change.
-const MAX_KEPT_BYTES: usize = 8 << 20;
+const MAX_REUSED_BUFFER_BYTES: usize = 8 << 20;
 
-/// One step of a change.
+/// One operation within an atomic database [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Item<'b> {
-    /// Sets a record.
-    Record { key: &'b [u8], value: &'b [u8] },
-    /// Deletes a record.
+    /// Stores `value` under `key` as a record. Records hold the node's data other than log entries.
+    PutRecord { key: &'b [u8], value: &'b [u8] },
+    /// Deletes the record (a stored value other than log entries) with this key.
     DeleteRecord { key: &'b [u8] },
-    /// Appends a run of entries to the log.
-    Run { first: LogIndex, value: &'b [u8] },
-    /// Deletes the runs of entries that start at `from` or later. `last` is the last index of the log.
+    /// Appends a run (consecutive entries that are stored as one value) to the log.
+    PutRun { first: LogIndex, value: &'b [u8] },
+    /// Deletes the stored runs of entries that start at `from` or later. `last` is the last index of the log.
     DeleteRuns { from: LogIndex, last: LogIndex },
-    /// An item that only a newer version understands. Its kind is unknown, or its entries belong to another Raft group.
+    /// An item that only a newer version of this library understands: its kind is unknown, or its entries belong to
+    /// another Raft group.
     Unknown,
 }
 
@@ -46,17 +48,17 @@ impl<'b> Item<'b> {
     pub(crate) fn decode(bytes: &'b [u8]) -> Option<(Self, usize)> {
         let (header, rest) = bytes.split_first_chunk::<ITEM_HEADER_LEN>()?;
         let [kind, k0, k1, value_len @ ..] = *header;
-        if kind < RECORD {
+        if kind < KIND_PUT_RECORD {
             return None;
         }
         let (key, rest) = rest.split_at_checked(u16::from_be_bytes([k0, k1]).into())?;
         let value = rest.get(..u32::from_be_bytes(value_len) as usize)?;
-        let first = run::first_of(key).filter(|first| *first <= LogIndex::LIMIT);
+        let first = run::first_index_from_key(key).filter(|first| *first <= LogIndex::LIMIT);
         let item = match (kind, first, value.try_into()) {
-            (RECORD, ..) => Self::Record { key, value },
-            (DELETE_RECORD, ..) => Self::DeleteRecord { key },
-            (RUN, Some(first), _) => Self::Run { first, value },
-            (DELETE_RUNS, Some(from), Ok(last)) => Self::DeleteRuns {
+            (KIND_PUT_RECORD, ..) => Self::PutRecord { key, value },
+            (KIND_DELETE_RECORD, ..) => Self::DeleteRecord { key },
+            (PUT_RUN, Some(first), _) => Self::PutRun { first, value },
+            (KIND_DELETE_ENTRIES, Some(from), Ok(last)) => Self::DeleteRuns {
                 from,
                 last: LogIndex(u64::from_be_bytes(last)),
             },
@@ -81,7 +83,7 @@ impl Change {
     /// Removes all items.
     pub(crate) fn clear(&mut self) {
         self.bytes.truncate(HEADER_LEN);
-        self.bytes.shrink_to(MAX_KEPT_BYTES);
+        self.bytes.shrink_to(MAX_REUSED_BUFFER_BYTES);
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
@@ -98,28 +100,30 @@ impl Change {
     }
 
     pub(crate) fn put_record(&mut self, key: &[u8], value: &[u8]) {
-        self.push(RECORD, key, |out| out.extend_from_slice(value));
+        self.push(KIND_PUT_RECORD, key, |out| out.extend_from_slice(value));
     }
 
     pub(crate) fn delete_record(&mut self, key: &[u8]) {
-        self.push(DELETE_RECORD, key, |_| {});
+        self.push(KIND_DELETE_RECORD, key, |_| {});
     }
 
-    /// Adds a run of entries that is already encoded.
-    pub(crate) fn put_run(&mut self, first: LogIndex, value: &[u8]) {
-        self.push(RUN, &run::key(first), |out| out.extend_from_slice(value));
+    /// Adds an item that appends consecutive entries which are already encoded as one value.
+    pub(crate) fn put_encoded_entries(&mut self, first: LogIndex, value: &[u8]) {
+        self.push(PUT_RUN, &run::key(first), |out| {
+            out.extend_from_slice(value)
+        });
     }
 
-    /// Adds the entries as one run. `before` is the term of the entry before them.
+    /// Adds an item that appends `entries` as one stored value. `before` is the term of the entry that precedes them.
     pub(crate) fn put_entries(&mut self, before: Term, entries: &[&Entry]) {
         let key = run::key(entries[0].id.index);
-        self.push(RUN, &key, |out| run::encode(before, entries, out));
+        self.push(PUT_RUN, &key, |out| run::encode(before, entries, out));
     }
 
-    /// See [`Item::DeleteRuns`].
-    pub(crate) fn delete_runs(&mut self, from: LogIndex, last: LogIndex) {
+    /// Adds an item that deletes the end of the log. See [`Item::DeleteRuns`].
+    pub(crate) fn delete_entries(&mut self, from: LogIndex, last: LogIndex) {
         let last = last.0.to_be_bytes();
-        self.push(DELETE_RUNS, &run::key(from), |out| out.extend(last));
+        self.push(KIND_DELETE_ENTRIES, &run::key(from), |out| out.extend(last));
     }
 
     fn push(&mut self, kind: u8, key: &[u8], append_value: impl FnOnce(&mut Vec<u8>)) {

@@ -28,39 +28,40 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Damage, StorageError, StoredItem, folder::make_private_folder};
+use crate::{Damage, StorageError, StoredItem, folder::create_private_folder};
 
 pub(crate) const BLOCK_LEN: usize = 32 << 10;
-pub(crate) const HEADER_LEN: usize = 7;
-pub(crate) const FULL: u8 = 1;
-const FIRST: u8 = 2;
-const MIDDLE: u8 = 3;
-const LAST: u8 = 4;
-/// The maximum number of bytes read from the file `CURRENT`. The name of a MANIFEST is always shorter.
-const MAX_CURRENT_LEN: u64 = 64;
+pub(crate) const RECORD_HEADER_LEN: usize = 7;
+pub(crate) const FULL_RECORD: u8 = 1;
+const FIRST_FRAGMENT: u8 = 2;
+const MIDDLE_FRAGMENT: u8 = 3;
+const LAST_FRAGMENT: u8 = 4;
+/// The maximum number of bytes read from RocksDB's file `CURRENT`, which contains the name of the MANIFEST. That name
+/// is always shorter.
+const MAX_MANIFEST_NAME_LEN: u64 = 64;
 
-/// Checks that RocksDB can read the database's list of files.
+/// Checks that RocksDB can read the MANIFEST, its list of the database's files.
 ///
 /// # Errors
 /// [`StorageError::Damaged`] with the name of the file, or [`StorageError::Io`] if the file cannot be read.
-pub(crate) fn check(database: &Path) -> Result<(), StorageError> {
+pub(crate) fn check_readable(database: &Path) -> Result<(), StorageError> {
     let (path, _) = current_manifest(database)?;
     match scan_file(&path)?.invalid_at {
-        Some(at) => Err(damaged(path, Damage::NoRecord { at })),
+        Some(at) => Err(damage_error(path, Damage::NoRecord { at })),
         None => Ok(()),
     }
 }
 
-/// Returns the path and the name of the database's list of files.
+/// Returns the path and the file name of the MANIFEST that RocksDB currently uses.
 fn current_manifest(database: &Path) -> Result<(PathBuf, String), StorageError> {
     let current = database.join("CURRENT");
     let mut text = Vec::new();
     let read = File::open(&current).and_then(|file| {
-        let mut start = file.take(MAX_CURRENT_LEN);
+        let mut start = file.take(MAX_MANIFEST_NAME_LEN);
         start.read_to_end(&mut text)
     });
     read.map_err(StorageError::io("read", &current))?;
-    // This is as strict as RocksDB, so that RocksDB reads the same file that is scanned here.
+    // Parse the name as strictly as RocksDB does, so that RocksDB reads the same MANIFEST that is scanned here.
     let name = String::from_utf8(text).ok();
     let name = name.as_deref().and_then(|text| text.strip_suffix('\n'));
     let name = name.filter(|name| {
@@ -69,7 +70,7 @@ fn current_manifest(database: &Path) -> Result<(PathBuf, String), StorageError> 
     });
     match name {
         Some(name) => Ok((database.join(name), name.to_owned())),
-        None => Err(damaged(current, Damage::Unknown)),
+        None => Err(damage_error(current, Damage::Unknown)),
     }
 }
 
@@ -77,13 +78,13 @@ fn scan_file(path: &Path) -> Result<ScanResult, StorageError> {
     match File::open(path).and_then(scan) {
         Ok(scan_offsets) => Ok(scan_offsets),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(damaged(path.to_owned(), Damage::Absent))
+            Err(damage_error(path.to_owned(), Damage::Absent))
         }
         Err(error) => Err(StorageError::io("read", path)(error)),
     }
 }
 
-fn damaged(path: PathBuf, damage: Damage) -> StorageError {
+fn damage_error(path: PathBuf, damage: Damage) -> StorageError {
     StorageError::Damaged {
         path,
         item: StoredItem::Files,
@@ -93,10 +94,10 @@ fn damaged(path: PathBuf, damage: Damage) -> StorageError {
 
 /// A MANIFEST with invalid data after its last complete record.
 pub(crate) struct TornManifest {
-    manifest: PathBuf,
-    name: String,
+    manifest_path: PathBuf,
+    file_name: String,
     /// The byte offset at which the last complete record ends.
-    end: u64,
+    valid_len: u64,
     /// The temporary folder for a copy of the database that consists of links to the original files.
     links: PathBuf,
 }
@@ -106,23 +107,23 @@ impl TornManifest {
     /// deleted when the returned value is dropped.
     ///
     /// # Errors
-    /// The errors of [`check`], if there is no MANIFEST that could be truncated.
+    /// The errors of [`check_readable`], if there is no MANIFEST that could be truncated.
     pub(crate) fn find(database: &Path, links: PathBuf) -> Result<Option<Self>, StorageError> {
-        let (manifest, name) = current_manifest(database)?;
-        let scan_offsets = scan_file(&manifest)?;
+        let (manifest_path, file_name) = current_manifest(database)?;
+        let scan_offsets = scan_file(&manifest_path)?;
         Ok(scan_offsets.invalid_at.map(|_| Self {
-            manifest,
-            name,
-            end: scan_offsets.end,
+            manifest_path,
+            file_name,
+            valid_len: scan_offsets.valid_len,
             links,
         }))
     }
 
     /// Creates a temporary database that has a truncated MANIFEST and links to the other files.
     pub(crate) fn link_files(&self) -> io::Result<&Path> {
-        remove(&self.links)?;
-        make_private_folder(&self.links)?;
-        let database = self.manifest.parent().unwrap_or(Path::new("."));
+        remove_links_dir(&self.links)?;
+        create_private_folder(&self.links)?;
+        let database = self.manifest_path.parent().unwrap_or(Path::new("."));
         for file in fs::read_dir(database)? {
             let (name, path) = file.map(|file| (file.file_name(), file.path()))?;
             let kept = Path::new(&name).extension();
@@ -130,8 +131,11 @@ impl TornManifest {
                 std::os::unix::fs::symlink(fs::canonicalize(path)?, self.links.join(&name))?;
             }
         }
-        let mut whole = File::open(&self.manifest)?.take(self.end);
-        io::copy(&mut whole, &mut File::create(self.links.join(&self.name))?)?;
+        let mut whole = File::open(&self.manifest_path)?.take(self.valid_len);
+        io::copy(
+            &mut whole,
+            &mut File::create(self.links.join(&self.file_name))?,
+        )?;
         fs::copy(database.join("CURRENT"), self.links.join("CURRENT"))?;
         Ok(&self.links)
     }
@@ -139,26 +143,26 @@ impl TornManifest {
     /// Truncates the original MANIFEST, durably.
     pub(crate) fn truncate(&self) -> Result<(), StorageError> {
         let truncate = || {
-            let file = OpenOptions::new().write(true).open(&self.manifest)?;
-            file.set_len(self.end)?;
+            let file = OpenOptions::new().write(true).open(&self.manifest_path)?;
+            file.set_len(self.valid_len)?;
             file.sync_all()
         };
         truncate().map_err(StorageError::io(
             "remove the incomplete end of",
-            &self.manifest,
+            &self.manifest_path,
         ))
     }
 }
 
 impl Drop for TornManifest {
     fn drop(&mut self) {
-        // If this fails, the folder is deleted at the next restart.
-        let _ = remove(&self.links);
+        // If the folder of links cannot be deleted now, it is deleted at the next restart.
+        let _ = remove_links_dir(&self.links);
     }
 }
 
-/// Deletes a folder of links, if it exists.
-pub(crate) fn remove(links: &Path) -> io::Result<()> {
+/// Deletes the temporary folder with links to the database files, if it exists.
+pub(crate) fn remove_links_dir(links: &Path) -> io::Result<()> {
     match fs::remove_dir_all(links) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -169,31 +173,31 @@ pub(crate) fn remove(links: &Path) -> io::Result<()> {
 #[derive(Debug, PartialEq)]
 pub(crate) struct ScanResult {
     /// The byte offset up to which all records are complete.
-    pub(crate) end: u64,
-    /// The byte offset of invalid data after `end`. A record that is merely too short is not invalid: RocksDB accepts
-    /// it, and a running node may still be writing it.
+    pub(crate) valid_len: u64,
+    /// The byte offset of invalid data after `valid_len`. A record that is merely too short is not invalid: RocksDB
+    /// accepts it, and a running node may still be writing it.
     pub(crate) invalid_at: Option<u64>,
 }
 
 /// Scans a MANIFEST, with one block in memory at a time.
 pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
     let mut block = Vec::with_capacity(BLOCK_LEN);
-    let (mut begin, mut end) = (0, 0);
+    let (mut begin, mut valid_len) = (0, 0);
     let mut in_parts = false;
     loop {
         read_block(&mut file, &mut block)?;
         let mut at = 0;
         // A remainder that is shorter than a header is either padding or an incomplete header.
-        while let Some((header, rest)) = block[at..].split_at_checked(HEADER_LEN) {
+        while let Some((header, rest)) = block[at..].split_at_checked(RECORD_HEADER_LEN) {
             let invalid_at = ScanResult {
-                end,
+                valid_len,
                 invalid_at: Some(begin + at as u64),
             };
             let len = usize::from(u16::from_le_bytes([header[4], header[5]]));
             let kind = header[6];
             let in_order = match kind {
-                FULL | FIRST => !in_parts,
-                MIDDLE | LAST => in_parts,
+                FULL_RECORD | FIRST_FRAGMENT => !in_parts,
+                MIDDLE_FRAGMENT | LAST_FRAGMENT => in_parts,
                 _ => false,
             };
             if !in_order {
@@ -205,7 +209,7 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
                 }
                 return Ok(if unwritten {
                     ScanResult {
-                        end,
+                        valid_len,
                         invalid_at: None,
                     }
                 } else {
@@ -213,11 +217,12 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
                 });
             }
             let Some(data) = rest.get(..len) else {
-                // Records never extend beyond their block.
-                let short = at + HEADER_LEN + len <= BLOCK_LEN;
+                // A valid record never extends beyond its block, so a record that would do so is invalid, not just
+                // incomplete.
+                let short = at + RECORD_HEADER_LEN + len <= BLOCK_LEN;
                 return Ok(if short {
                     ScanResult {
-                        end,
+                        valid_len,
                         invalid_at: None,
                     }
                 } else {
@@ -225,18 +230,18 @@ pub(crate) fn scan(mut file: impl Read) -> io::Result<ScanResult> {
                 });
             };
             let sum = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
-            if sum != checksum(kind, data) {
+            if sum != masked_checksum(kind, data) {
                 return Ok(invalid_at);
             }
-            at += HEADER_LEN + len;
-            in_parts = kind == FIRST || kind == MIDDLE;
+            at += RECORD_HEADER_LEN + len;
+            in_parts = kind == FIRST_FRAGMENT || kind == MIDDLE_FRAGMENT;
             if !in_parts {
-                end = begin + at as u64;
+                valid_len = begin + at as u64;
             }
         }
         if block.len() < BLOCK_LEN {
             return Ok(ScanResult {
-                end,
+                valid_len,
                 invalid_at: None,
             });
         }
@@ -253,7 +258,7 @@ fn read_block(file: &mut impl Read, block: &mut Vec<u8>) -> io::Result<()> {
 
 /// Returns the masked checksum of a record. RocksDB masks stored checksums, because a CRC of data that contains CRCs is
 /// weak.
-pub(crate) fn checksum(kind: u8, data: &[u8]) -> u32 {
+pub(crate) fn masked_checksum(kind: u8, data: &[u8]) -> u32 {
     let sum = crc32c::crc32c_append(crc32c::crc32c(&[kind]), data);
     sum.rotate_right(15).wrapping_add(0xa282_ead8)
 }
@@ -262,25 +267,28 @@ pub(crate) fn checksum(kind: u8, data: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    fn record(kind: u8, data: &[u8]) -> Vec<u8> {
-        let mut record = checksum(kind, data).to_le_bytes().to_vec();
+    fn encode_record(kind: u8, data: &[u8]) -> Vec<u8> {
+        let mut record = masked_checksum(kind, data).to_le_bytes().to_vec();
         record.extend_from_slice(&(data.len() as u16).to_le_bytes());
         record.push(kind);
         record.extend_from_slice(data);
         record
     }
 
-    /// Returns the offset at which the complete records in `list` end, and the offset of any invalid data.
+    /// Returns the offset at which the complete records of the MANIFEST `list` end, and the offset of any invalid data.
     fn scan_offsets(list: &[u8]) -> (usize, Option<usize>) {
-        let ScanResult { end, invalid_at } = scan(list).unwrap();
-        (end as usize, invalid_at.map(|at| at as usize))
+        let ScanResult {
+            valid_len,
+            invalid_at,
+        } = scan(list).unwrap();
+        (valid_len as usize, invalid_at.map(|at| at as usize))
     }
 
     #[test]
-    fn a_list_ends_after_its_last_complete_record() {
-        let mut list = record(FULL, b"one");
+    fn a_manifest_ends_after_its_last_complete_record() {
+        let mut list = encode_record(FULL_RECORD, b"one");
         let first = list.len();
-        list.extend(record(FULL, b"two"));
+        list.extend(encode_record(FULL_RECORD, b"two"));
         assert_eq!(scan_offsets(&list), (list.len(), None));
         for cut in first..list.len() {
             assert_eq!(scan_offsets(&list[..cut]), (first, None), "cut at {cut}");
@@ -296,7 +304,7 @@ mod tests {
                 "byte {hole}"
             );
         }
-        // The list is followed by varying amounts of space that was never written.
+        // Append varying amounts of zeros to the MANIFEST, to simulate space that was never written.
         list.truncate(first);
         for zeros in [3, 10, BLOCK_LEN, 3 * BLOCK_LEN] {
             list.resize(first + zeros, 0);
@@ -308,11 +316,11 @@ mod tests {
 
     #[test]
     fn only_four_record_types_are_valid() {
-        let list = record(FULL, b"one");
-        for kind in (0..=u8::MAX).filter(|kind| *kind != FULL) {
+        let list = encode_record(FULL_RECORD, b"one");
+        for kind in (0..=u8::MAX).filter(|kind| *kind != FULL_RECORD) {
             let mut next = list.clone();
-            next.extend(record(kind, b"two"));
-            let expected = (kind != FIRST).then_some(list.len());
+            next.extend(encode_record(kind, b"two"));
+            let expected = (kind != FIRST_FRAGMENT).then_some(list.len());
             assert_eq!(scan_offsets(&next), (list.len(), expected), "kind {kind}");
             next.pop();
             assert_eq!(
@@ -324,47 +332,62 @@ mod tests {
     }
 
     #[test]
-    fn parts_follow_each_other_from_the_first_to_the_last() {
-        let whole = [FIRST, MIDDLE, MIDDLE, LAST, FULL, FIRST, LAST];
-        fn list(kinds: &[u8]) -> Vec<u8> {
-            let records = kinds.iter().map(|kind| record(*kind, b"part"));
+    fn record_fragments_must_be_in_order() {
+        let whole = [
+            FIRST_FRAGMENT,
+            MIDDLE_FRAGMENT,
+            MIDDLE_FRAGMENT,
+            LAST_FRAGMENT,
+            FULL_RECORD,
+            FIRST_FRAGMENT,
+            LAST_FRAGMENT,
+        ];
+        fn manifest_with_types(kinds: &[u8]) -> Vec<u8> {
+            let records = kinds.iter().map(|kind| encode_record(*kind, b"part"));
             records.collect::<Vec<_>>().concat()
         }
-        let len = record(FULL, b"part").len();
-        let bytes = list(&whole);
+        let len = encode_record(FULL_RECORD, b"part").len();
+        let bytes = manifest_with_types(&whole);
         assert_eq!(scan_offsets(&bytes), (bytes.len(), None));
         for kinds in [
-            [FIRST, FULL],
-            [FIRST, FIRST],
-            [FULL, MIDDLE],
-            [FULL, LAST],
-            [FIRST, 0],
+            [FIRST_FRAGMENT, FULL_RECORD],
+            [FIRST_FRAGMENT, FIRST_FRAGMENT],
+            [FULL_RECORD, MIDDLE_FRAGMENT],
+            [FULL_RECORD, LAST_FRAGMENT],
+            [FIRST_FRAGMENT, 0],
         ] {
-            let bytes = list(&kinds);
-            let end = if kinds[0] == FULL { len } else { 0 };
+            let bytes = manifest_with_types(&kinds);
+            let end = if kinds[0] == FULL_RECORD { len } else { 0 };
             assert_eq!(scan_offsets(&bytes), (end, Some(len)), "{kinds:?}");
         }
     }
 
     #[test]
-    fn a_record_in_parts_is_complete_with_the_last_part() {
-        let mut list = record(FULL, &[1; 100]);
+    fn a_fragmented_record_is_complete_after_its_last_fragment() {
+        let mut list = encode_record(FULL_RECORD, &[1; 100]);
         let first = list.len();
-        let fits = BLOCK_LEN - list.len() - HEADER_LEN;
-        list.extend(record(FIRST, &vec![2; fits]));
+        let fits = BLOCK_LEN - list.len() - RECORD_HEADER_LEN;
+        list.extend(encode_record(FIRST_FRAGMENT, &vec![2; fits]));
         assert_eq!(list.len(), BLOCK_LEN);
-        list.extend(record(MIDDLE, &[3; BLOCK_LEN - HEADER_LEN]));
+        list.extend(encode_record(
+            MIDDLE_FRAGMENT,
+            &[3; BLOCK_LEN - RECORD_HEADER_LEN],
+        ));
         assert_eq!(scan_offsets(&list), (first, None));
-        // The last part ends so close to the end of its block that the next record starts in the next block.
-        list.extend(record(LAST, &[4; BLOCK_LEN - HEADER_LEN - 3]));
+        // The record's last fragment ends so close to the end of its block that the next record starts in the next
+        // block.
+        list.extend(encode_record(
+            LAST_FRAGMENT,
+            &[4; BLOCK_LEN - RECORD_HEADER_LEN - 3],
+        ));
         let second = list.len();
         assert_eq!(scan_offsets(&list), (second, None));
         list.extend([0; 3]);
-        list.extend(record(FULL, b"next"));
+        list.extend(encode_record(FULL_RECORD, b"next"));
         assert_eq!(scan_offsets(&list), (list.len(), None));
-        // A part is never longer than the rest of its block.
+        // A record fragment that is longer than the rest of its block is invalid.
         let third = list.len();
-        list.extend(record(FULL, &vec![5; BLOCK_LEN]));
+        list.extend(encode_record(FULL_RECORD, &vec![5; BLOCK_LEN]));
         assert_eq!(scan_offsets(&list), (third, Some(third)));
     }
 }

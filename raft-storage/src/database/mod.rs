@@ -26,7 +26,7 @@ use crate::{
     format::run::Run,
 };
 pub(crate) use change::{Change, Item};
-use segments::{FrameId, Segments};
+use segments::{FrameId, SegmentDatabase};
 
 /// How a data folder stores the log. Both stores give the same guarantees, and the nodes of a cluster can use different
 /// ones.
@@ -59,7 +59,8 @@ impl StoreKind {
         let database = dir.join(DATABASE);
         match self {
             Self::RocksDb => {
-                // RocksDB creates this file last.
+                // RocksDB creates the file `CURRENT` last, so its presence shows that the database was created
+                // completely.
                 let current = database.join("CURRENT");
                 exists(&current).map_err(StorageError::io("access", &current))
             }
@@ -87,18 +88,18 @@ impl FromStr for StoreKind {
     }
 }
 
-/// The values of the records, by their keys.
+/// The encoded values of a database's records (its data other than log entries), by key.
 pub(crate) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A part of the log, as returned by a scan.
-pub(crate) enum LogPart<'v> {
-    /// A run of entries with a valid header and checksum, and its encoded bytes.
-    Run(Run, &'v [u8]),
-    /// A damaged value. The error contains its position.
+/// One result of a log scan: consecutive entries, a damaged value, or an unreadable range.
+pub(crate) enum ScanItem<'v> {
+    /// Consecutive entries stored as one value with a valid checksum: their decoded header, and the encoded value.
+    Entries(Run, &'v [u8]),
+    /// A stored value that is damaged. The error says where the value is.
     Damaged(StorageError),
     /// A range of the log that the database cannot read.
     Unreadable {
-        /// The first entry of the range.
+        /// The index of the first unreadable entry.
         from: LogIndex,
         /// The last index of the range, or `None` if nothing after the range can be read.
         through: Option<LogIndex>,
@@ -107,16 +108,18 @@ pub(crate) enum LogPart<'v> {
     },
 }
 
-/// The result of a write.
+/// What a successful database write reports to the log store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Written {
-    /// The frame that was written, to be recorded in the mark file. Always zero for RocksDB.
+    /// The id of the segment frame that contains the write. The mark file stores this id, so that a loss of the frame
+    /// is detected. Always zero for RocksDB.
     pub(crate) frame: FrameId,
     /// Whether [`Database::maintain`] has work to do.
     pub(crate) needs_maintenance: bool,
 }
 
-/// An open database. One thread writes it, one maintains it, and any number read it.
+/// An open database. One thread writes to it, one thread does its background maintenance, and any number of threads
+/// read it.
 pub(crate) trait Database: Send + Sync {
     /// Returns the folder of the database.
     fn path(&self) -> &Path;
@@ -126,15 +129,15 @@ pub(crate) trait Database: Send + Sync {
         &[]
     }
 
-    /// Returns all records.
+    /// Returns all records, that is, all stored values other than log entries.
     fn records(&self) -> Result<Records, StorageError>;
 
-    /// Calls `each` with the parts of the log between `from` and `through`, until `each` returns false. The first and
-    /// the last run can also contain entries outside this range. The scan sees the log as it was at a single moment,
-    /// but may end early if the log is truncated in the meantime.
-    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool);
+    /// Calls `each` with the runs of entries and the damaged ranges between `from` and `through`, until `each` returns
+    /// false. The first and the last run can also contain entries outside this range. The scan sees the log as it was
+    /// at a single moment, but may end early if the log is truncated in the meantime.
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool);
 
-    /// Makes new segments smaller than usual, for tests.
+    /// Lowers the maximum size of new segment files, for tests.
     fn limit_segments(&mut self, _max_bytes: u64) {}
 
     /// Syncs the data that was read when the database was opened, and removes the remains of an interrupted write. The
@@ -144,8 +147,9 @@ pub(crate) trait Database: Send + Sync {
     /// Writes the change atomically, and returns once it is synced. Do not call this again after an error.
     fn write(&self, change: &mut Change) -> Result<Written, StorageError>;
 
-    /// Reports failures that no write would notice.
-    fn check(&self) -> Result<(), StorageError>;
+    /// Returns an error for a failure that no write would notice, such as a failed background compaction or a deleted
+    /// file.
+    fn check_health(&self) -> Result<(), StorageError>;
 
     /// Deletes the files that only contain runs of entries that end before `first`. This need not be durable: the runs
     /// are already unreachable, and after a crash, the next call frees them.
@@ -156,13 +160,14 @@ pub(crate) trait Database: Send + Sync {
 }
 
 impl dyn Database + '_ {
-    pub(crate) fn damaged(&self, item: StoredItem, damage: Damage) -> StorageError {
+    pub(crate) fn damage_error(&self, item: StoredItem, damage: Damage) -> StorageError {
         let path = self.path().to_owned();
         StorageError::Damaged { path, item, damage }
     }
 
-    /// Like [`Database::scan`], but ends with the first error.
-    pub(crate) fn runs(
+    /// Calls `each` with the stored runs of entries, like [`Database::scan`], but stops at the first error and returns
+    /// it.
+    pub(crate) fn for_each_run(
         &self,
         from: LogIndex,
         through: LogIndex,
@@ -171,21 +176,22 @@ impl dyn Database + '_ {
         let mut should_continue = Ok(true);
         self.scan(from, through, &mut |part| {
             should_continue = match part {
-                LogPart::Run(run, value) => each(run, value),
-                LogPart::Damaged(cause) | LogPart::Unreadable { cause, .. } => Err(cause),
+                ScanItem::Entries(run, value) => each(run, value),
+                ScanItem::Damaged(cause) | ScanItem::Unreadable { cause, .. } => Err(cause),
             };
             matches!(should_continue, Ok(true))
         });
         should_continue.map(drop)
     }
 
-    /// Returns the run that contains the entry at `index`, and its value.
+    /// Returns the header and the encoded value of the run (consecutive entries stored as one value) that contains
+    /// `index`.
     pub(crate) fn run_containing(
         &self,
         index: LogIndex,
     ) -> Result<Option<(Run, Bytes)>, StorageError> {
         let mut found = None;
-        self.runs(index, index, |run, value| {
+        self.for_each_run(index, index, |run, value| {
             found = Some((run, Bytes::copy_from_slice(value)));
             Ok(false)
         })?;
@@ -193,47 +199,49 @@ impl dyn Database + '_ {
     }
 
     /// Returns a function for `map_err` that adds the position of `run` to a [`Damage`].
-    pub(crate) fn damaged_run(&self, run: Run) -> impl Fn(Damage) -> StorageError {
-        move |damage| self.damaged(StoredItem::Run(run.first.index), damage)
+    pub(crate) fn run_damage_error(&self, run: Run) -> impl Fn(Damage) -> StorageError {
+        move |damage| self.damage_error(StoredItem::Run(run.first.index), damage)
     }
 }
 
-/// The reason for opening a database, which determines the access mode.
+/// How a database is opened: for writing or for reading, and whether a node may be using it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// For writing. The database is created if it is missing or incomplete.
+pub(crate) enum OpenMode {
+    /// Open for writing, and create the database if it is missing or incomplete.
     Create,
-    /// For writing an existing database.
-    Start,
-    /// For reading, while no node uses the database.
+    /// Open an existing database for writing.
+    WriteExisting,
+    /// Open for reading, while no node uses the database.
     Read,
-    /// For reading, while a node may write to the database. All files are opened up front, so that they stay readable
-    /// if the node deletes them.
-    ReadInUse,
+    /// Open for reading, while a node may write to the database. All files are opened up front, so that they stay
+    /// readable if the node deletes them.
+    ReadWhileInUse,
 }
 
-impl Purpose {
-    /// Returns the `Purpose` to use for reading the data folder `dir` without locking it.
+impl OpenMode {
+    /// Returns the mode for reading the data folder `dir` without locking it, which depends on whether a node is using
+    /// it.
     pub(crate) fn for_reading(dir: &Path) -> Self {
         match crate::folder::is_in_use(dir) {
-            true => Self::ReadInUse,
+            true => Self::ReadWhileInUse,
             false => Self::Read,
         }
     }
 }
 
-/// Opens the database of the data folder `dir`, even if the database is damaged. `mark` is the folder's mark record.
+/// Opens the database of the data folder `dir`, even if the database is damaged. `mark` is the content of the folder's
+/// mark file, which records how much the database must contain.
 pub(crate) fn open(
     dir: &Path,
     mark: &MarkRecord,
-    purpose: Purpose,
+    purpose: OpenMode,
 ) -> Result<Box<dyn Database>, OpenError> {
     mark.store.check_available(dir)?;
     let path = dir.join(DATABASE);
     Ok(match mark.store {
         #[cfg(feature = "rocksdb")]
         StoreKind::RocksDb => Box::new(rocks::RocksDb::open(&path, purpose)?),
-        _ => Box::new(Segments::open(&path, mark, purpose)?),
+        _ => Box::new(SegmentDatabase::open(&path, mark, purpose)?),
     })
 }
 
@@ -241,7 +249,7 @@ pub(crate) fn open(
 pub(crate) fn open_checked<T>(
     dir: &Path,
     mark: &MarkRecord,
-    purpose: Purpose,
+    purpose: OpenMode,
     check: impl Fn(&dyn Database) -> Result<T, OpenError>,
 ) -> Result<(Box<dyn Database>, T), OpenError> {
     #[cfg(feature = "rocksdb")]

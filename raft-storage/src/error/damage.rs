@@ -7,11 +7,12 @@ use raft_core::{LogIndex, membership};
 /// A stored value, as named by [`StorageError::Damaged`](crate::StorageError::Damaged).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoredItem {
-    /// The record with the log entries from this index on.
+    /// The stored value that holds consecutive log entries, starting at this index.
     Run(LogIndex),
     /// The log entry with this index.
     Entry(LogIndex),
-    /// A record with other data of the node, such as its identity. The name `segment` means a whole segment file.
+    /// A record with data other than log entries, such as the node's identity, given by its name. The name `segment`
+    /// means a whole segment file.
     Record(&'static str),
     /// The header or the end of a snapshot file.
     Snapshot,
@@ -19,7 +20,7 @@ pub enum StoredItem {
     Chunk(u64),
     /// The whole database.
     Database,
-    /// The database's list of its files, or the file that names this list.
+    /// RocksDB's MANIFEST (its list of the database's files), or the file `CURRENT`, which names the MANIFEST.
     Files,
     /// A key in the database that this library has not written.
     Key,
@@ -68,16 +69,17 @@ pub enum Damage {
     /// The value should contain the members of the cluster, but cannot be decoded.
     #[error("contains no valid list of members: {0}")]
     Configuration(#[from] membership::DecodeError),
-    /// The value does not follow the previous one: there are log entries missing in between.
+    /// Log entries are missing between the previous stored value and this value.
     #[error("does not follow the previous record: entry {expected} is missing")]
     Hole {
         /// The index of the first missing entry.
         expected: LogIndex,
     },
-    /// The value was written after a different entry than the one that now precedes it, so one of the two is outdated.
+    /// The entries in this value were written after a different entry than the one that now precedes them, so either
+    /// this value or the previous value is outdated.
     #[error("does not belong after the previous record: one of the two is outdated")]
     Unchained,
-    /// The term is lower than that of the previous entry. In a valid log, terms never decrease.
+    /// The entry's term is lower than the term of the previous entry. In a valid log, terms never decrease.
     #[error("has a lower term than the previous record")]
     TermBack,
     /// The value has changed since it was read a moment ago, although nothing should write to it.
@@ -104,7 +106,7 @@ pub enum Damage {
         /// The position in the file, in bytes from its start.
         at: u64,
     },
-    /// The content of the file does not match its name.
+    /// The content of the file does not match the file's name.
     #[error("does not match its name")]
     OtherName,
 }

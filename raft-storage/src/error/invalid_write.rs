@@ -1,11 +1,11 @@
-//! Writes that contradict what is stored.
+//! The error type for writes that contradict the data in the store.
 
 use raft_core::{HardState, LogId, LogIndex, NodeId, membership};
 
 /// Why a store refused a write that contradicts what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidWrite {
-    /// The new entries do not directly follow the last one, or their term is lower.
+    /// The new entries do not directly follow the last entry of the log, or have a lower term than that entry.
     #[error("entry {found} does not follow entry {last}")]
     Gap {
         /// The first new entry that does not follow its predecessor.
@@ -21,15 +21,15 @@ pub enum InvalidWrite {
         /// The new term and vote.
         to: HardState,
     },
-    /// The store belongs to another cluster. This cannot be changed.
+    /// The update names another cluster than the one to which the store belongs. A store's cluster cannot be changed.
     #[error("this node already belongs to another cluster")]
     OtherCluster,
-    /// The store belongs to another node. This cannot be changed.
+    /// The update names another node than the one that owns the store. A store's owner cannot be changed.
     #[error("this data folder already belongs to node {is}, not to node {asked}")]
     OtherNode {
         /// The node that owns the store.
         is: NodeId,
-        /// The node that was given.
+        /// The node that the update names as the owner.
         asked: NodeId,
     },
     /// The list of members is invalid.
@@ -60,7 +60,7 @@ pub enum InvalidWrite {
         "the log from {start} to {end} does not contain entry {missing}, at which the snapshot ends"
     )]
     SnapshotOutside {
-        /// The missing entry.
+        /// The entry that the write refers to, but that is not in the log.
         missing: LogId,
         /// The last entry that was removed from the start of the log.
         start: LogId,
@@ -73,13 +73,13 @@ pub enum InvalidWrite {
         /// The last entry that the snapshot covers.
         last: LogId,
     },
-    /// The name of a cursor is empty or longer than 255 bytes.
+    /// The name of a cursor (the stored position of a named log reader) is empty or longer than 255 bytes.
     #[error("the name of a cursor must have 1 to 255 bytes, not {len}")]
     CursorName {
         /// The length of the name, in bytes.
         len: usize,
     },
-    /// The store already has as many cursors as it can store.
+    /// The store already holds the maximum number of cursors (stored positions of named log readers).
     #[error("there are already {max} cursors, which is the limit")]
     TooManyCursors {
         /// The maximum number of cursors in a store.

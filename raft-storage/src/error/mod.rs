@@ -16,7 +16,8 @@ pub use damage::{Damage, StoredItem};
 pub use invalid_write::InvalidWrite;
 pub use open::{DurableState, OpenError};
 
-/// The advice for a folder that has lost data. If the node kept its old id, it could vote twice in a term.
+/// The advice that error messages give for a folder that has lost data. The node must join with a new id, because with
+/// its old id, it could vote twice in a term.
 const REJOIN_ADVICE: &str = "if this folder was copied or moved, copy it again completely; otherwise, move it away and `join` the cluster \
                     again from the same address";
 
@@ -34,7 +35,7 @@ pub enum StorageError {
     Io {
         /// What the store tried to do, as a verb: for example, "sync".
         action: &'static str,
-        /// The file or folder.
+        /// The file or folder on which the operation failed.
         path: PathBuf,
         /// The error of the operating system.
         cause: Arc<io::Error>,
@@ -52,9 +53,9 @@ pub enum StorageError {
     /// A stored value is damaged or missing.
     #[error("{}: {item} {damage}; {REJOIN_ADVICE}", path.display())]
     Damaged {
-        /// The folder of the database, or the file.
+        /// The damaged file, or the folder of the damaged database.
         path: PathBuf,
-        /// The stored value.
+        /// Which stored value is damaged or missing.
         item: StoredItem,
         /// What is wrong with the value.
         damage: Damage,
@@ -89,7 +90,7 @@ pub enum StorageError {
         /// The last requested index.
         through: LogIndex,
     },
-    /// There is no snapshot that ends at this entry. Only the latest snapshot is kept.
+    /// There is no snapshot that ends at the requested entry. Only the latest snapshot is kept.
     #[error("there is no snapshot that ends at entry {last}")]
     NoSnapshot {
         /// The last entry that the requested snapshot would cover.

@@ -44,10 +44,11 @@ pub enum OpenError {
     NotEmpty {
         /// The path that was given as the data folder.
         dir: PathBuf,
-        /// The name of one of these files.
+        /// The name of one of the unrelated files in the folder.
         found: String,
     },
-    /// The disk has lost synced data: the database contains less than the mark file says.
+    /// The disk has lost synced data: the database contains less than the mark file, which records the last durable
+    /// state, requires.
     #[error(
         "data folder {} has lost synced data: its mark file records {marked}, but its database contains only {found}. With \
          this folder, the node could vote twice or lose acknowledged entries: {REJOIN_ADVICE}", dir.display()
@@ -55,13 +56,15 @@ pub enum OpenError {
     LogLost {
         /// The path that was given as the data folder.
         dir: PathBuf,
-        /// What the database must contain, according to the mark file.
+        /// The state that the database must contain, according to the mark file (the separate record of what was
+        /// synced).
         marked: Box<DurableState>,
         /// What the database contains. `found.position` is the entry at the same index as `marked.position`. If there
-        /// is none, it is the last entry in the database.
+        /// is none, `found.position` is the last entry in the database.
         found: Box<DurableState>,
     },
-    /// The mark file and the database contain votes for different nodes in the same term.
+    /// The database and the mark file (the separate record of what was synced) contain votes for different nodes in the
+    /// same term.
     #[error("data folder {} contradicts itself: in term {term}, its mark file records a vote for node {marked}, but its \
              database a vote for node {found}; {REJOIN_ADVICE}",
             dir.display())]
@@ -70,40 +73,44 @@ pub enum OpenError {
         dir: PathBuf,
         /// The term in which the votes conflict.
         term: Term,
-        /// The vote in the mark file.
+        /// The node that was voted for according to the mark file.
         marked: NodeId,
-        /// The vote in the database.
+        /// The node that was voted for according to the database.
         found: NodeId,
     },
-    /// There is a database but no mark file, so the node cannot check whether the database is complete.
+    /// The folder has a database, but lacks the mark file that records how much the database must contain. So the node
+    /// cannot check whether the database is complete.
     #[error("{} is missing: without this file, the node cannot check whether its database is complete; {REJOIN_ADVICE}", mark.display())]
     MarkMissing {
         /// The path of the missing file.
         mark: PathBuf,
     },
-    /// The mark file holds two copies of its record, and both are damaged. A power failure alone damages at most one.
+    /// Both copies of the data in the mark file, which records how much the database must contain, are damaged. A power
+    /// failure alone damages at most one copy.
     #[error("{} is damaged in both halves, which a power loss alone cannot cause; {REJOIN_ADVICE}", mark.display())]
     MarkDamaged {
-        /// The path of the file.
+        /// The path of the damaged mark file.
         mark: PathBuf,
     },
-    /// The database is missing, although the mark file shows that it has been used.
+    /// The database is missing, although the mark file (the separate record of what was synced) shows that the database
+    /// has been used.
     #[error("data folder {} has lost its database: its mark file records {marked}; {REJOIN_ADVICE}", dir.display())]
     DatabaseMissing {
         /// The path that was given as the data folder.
         dir: PathBuf,
-        /// What the database must contain, according to the mark file.
+        /// The state that the database must contain, according to the mark file (the separate record of what was
+        /// synced).
         marked: DurableState,
     },
-    /// The mark file and the database come from different data folders.
+    /// The database and the mark file (the separate record of what was synced) come from different data folders.
     #[error("data folder {} contains files of two data folders: its mark file has incarnation {marked}, its database \
              {found}; {REJOIN_ADVICE}", dir.display())]
     Mixed {
         /// The path that was given as the data folder.
         dir: PathBuf,
-        /// The id of the data folder in the mark file.
+        /// The random id of the data folder, as stored in the mark file.
         marked: Incarnation,
-        /// The id of the data folder in the database.
+        /// The random id of the data folder, as stored in the database.
         found: Incarnation,
     },
     /// A newer version of this library has written to the folder.
@@ -111,12 +118,12 @@ pub enum OpenError {
     NewerFormat {
         /// The file or folder with the newer format.
         path: PathBuf,
-        /// Its format version.
+        /// The format version that was found in the file or folder.
         found: u8,
         /// The highest format version that this version of the library supports.
         known: u8,
     },
-    /// The folder needs RocksDB, as its existing or requested store, but the feature `rocksdb` is not enabled.
+    /// The folder uses RocksDB, or was to be created with RocksDB, but the feature `rocksdb` is not enabled.
     #[error("data folder {} needs the store rocksdb, but this program was built without the feature `rocksdb`: build it \
              with this feature, or use the store segments. A `raftctl` with this feature can convert an existing folder", dir.display())]
     #[non_exhaustive]
@@ -124,8 +131,8 @@ pub enum OpenError {
         /// The path that was given as the data folder.
         dir: PathBuf,
     },
-    /// The folder was [converted](crate::offline::convert) to the other store, or is the result of a conversion that
-    /// was interrupted.
+    /// The folder is disabled, because it was [converted](crate::offline::convert) to the other kind of store, or is
+    /// the result of a conversion that was interrupted.
     #[error("data folder {} was disabled by a conversion to another store: start the node with the new folder. If that one is \
              disabled too, the conversion was interrupted: run `raftctl convert` again with the same arguments", dir.display())]
     #[non_exhaustive]
@@ -144,11 +151,11 @@ pub enum OpenError {
     Damaged {
         /// The path that was given as the data folder.
         dir: PathBuf,
-        /// What is damaged, and how.
+        /// The storage error that names the damaged value and the kind of damage.
         cause: StorageError,
     },
     /// The operating system or the disk returned an error. The data is probably undamaged.
-    #[error("{cause}; {}", advice(cause))]
+    #[error("{cause}; {}", system_error_advice(cause))]
     Refused {
         /// The failed operation and its underlying error.
         cause: StorageError,
@@ -189,7 +196,7 @@ pub enum OpenError {
     Storage(#[from] StorageError),
 }
 
-/// Returns advice on repairing damage, or an empty string if the message of `cause` already contains it.
+/// Returns advice on repairing the damage, or an empty string if the message of `cause` already contains such advice.
 fn repair_advice(cause: &StorageError) -> String {
     match cause {
         StorageError::Damaged { .. } => String::new(),
@@ -198,7 +205,7 @@ fn repair_advice(cause: &StorageError) -> String {
 }
 
 /// Returns advice for an error that may have a cause outside the data folder.
-fn advice(cause: &StorageError) -> &'static str {
+fn system_error_advice(cause: &StorageError) -> &'static str {
     if let StorageError::Io {
         action: "create",
         cause,
@@ -244,7 +251,7 @@ fn path_advice(cause: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// How much of a log, and of a node's votes, a database contains or must contain.
+/// The durable state that a database contains or must contain: a log position, the term and the vote, and two counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
     /// How often the data folder was opened by a node.
@@ -253,7 +260,7 @@ pub struct DurableState {
     pub records: u64,
     /// The latest term, and the node's vote in that term.
     pub hard_state: HardState,
-    /// An entry that the log contains.
+    /// A log entry that the database contains or must contain.
     pub position: LogId,
 }
 

@@ -1,4 +1,4 @@
-//! Operations on files that several parts of a data folder need.
+//! File helpers that several modules of the data folder share.
 
 use std::{
     fs::{self, DirEntry, OpenOptions},
@@ -10,7 +10,7 @@ use std::{
 use crate::StorageError;
 
 /// Returns the options to open a file for writing. A missing file is created with access for the current user only.
-pub(crate) fn private_file() -> OpenOptions {
+pub(crate) fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).create(true).mode(0o600);
     options

@@ -16,25 +16,25 @@ use crate::{OpenError, lock::lock};
 
 /// The number of open files that a node needs: about 30 for its database, 15 for its threads, and up to 6 for each
 /// peer.
-pub(crate) const MIN_FILES: usize = 64;
-/// The number of threads that a node needs: its own, those of its storage and its state machine, and those of its
-/// database.
+pub(crate) const MIN_OPEN_FILES: usize = 64;
+/// The number of threads that a node needs: one for the node itself, plus the threads of its storage, its state machine
+/// and its database.
 pub(crate) const MIN_THREADS: usize = 12;
 
 /// Checks whether the limits allow a node to start with the folder `dir`.
 ///
 /// # Errors
 /// [`OpenError::TooFewFiles`] and [`OpenError::TooFewThreads`].
-pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
-    let free = available_files(dir);
-    if free < MIN_FILES {
+pub(crate) fn check_process_limits(dir: &Path) -> Result<(), OpenError> {
+    let free = count_available_files(dir);
+    if free < MIN_OPEN_FILES {
         return Err(OpenError::TooFewFiles {
-            limit: files_limit(),
+            limit: open_files_limit(),
             free: free as u64,
-            needed: MIN_FILES as u64,
+            needed: MIN_OPEN_FILES as u64,
         });
     }
-    let free = available_threads();
+    let free = count_available_threads();
     if free < MIN_THREADS {
         return Err(OpenError::TooFewThreads {
             free: free as u64,
@@ -45,13 +45,13 @@ pub(crate) fn check(dir: &Path) -> Result<(), OpenError> {
 }
 
 /// Returns how many more files can be opened, counting only up to the number that a node needs.
-fn available_files(dir: &Path) -> usize {
+fn count_available_files(dir: &Path) -> usize {
     let more = std::iter::from_fn(|| File::open(dir).ok());
-    more.take(MIN_FILES).collect::<Vec<_>>().len()
+    more.take(MIN_OPEN_FILES).collect::<Vec<_>>().len()
 }
 
 /// Returns how many more threads can be started, counting only up to the number that a node needs.
-fn available_threads() -> usize {
+fn count_available_threads() -> usize {
     let gate = Mutex::new(());
     thread::scope(|scope| {
         let closed = gate.lock();
@@ -64,7 +64,7 @@ fn available_threads() -> usize {
 }
 
 /// Returns how many files this process can have open.
-pub(crate) fn files_limit() -> u64 {
+pub(crate) fn open_files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
@@ -78,7 +78,8 @@ pub fn raise_files_limit() -> u64 {
         current: maximum,
         maximum,
     };
-    // If this is not permitted, the limit stays unchanged. If the limit is too low, a later error reports it.
+    // If raising the limit is not permitted, the limit stays unchanged. If it is then too low, a later error reports
+    // that.
     let _ = setrlimit(Resource::Nofile, raised);
-    files_limit()
+    open_files_limit()
 }

@@ -5,8 +5,8 @@
 //! contains the node id, the folder id, the kind of store, the number of starts, the term, the vote and a log position.
 //! The mark *claims* this state: a database that contains less has lost data.
 //!
-//! The file has two slots of 512 bytes, each in its own page, with a sequence number and a checksum. The slot with the
-//! higher sequence number is the current one.
+//! The file holds two copies of the record, in slots of 512 bytes, each in its own page, with a sequence number and a
+//! checksum. The slot with the higher sequence number is the current one.
 //!
 //! Invariants:
 //! - The mark only claims data that is already synced in the database. The mark is written after the database is
@@ -33,75 +33,76 @@ use raft_core::{Incarnation, LogId, NodeId};
 use crate::{
     Damage, DurableState, OpenError, StorageError, StoreKind,
     database::segments::FrameId,
-    folder::{files::private_file, sync_folder},
+    folder::{files::private_file_options, sync_folder},
     format::{
-        Field,
+        StoredField,
         checksummed::{self, VERSION_1, VERSION_3},
         fields, read, read_owner,
     },
 };
 
-/// The maximum time for which a written position stays unsynced, provided that [`Mark::settle`] is called at this
-/// interval. This is half of the documented limit of one second.
+/// The maximum time for which a log position in the mark file stays unsynced, provided that
+/// [`Mark::sync_if_dirty`] is called at this interval. This is half of the documented limit of one second.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The name of the file within the data folder.
+/// The name of the mark file, which records how much the database must contain, within the data folder.
 pub(crate) const FILE: &str = "mark";
-/// The name of the file while it is being created.
+/// The temporary name of the mark file while it is being created.
 pub(crate) const NEW_FILE: &str = "mark.new";
 
-pub(crate) const SLOT_LEN: usize = 512;
-const SLOT_OFFSETS: [u64; 2] = [0, 4096];
+pub(crate) const COPY_LEN: usize = 512;
+const COPY_OFFSETS: [u64; 2] = [0, 4096];
 const FILE_LEN: u64 = 8192;
 pub(crate) const MAGIC: &[u8] = b"raftmark";
 
-/// The content of the mark file.
+/// The content of the mark file: the owner of the folder, and how much data the database must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MarkRecord {
     /// The node that owns the folder, or `None` if it has no owner yet. `None` is stored as 0.
-    pub(crate) node: Option<NodeId>,
-    /// The id of the folder.
+    pub(crate) owner: Option<NodeId>,
+    /// The random id that the data folder was given when it was created.
     pub(crate) incarnation: Incarnation,
-    /// What the database must contain.
-    pub(crate) claim: DurableState,
+    /// The state that is known to be synced, and that the database must therefore contain.
+    pub(crate) required: DurableState,
     pub(crate) store: StoreKind,
-    /// A frame that the segments must contain. Its number never decreases.
+    /// A frame that is known to be synced, and that the segment files must therefore contain. The frame number never
+    /// decreases.
     pub(crate) frame: FrameId,
-    /// If a conversion has disabled the folder, the random id of that conversion.
-    pub(crate) conversion: Option<u64>,
+    /// If a conversion to the other kind of store has disabled the folder, the random id of that conversion.
+    pub(crate) conversion_id: Option<u64>,
 }
 
 impl MarkRecord {
-    /// Returns the content for a new folder, which claims nothing yet.
-    pub(crate) fn new(node: Option<NodeId>, incarnation: Incarnation, store: StoreKind) -> Self {
+    /// Returns the record for a new folder, which does not require the database to contain anything yet.
+    pub(crate) fn new(owner: Option<NodeId>, incarnation: Incarnation, store: StoreKind) -> Self {
         Self {
-            node,
+            owner,
             incarnation,
-            claim: DurableState::default(),
+            required: DurableState::default(),
             store,
             frame: FrameId::default(),
-            conversion: None,
+            conversion_id: None,
         }
     }
 
-    /// Returns whether the folder is still being created, so that missing parts may be added. This is the case if the
+    /// Returns whether the folder is still being created, so that missing files may be created. This is the case if the
     /// mark records no start and no data. (A backup has no recorded start either, but its mark records data.)
     pub(crate) fn is_fresh(&self) -> bool {
-        self.claim == DurableState::default()
+        self.required == DurableState::default()
     }
 }
 
-/// An open mark file.
+/// An open mark file: the file next to the database that records how much data the database must contain.
 #[derive(Debug)]
 pub(crate) struct Mark {
     file: File,
     path: PathBuf,
     record: MarkRecord,
-    sequence: u64,
-    /// The slot that the next write overwrites. The other slot was synced last.
-    writable_slot: usize,
+    sequence_number: u64,
+    /// Which of the file's two copies of the record (0 or 1) the next write overwrites. The other copy was synced last.
+    next_copy_index: usize,
     unsynced_since: Option<Instant>,
-    /// The segment that contains the frame which the mark recorded at its last sync.
+    /// The number of the segment that contains the frame which the mark file recorded at its last sync.
     synced_segment: u64,
 }
 
@@ -109,20 +110,23 @@ impl Mark {
     /// Creates the mark file of a new folder, durably and atomically.
     pub(crate) fn create(dir: &Path, record: MarkRecord) -> Result<Self, StorageError> {
         let (path, path_new) = (dir.join(FILE), dir.join(NEW_FILE));
-        let file = private_file().read(true).truncate(true).open(&path_new);
+        let file = private_file_options()
+            .read(true)
+            .truncate(true)
+            .open(&path_new);
         let file = file.map_err(StorageError::io("create", &path_new))?;
         let mut mark = Self {
             file,
             path: path_new.clone(),
             record,
-            sequence: 0,
-            writable_slot: 0,
+            sequence_number: 0,
+            next_copy_index: 0,
             unsynced_since: None,
             synced_segment: 0,
         };
         let length = mark.file.set_len(FILE_LEN);
         length.map_err(StorageError::io("allocate space for", &path_new))?;
-        mark.sync_both()?;
+        mark.sync_both_copies()?;
         let all = mark.file.sync_all();
         all.map_err(StorageError::io("sync", &path_new))?;
         fs::rename(&path_new, &path).map_err(StorageError::io("rename", &path_new))?;
@@ -139,37 +143,38 @@ impl Mark {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(StorageError::io("open", &path)(error).into()),
         };
-        let (sequence, record, slot) = newest_slot(&file, &path)?;
-        // If the process that wrote the current slot was killed, the slot may only be in the page cache. Sync it before
-        // the other slot is overwritten.
+        let (sequence_number, record, slot) = read_newest_copy(&file, &path)?;
+        // The file holds two copies of the record. If the process that wrote the newer copy was killed, that copy may
+        // only be in the page cache. Sync it before the older copy is overwritten.
         file.sync_data().map_err(StorageError::io("sync", &path))?;
         Ok(Some(Self {
             file,
             path,
             record,
-            sequence,
-            writable_slot: 1 - slot,
+            sequence_number,
+            next_copy_index: 1 - slot,
             synced_segment: record.frame.segment,
             unsynced_since: None,
         }))
     }
 
-    /// Reads the mark file of a folder, if it exists, without changing it. A node may be writing to it.
+    /// Reads the mark file of a folder, if the file exists, without changing it. A running node may be writing to the
+    /// file.
     pub(crate) fn read(dir: &Path) -> Result<Option<MarkRecord>, OpenError> {
         let path = dir.join(FILE);
         match File::open(&path) {
-            Ok(file) => Ok(Some(newest_slot(&file, &path)?.1)),
+            Ok(file) => Ok(Some(read_newest_copy(&file, &path)?.1)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StorageError::io("open", &path)(error).into()),
         }
     }
 
-    /// Returns the damage of each of the two slots.
-    pub(crate) fn damage(dir: &Path) -> Result<[Option<Damage>; 2], StorageError> {
+    /// Returns the damage, if any, in each of the two copies of the record in the mark file.
+    pub(crate) fn find_damage(dir: &Path) -> Result<[Option<Damage>; 2], StorageError> {
         let path = dir.join(FILE);
         let file = File::open(&path).map_err(StorageError::io("open", &path))?;
-        let slot = |at| read_slot(&file, at).map_err(StorageError::io("read", &path));
-        Ok([slot(SLOT_OFFSETS[0])?.err(), slot(SLOT_OFFSETS[1])?.err()])
+        let slot = |at| read_copy(&file, at).map_err(StorageError::io("read", &path));
+        Ok([slot(COPY_OFFSETS[0])?.err(), slot(COPY_OFFSETS[1])?.err()])
     }
 
     /// Returns the content of the mark file.
@@ -182,54 +187,56 @@ impl Mark {
         self.record.frame = frame;
     }
 
-    /// Records a position that is synced in the database.
+    /// Writes a log position that is synced in the database to the mark file. The mark file itself may be synced later.
     pub(crate) fn write_position(&mut self, position: LogId) -> Result<(), StorageError> {
-        self.record.claim.position = position;
+        self.record.required.position = position;
         self.write_and_sync_later()
     }
 
-    /// Saves the number of record changes that are synced in the database.
+    /// Writes to the mark file how many changes of the rarely written records (cluster id, members, cursors) are synced
+    /// in the database.
     pub(crate) fn write_records(&mut self, records: u64) -> Result<(), StorageError> {
-        self.record.claim.records = records;
+        self.record.required.records = records;
         self.write_and_sync_later()
     }
 
-    /// Disables the folder for the conversion with this id or, with `None`, enables it. Both slots are synced.
+    /// Marks the folder as disabled by the store conversion with this id or, with `None`, enables the folder. Both
+    /// copies of the record are synced.
     pub(crate) fn write_conversion(&mut self, conversion: Option<u64>) -> Result<(), StorageError> {
-        self.record.conversion = conversion;
-        self.sync_both()
+        self.record.conversion_id = conversion;
+        self.sync_both_copies()
     }
 
     /// Records what is synced in the database, and syncs the mark file.
     pub(crate) fn write_synced(&mut self, claim: DurableState) -> Result<(), StorageError> {
-        self.record.claim = claim;
+        self.record.required = claim;
         self.write()?;
         self.sync()
     }
 
-    /// Records the owner of the folder and what is synced in the database. Both slots are synced, so that nothing is
-    /// lost if one slot is damaged. This is too slow to do on every write.
+    /// Writes the owner of the folder and the database's synced state to both copies of the record, and syncs them, so
+    /// that nothing is lost if one copy is damaged. This is too slow to do on every write.
     pub(crate) fn write_both(
         &mut self,
         node: Option<NodeId>,
         claim: DurableState,
     ) -> Result<(), StorageError> {
-        (self.record.node, self.record.claim) = (node, claim);
-        self.sync_both()
+        (self.record.owner, self.record.required) = (node, claim);
+        self.sync_both_copies()
     }
 
-    /// Lowers the position to `position`, durably and in both slots. Otherwise, if one slot is damaged later, the other
-    /// slot could require entries that were legitimately truncated.
+    /// Lowers the recorded log position to `position`, durably and in both copies of the record. Otherwise, if one copy
+    /// is damaged later, the other copy could require entries that were legitimately truncated.
     pub(crate) fn lower_position(&mut self, position: LogId) -> Result<(), StorageError> {
-        if self.record.claim.position.index <= position.index {
+        if self.record.required.position.index <= position.index {
             return Ok(());
         }
-        self.record.claim.position = position;
-        self.sync_both()
+        self.record.required.position = position;
+        self.sync_both_copies()
     }
 
-    /// Syncs the position if it is not synced yet.
-    pub(crate) fn settle(&mut self) -> Result<(), StorageError> {
+    /// Syncs the mark file if it was written since its last sync.
+    pub(crate) fn sync_if_dirty(&mut self) -> Result<(), StorageError> {
         match self.unsynced_since {
             Some(_) => self.sync(),
             None => Ok(()),
@@ -245,8 +252,8 @@ impl Mark {
         Ok(())
     }
 
-    fn sync_both(&mut self) -> Result<(), StorageError> {
-        for _ in SLOT_OFFSETS {
+    fn sync_both_copies(&mut self) -> Result<(), StorageError> {
+        for _ in COPY_OFFSETS {
             self.write()?;
             self.sync()?;
         }
@@ -254,10 +261,10 @@ impl Mark {
     }
 
     fn write(&mut self) -> Result<(), StorageError> {
-        self.sequence += 1;
-        let slot = encode(self.sequence, &self.record);
+        self.sequence_number += 1;
+        let slot = encode(self.sequence_number, &self.record);
         self.file
-            .write_all_at(&slot, SLOT_OFFSETS[self.writable_slot])
+            .write_all_at(&slot, COPY_OFFSETS[self.next_copy_index])
             .map_err(StorageError::io("write", &self.path))
     }
 
@@ -265,27 +272,27 @@ impl Mark {
         self.file
             .sync_data()
             .map_err(StorageError::io("sync", &self.path))?;
-        self.writable_slot = 1 - self.writable_slot;
+        self.next_copy_index = 1 - self.next_copy_index;
         (self.unsynced_since, self.synced_segment) = (None, self.record.frame.segment);
         Ok(())
     }
 }
 
-/// Returns the bytes of a slot: a magic number, followed by a checksummed value that is padded with zeros.
+/// Encodes one copy of the record: a magic number, followed by a checksummed value that is padded with zeros.
 pub(crate) fn encode(sequence: u64, record: &MarkRecord) -> Vec<u8> {
-    let mut value = Vec::with_capacity(SLOT_LEN);
-    let is_version_1 = record.store == StoreKind::RocksDb && record.conversion.is_none();
-    checksummed::begin_as(if is_version_1 { VERSION_1 } else { VERSION_3 }, &mut value);
+    let mut value = Vec::with_capacity(COPY_LEN);
+    let is_version_1 = record.store == StoreKind::RocksDb && record.conversion_id.is_none();
+    checksummed::begin_with_version(if is_version_1 { VERSION_1 } else { VERSION_3 }, &mut value);
     sequence.write(&mut value);
-    record.node.unwrap_or(NodeId(0)).write(&mut value);
+    record.owner.unwrap_or(NodeId(0)).write(&mut value);
     record.incarnation.write(&mut value);
-    record.claim.write(&mut value);
-    // In version 1, the rest is zeros.
+    record.required.write(&mut value);
+    // The following fields did not exist in format version 1, where their bytes are zeros.
     value.push(u8::from(record.store == StoreKind::Segments));
     record.frame.write(&mut value);
-    record.conversion.write(&mut value);
-    value.resize(SLOT_LEN - MAGIC.len(), 0);
-    checksummed::finish(MAGIC, &mut value);
+    record.conversion_id.write(&mut value);
+    value.resize(COPY_LEN - MAGIC.len(), 0);
+    checksummed::write_checksum(MAGIC, &mut value);
     [MAGIC, &value].concat()
 }
 
@@ -295,13 +302,17 @@ fields!(DurableState {
     hard_state,
     position
 });
-fields!(FrameId { segment, number });
+fields!(FrameId {
+    segment,
+    frame_number
+});
 
-/// Returns the sequence number, the content and the index of the current slot.
-fn newest_slot(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
+/// Reads the newer valid one of the file's two copies of the record, and returns its sequence number, its content and
+/// its index.
+fn read_newest_copy(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), OpenError> {
     let mut best: Option<(u64, MarkRecord, usize)> = None;
-    for (slot, at) in SLOT_OFFSETS.into_iter().enumerate() {
-        match read_slot(file, at).map_err(StorageError::io("read", path))? {
+    for (slot, at) in COPY_OFFSETS.into_iter().enumerate() {
+        match read_copy(file, at).map_err(StorageError::io("read", path))? {
             Ok((sequence, record)) => {
                 if best.is_none_or(|(other, ..)| other < sequence) {
                     best = Some((sequence, record, slot));
@@ -318,8 +329,8 @@ fn newest_slot(file: &File, path: &Path) -> Result<(u64, MarkRecord, usize), Ope
     best.ok_or(OpenError::MarkDamaged { mark })
 }
 
-fn read_slot(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), Damage>> {
-    let mut slot = [0; SLOT_LEN];
+fn read_copy(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), Damage>> {
+    let mut slot = [0; COPY_LEN];
     match file.read_exact_at(&mut slot, at) {
         Ok(()) => Ok(decode(&slot)),
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(Err(Damage::Length)),
@@ -327,21 +338,21 @@ fn read_slot(file: &File, at: u64) -> std::io::Result<Result<(u64, MarkRecord), 
     }
 }
 
-pub(crate) fn decode(slot: &[u8; SLOT_LEN]) -> Result<(u64, MarkRecord), Damage> {
+pub(crate) fn decode(slot: &[u8; COPY_LEN]) -> Result<(u64, MarkRecord), Damage> {
     let value = slot.strip_prefix(MAGIC).ok_or(Damage::Checksum)?;
-    let input = &mut checksummed::open_up_to(VERSION_3, MAGIC, value)?;
+    let input = &mut checksummed::verify_up_to(VERSION_3, MAGIC, value)?;
     let sequence = read(input)?;
     let record = MarkRecord {
-        node: read_owner(input)?,
+        owner: read_owner(input)?,
         incarnation: read(input)?,
-        claim: read(input)?,
+        required: read(input)?,
         store: match u8::read(input)? {
             0 => StoreKind::RocksDb,
             1 => StoreKind::Segments,
             _ => return Err(Damage::Unknown),
         },
         frame: read(input)?,
-        conversion: read(input)?,
+        conversion_id: read(input)?,
     };
     Ok((sequence, record))
 }

@@ -45,7 +45,7 @@ pub(crate) const DATABASE: &str = "db";
 /// A locked data folder. The lock is released when this is dropped, and when the process ends for any reason.
 pub(crate) struct Folder {
     dir: PathBuf,
-    /// `None` if the folder is opened read-only.
+    /// The file that holds the folder's lock, or `None` if the folder is opened read-only.
     _lock: Option<File>,
     /// The snapshots of a read-only folder. They are opened up front, because a running node may delete them.
     snapshots: BTreeMap<LogId, Arc<SnapshotReader>>,
@@ -60,7 +60,7 @@ impl Folder {
         create_durably(dir)?;
         check_no_unrelated_file(dir)?;
         let path = dir.join(LOCK);
-        let lock = files::private_file().open(&path);
+        let lock = files::private_file_options().open(&path);
         let lock = lock.map_err(StorageError::io("open", &path))?;
         let mut locked = try_lock(&lock);
         for _ in 1..MAX_LOCK_ATTEMPTS {
@@ -87,7 +87,7 @@ impl Folder {
     /// Opens a folder read-only, without locking it. A node may be writing to the folder.
     pub(crate) fn unlocked(dir: &Path) -> Self {
         let files = SnapshotFiles::new(dir, None, None);
-        // An error is reported when the snapshot is needed.
+        // Ignore a snapshot that cannot be opened now. The error is reported when that snapshot is needed.
         let open = |last| Some((last, SnapshotReader::open(&files.file(last)).ok()?.into()));
         let snapshots = files.list().unwrap_or_default();
         Self {
@@ -101,11 +101,11 @@ impl Folder {
         &self.dir
     }
 
-    pub(crate) fn database(&self) -> PathBuf {
+    pub(crate) fn database_path(&self) -> PathBuf {
         self.dir.join(DATABASE)
     }
 
-    pub(crate) fn snapshot_file(&self, last: LogId) -> PathBuf {
+    pub(crate) fn snapshot_path(&self, last: LogId) -> PathBuf {
         SnapshotFiles::new(&self.dir, None, None).file(last)
     }
 
@@ -113,23 +113,24 @@ impl Folder {
     pub(crate) fn snapshot(&self, id: SnapshotFileId) -> Result<Arc<SnapshotReader>, StorageError> {
         let source = match self.snapshots.get(&id.last) {
             Some(source) => Arc::clone(source),
-            None => SnapshotReader::open(&self.snapshot_file(id.last))?.into(),
+            None => SnapshotReader::open(&self.snapshot_path(id.last))?.into(),
         };
         source.check_matches(&id).map(|()| source)
     }
 
     /// Removes the access of other users to a data folder that was copied, unpacked or mounted with other permissions.
-    pub(crate) fn keep_private(&self) -> Result<(), StorageError> {
+    pub(crate) fn restore_privacy(&self) -> Result<(), StorageError> {
         match restrict_access(&self.dir)? {
-            Access::None => {}
-            Access::Removed(mode) => {
+            OtherUsersAccess::None => {}
+            OtherUsersAccess::Removed(mode) => {
                 let dir = self.dir.display();
                 tracing::info!(
                     "other users had access to data folder {dir}: changed its mode from {mode:o} to 700"
                 );
             }
-            // Earlier versions created the database with the permissions of the parent folder.
-            Access::Unchanged(_) => drop(restrict_access(&self.database())?),
+            // The data folder stays accessible to other users, so restrict the database folder. Earlier versions
+            // created that folder with the permissions of its parent.
+            OtherUsersAccess::Unchanged(_) => drop(restrict_access(&self.database_path())?),
         }
         Ok(())
     }
@@ -140,7 +141,7 @@ impl Folder {
     /// `fsGroup`. It cannot change the mode of such a folder. In this case, the folder is used as it is, and a warning
     /// is logged. The files in it are private nevertheless: see [`make_database`](Self::make_database).
     pub(crate) fn make_private(&self) -> Result<(), StorageError> {
-        if let Access::Unchanged(mode) = restrict_access(&self.dir)?
+        if let OtherUsersAccess::Unchanged(mode) = restrict_access(&self.dir)?
             && mode & 0o022 != 0
         {
             let who = match mode & 0o002 {
@@ -158,14 +159,14 @@ impl Folder {
 
     /// Creates the folder of the database, which other users cannot access even if they can read the data folder.
     pub(crate) fn make_database(&self) -> Result<(), StorageError> {
-        let database = self.database();
-        make_private_folder(&database).map_err(StorageError::io("create", &database))
+        let database = self.database_path();
+        create_private_folder(&database).map_err(StorageError::io("create", &database))
     }
 }
 
 /// Whether other users have access to a folder. The values are the folder's original permission bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
+enum OtherUsersAccess {
     /// Other users had no access.
     None,
     /// Other users had access, which was removed.
@@ -175,24 +176,24 @@ enum Access {
     Unchanged(u32),
 }
 
-fn restrict_access(dir: &Path) -> Result<Access, StorageError> {
+fn restrict_access(dir: &Path) -> Result<OtherUsersAccess, StorageError> {
     let mode = match fs::metadata(dir) {
         Ok(metadata) => metadata.permissions().mode() & 0o7777,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Access::None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(OtherUsersAccess::None),
         Err(error) => return Err(StorageError::io("access", dir)(error)),
     };
     if mode & 0o077 == 0 {
-        return Ok(Access::None);
+        return Ok(OtherUsersAccess::None);
     }
     match fs::set_permissions(dir, Permissions::from_mode(0o700)) {
-        Ok(()) => Ok(Access::Removed(mode)),
+        Ok(()) => Ok(OtherUsersAccess::Removed(mode)),
         Err(error)
             if matches!(
                 error.kind(),
                 ErrorKind::PermissionDenied | ErrorKind::Unsupported
             ) =>
         {
-            Ok(Access::Unchanged(mode))
+            Ok(OtherUsersAccess::Unchanged(mode))
         }
         Err(error) => Err(StorageError::io("restrict access to", dir)(error)),
     }
@@ -201,14 +202,14 @@ fn restrict_access(dir: &Path) -> Result<Access, StorageError> {
 /// Returns whether a path exists. Fails if that cannot be determined, for example because access is denied.
 pub(crate) fn exists(path: &Path) -> io::Result<bool> {
     match path.try_exists() {
-        // A part of the path is a file, so there is nothing below it.
+        // One component of the path is a regular file, so the path cannot exist.
         Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(false),
         found => found,
     }
 }
 
 /// Creates a folder that only the current user can access. An existing folder is left unchanged.
-pub(crate) fn make_private_folder(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_private_folder(dir: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => check_is_folder(dir),
         made => made,
@@ -320,7 +321,7 @@ fn create_durably(dir: &Path) -> Result<(), StorageError> {
     if let Some(parent) = parent(dir) {
         create_durably(parent)?;
     }
-    make_private_folder(dir).map_err(StorageError::io("create", dir))?;
+    create_private_folder(dir).map_err(StorageError::io("create", dir))?;
     sync_folder(parent(dir).unwrap_or(Path::new("/")))
 }
 
@@ -371,20 +372,20 @@ pub(crate) fn sync_folder(dir: &Path) -> Result<(), StorageError> {
 
 /// Fails unless the folder is empty or a data folder.
 pub(crate) fn check_no_unrelated_file(dir: &Path) -> Result<(), OpenError> {
-    let found = unrelated_file(dir).map_err(StorageError::io("list", dir))?;
+    let found = find_unrelated_file(dir).map_err(StorageError::io("list", dir))?;
     let dir = dir.to_owned();
     found.map_or(Ok(()), |found| Err(OpenError::NotEmpty { dir, found }))
 }
 
 /// Returns a file which shows that the folder has another purpose, or `None` if the folder is empty or a data folder.
-fn unrelated_file(dir: &Path) -> io::Result<Option<String>> {
+fn find_unrelated_file(dir: &Path) -> io::Result<Option<String>> {
     let mut unrelated = None;
     for file in fs::read_dir(dir)? {
         let name = file?.file_name().to_string_lossy().into_owned();
         if [LOCK, DATABASE, mark::FILE, mark::NEW_FILE].contains(&name.as_str()) {
             return Ok(None);
         }
-        // Even an empty file system has `lost+found` in its root folder.
+        // Ignore `lost+found`, which exists even in the root folder of an empty file system.
         if name != "lost+found" {
             unrelated.get_or_insert(name);
         }
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_of_a_folder_is_found_without_locking_it() {
+    fn the_process_using_a_folder_is_found_without_blocking_a_node() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(folder_use(temp.path()).unwrap(), FolderUse::Free);
         let held = Folder::open(temp.path()).unwrap();
@@ -446,7 +447,7 @@ mod tests {
         );
         drop(held);
         assert_eq!(folder_use(temp.path()).unwrap(), FolderUse::Free);
-        // Checking the folder continuously does not prevent a node from starting.
+        // A node can start even while another thread checks continuously whether the folder is in use.
         let dir = temp.path().to_owned();
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
         let asked = stop.clone();

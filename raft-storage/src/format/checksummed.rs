@@ -15,39 +15,40 @@
 
 use crate::Damage;
 
-/// The version of all values, except those that older releases must not read.
+/// The format version of all stored values, except those that older releases must not read.
 pub(crate) const VERSION_1: u8 = 1;
 /// The version of runs of entries that contain a [version switch](crate::VERSION_SWITCH).
 pub(crate) const VERSION_2: u8 = 2;
 /// The version of segment files, and of the mark files that releases without the segment store must refuse.
 pub(crate) const VERSION_3: u8 = 3;
-/// The length of everything before the body.
+/// The length in bytes of the version and the checksum that precede the body of a value.
 pub(crate) const HEADER_LEN: usize = 5;
 
-/// Starts a value at the end of `out`. The caller appends the body, and then calls [`finish`].
-pub(crate) fn begin(out: &mut Vec<u8>) {
-    begin_as(VERSION_1, out);
+/// Appends the header of a new checksummed value to `out`. The caller appends the body, and then calls
+/// [`write_checksum`].
+pub(crate) fn begin_value(out: &mut Vec<u8>) {
+    begin_with_version(VERSION_1, out);
 }
 
-/// Like [`begin`], but writes the given format version.
-pub(crate) fn begin_as(version: u8, out: &mut Vec<u8>) {
+/// Like [`begin_value`], but writes the given format version.
+pub(crate) fn begin_with_version(version: u8, out: &mut Vec<u8>) {
     out.push(version);
     out.extend_from_slice(&[0; 4]);
 }
 
-/// Completes a value after its body was appended.
-pub(crate) fn finish(key: &[u8], value: &mut [u8]) {
+/// Fills in the checksum of `value`, which will be stored under `key`. Call this after the body was appended.
+pub(crate) fn write_checksum(key: &[u8], value: &mut [u8]) {
     let sum = checksum(key, value).to_be_bytes();
     value[1..HEADER_LEN].copy_from_slice(&sum);
 }
 
-/// Returns the body of a value that was found under `key`.
-pub(crate) fn open<'v>(key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
-    open_up_to(VERSION_1, key, value)
+/// Verifies the checksum and the version of a value that was found under `key`, and returns its body.
+pub(crate) fn verify<'v>(key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
+    verify_up_to(VERSION_1, key, value)
 }
 
-/// Like [`open`], for a value that may have a version up to `known`.
-pub(crate) fn open_up_to<'v>(known: u8, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
+/// Like [`verify`], but accepts any format version up to `known`.
+pub(crate) fn verify_up_to<'v>(known: u8, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Damage> {
     let ([version, ..], body) = value
         .split_first_chunk::<HEADER_LEN>()
         .ok_or(Damage::Length)?;
@@ -77,9 +78,9 @@ mod tests {
 
     fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
         let mut value = Vec::new();
-        begin(&mut value);
+        begin_value(&mut value);
         value.extend_from_slice(body);
-        finish(key, &mut value);
+        write_checksum(key, &mut value);
         value
     }
 
@@ -91,24 +92,24 @@ mod tests {
     #[test]
     fn any_flipped_bit_and_any_other_key_is_detected() {
         let value = with_checksum(b"key", b"body");
-        assert_eq!(open(b"key", &value), Ok(b"body".as_slice()));
-        assert_eq!(open(b"kez", &value), Err(Damage::Checksum));
+        assert_eq!(verify(b"key", &value), Ok(b"body".as_slice()));
+        assert_eq!(verify(b"kez", &value), Err(Damage::Checksum));
         for bit in 0..value.len() * 8 {
             let mut damaged = value.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(open(b"key", &damaged), Err(Damage::Checksum), "bit {bit}");
+            assert_eq!(verify(b"key", &damaged), Err(Damage::Checksum), "bit {bit}");
         }
-        assert_eq!(open(b"key", &value[..4]), Err(Damage::Length));
+        assert_eq!(verify(b"key", &value[..4]), Err(Damage::Length));
     }
 
     #[test]
     fn a_newer_version_is_not_reported_as_damage() {
         let mut value = with_checksum(b"key", b"body");
         value[0] = VERSION_1 + 1;
-        finish(b"key", &mut value);
+        write_checksum(b"key", &mut value);
         let (found, known) = (VERSION_1 + 1, VERSION_1);
         assert_eq!(
-            open(b"key", &value),
+            verify(b"key", &value),
             Err(Damage::NewerVersion { found, known })
         );
     }

@@ -10,8 +10,8 @@ use raft_core::{ClusterId, HardState, Incarnation, LogId, LogIndex, NodeId, Term
 
 use crate::Damage;
 
-/// A stored value, or a part of one. Numbers are big-endian.
-pub(crate) trait Field: Sized {
+/// A type with an on-disk encoding, which is stored as a whole value or as a field of one. Numbers are big-endian.
+pub(crate) trait StoredField: Sized {
     /// Appends the field to `out`.
     fn write(&self, out: &mut Vec<u8>);
 
@@ -19,15 +19,15 @@ pub(crate) trait Field: Sized {
     fn read(input: &mut &[u8]) -> Result<Self, Damage>;
 }
 
-/// Calls [`Field::read`] for a type that the compiler infers.
-pub(crate) fn read<T: Field>(input: &mut &[u8]) -> Result<T, Damage> {
+/// Calls [`StoredField::read`] for a type that the compiler infers.
+pub(crate) fn read<T: StoredField>(input: &mut &[u8]) -> Result<T, Damage> {
     T::read(input)
 }
 
-/// Implements [`Field`] for integers, with the methods of [`BufMut`] and [`Buf`] that write and read them.
+/// Implements [`StoredField`] for integers, with the methods of [`BufMut`] and [`Buf`] that write and read them.
 macro_rules! integers {
     ($($type:ty: $put:ident, $get:ident;)*) => {$(
-        impl Field for $type {
+        impl StoredField for $type {
             fn write(&self, out: &mut Vec<u8>) {
                 out.$put(*self);
             }
@@ -46,12 +46,12 @@ integers! {
     u128: put_u128, try_get_u128;
 }
 
-/// Implements [`Field`] for a struct that is stored as its fields, in this order.
+/// Implements [`StoredField`] for a struct by encoding the listed fields in the given order.
 macro_rules! fields {
     ($type:ty { $($field:tt),* }) => {
-        impl $crate::format::Field for $type {
+        impl $crate::format::StoredField for $type {
             fn write(&self, out: &mut Vec<u8>) {
-                $($crate::format::Field::write(&self.$field, out);)*
+                $($crate::format::StoredField::write(&self.$field, out);)*
             }
 
             fn read(input: &mut &[u8]) -> Result<Self, $crate::Damage> {
@@ -71,7 +71,7 @@ fields!(LogId { term, index });
 fields!(HardState { term, voted_for });
 
 /// An `Option` is stored as a flag byte (1 for `Some`), followed by the value, or by zeros for `None`.
-impl<T: Field + Copy + Default> Field for Option<T> {
+impl<T: StoredField + Copy + Default> StoredField for Option<T> {
     fn write(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_some()));
         self.unwrap_or_default().write(out);
@@ -84,7 +84,7 @@ impl<T: Field + Copy + Default> Field for Option<T> {
 }
 
 /// A configuration is stored without its length, so it must be the last field of a value.
-impl Field for Configuration {
+impl StoredField for Configuration {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.encode());
     }

@@ -30,42 +30,42 @@ use bytes::Bytes;
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use super::checksummed::{self, HEADER_LEN, VERSION_1, VERSION_2};
-use super::{Field, read};
+use super::{StoredField, read};
 use crate::{Damage, VERSION_SWITCH};
 
 /// The Raft group number in all keys. There is only one group at the moment.
 pub(crate) const GROUP: u64 = 0;
-/// The maximum number of entries in a run.
+/// The maximum number of entries in a run (consecutive entries that are stored as one value).
 const MAX_RUN_ENTRIES: usize = 64;
-/// The maximum size of the data in a run, unless it has only one entry.
+/// The maximum total size of the entries that are stored together as one run. A single larger entry is stored alone.
 const MAX_RUN_BYTES: usize = 64 << 10;
 
 const COUNT_OFFSET: usize = 16;
-const TABLE_OFFSET: usize = 20;
-const ROW_LEN: usize = 5;
+const ENTRY_TABLE_OFFSET: usize = 20;
+const ENTRY_TABLE_ROW_LEN: usize = 5;
 
-/// Returns the key of the run that starts with the entry `first`.
+/// Returns the database key of the run of entries that starts at the index `first`.
 pub(crate) fn key(first: LogIndex) -> [u8; 16] {
-    key_in(GROUP, first)
+    key_in_group(GROUP, first)
 }
 
 /// Returns the first key after all keys of this Raft group.
 #[cfg(any(feature = "rocksdb", test))]
 pub(crate) fn key_of_next_group() -> [u8; 16] {
-    key_in(GROUP + 1, LogIndex::ZERO)
+    key_in_group(GROUP + 1, LogIndex::ZERO)
 }
 
-fn key_in(group: u64, first: LogIndex) -> [u8; 16] {
+fn key_in_group(group: u64, first: LogIndex) -> [u8; 16] {
     (u128::from(group) << 64 | u128::from(first.0)).to_be_bytes()
 }
 
-/// Returns the first entry of the run with this key, or `None` if the key does not belong to a run.
-pub(crate) fn first_of(key: &[u8]) -> Option<LogIndex> {
+/// Decodes the index of the first entry from the database key of a run of entries. Returns `None` for any other key.
+pub(crate) fn first_index_from_key(key: &[u8]) -> Option<LogIndex> {
     let index = key.strip_prefix(&GROUP.to_be_bytes())?;
     Some(LogIndex(u64::from_be_bytes(index.try_into().ok()?)))
 }
 
-/// The header of a run of entries, without the entries' data.
+/// The header of a run: consecutive log entries of one term that are stored as one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     /// The id of the first entry in the run.
@@ -74,19 +74,20 @@ pub(crate) struct Run {
     /// same entry also agree on the entry before it. If an old run reappears because the table file with its tombstone
     /// was lost, it does not match the run that follows.
     pub(crate) term_before: Term,
-    /// The number of entries, at least one.
+    /// The number of entries in the run, at least one.
     pub(crate) count: u32,
 }
 
 impl Run {
     /// Returns the index of the last entry.
-    pub(crate) fn last(&self) -> LogIndex {
+    pub(crate) fn last_index(&self) -> LogIndex {
         LogIndex(self.first.index.0 + u64::from(self.count) - 1)
     }
 }
 
-/// Divides the entries into runs, and calls `each` once per run.
-pub(crate) fn split<'e>(
+/// Divides the entries into runs (groups of one term and a limited size that are stored as one value), and calls `each`
+/// once per run.
+pub(crate) fn split_into_runs<'e>(
     entries: impl Iterator<Item = &'e Entry>,
     mut each: impl FnMut(&[&'e Entry]),
 ) {
@@ -111,40 +112,41 @@ pub(crate) fn split<'e>(
     }
 }
 
-/// Appends the value of a run to `out`. `before` is the term of the entry before the run.
+/// Encodes the consecutive entries `run` as one value, and appends it to `out`. `before` is the term of the entry that
+/// precedes them.
 pub(crate) fn encode(before: Term, run: &[&Entry], out: &mut Vec<u8>) {
     let (first, start) = (run[0].id, out.len());
-    let has_switch = run.iter().any(|entry| is_switch(entry));
-    checksummed::begin_as(if has_switch { VERSION_2 } else { VERSION_1 }, out);
+    let has_switch = run.iter().any(|entry| is_version_switch(entry));
+    checksummed::begin_with_version(if has_switch { VERSION_2 } else { VERSION_1 }, out);
     out.extend_from_slice(&first.term.0.to_be_bytes());
     out.extend_from_slice(&before.0.to_be_bytes());
-    out.extend_from_slice(&length_bytes(run.len()));
+    out.extend_from_slice(&encode_length(run.len()));
     for entry in run {
         out.push(entry.kind as u8);
-        out.extend_from_slice(&length_bytes(entry.data.len()));
+        out.extend_from_slice(&encode_length(entry.data.len()));
     }
     for entry in run {
         out.extend_from_slice(&entry.data);
     }
-    checksummed::finish(&key(first.index), &mut out[start..]);
+    checksummed::write_checksum(&key(first.index), &mut out[start..]);
 }
 
-fn is_switch(entry: &Entry) -> bool {
+fn is_version_switch(entry: &Entry) -> bool {
     entry.kind == EntryKind::Command && entry.data.first() == Some(&VERSION_SWITCH)
 }
 
-fn length_bytes(length: usize) -> [u8; 4] {
+fn encode_length(length: usize) -> [u8; 4] {
     let length = u32::try_from(length).expect("no entry has 4 GiB");
     length.to_be_bytes()
 }
 
-/// Checks the checksum of a value, and returns the run without its data.
-pub(crate) fn header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
-    let input = &mut checksummed::open_up_to(VERSION_2, &key(first), value)?;
+/// Verifies the checksum of an encoded run of entries, and decodes its header.
+pub(crate) fn decode_header(first: LogIndex, value: &[u8]) -> Result<Run, Damage> {
+    let input = &mut checksummed::verify_up_to(VERSION_2, &key(first), value)?;
     let first = LogId::new(read(input)?, first);
     let (term_before, count): (Term, u32) = (read(input)?, read(input)?);
     let end = first.index.0.checked_add(u64::from(count));
-    // Indexes above `LogIndex::LIMIT` are invalid, too.
+    // A run is invalid if it is empty, or if its last index overflows or exceeds `LogIndex::LIMIT`.
     if count == 0 || end.is_none_or(|end| end - 1 > LogIndex::LIMIT.0) {
         return Err(Damage::Length);
     }
@@ -170,7 +172,7 @@ pub(crate) fn decode(
     from: LogIndex,
     mut each: impl FnMut(Entry) -> bool,
 ) -> Result<(), Damage> {
-    for_each_row(run, value, |index, kind, data| {
+    for_each_table_row(run, value, |index, kind, data| {
         if index < from {
             return Ok(true);
         }
@@ -180,10 +182,10 @@ pub(crate) fn decode(
     })
 }
 
-/// Returns the data of the configurations in a run, with their indexes.
+/// Returns the index and the data of each configuration entry in an encoded run of entries.
 pub(crate) fn configurations(run: Run, value: &[u8]) -> Result<Vec<(LogIndex, &[u8])>, Damage> {
     let mut found = Vec::new();
-    for_each_row(run, value, |index, kind, data| {
+    for_each_table_row(run, value, |index, kind, data| {
         if kind == EntryKind::Configuration as u8 {
             found.push((index, &value[data]));
         }
@@ -193,13 +195,13 @@ pub(crate) fn configurations(run: Run, value: &[u8]) -> Result<Vec<(LogIndex, &[
 }
 
 /// Calls `each` with the kind of each entry and the position of its data, until it returns false.
-fn for_each_row(
+fn for_each_table_row(
     run: Run,
     value: &[u8],
     mut each: impl FnMut(LogIndex, u8, Range<usize>) -> Result<bool, Damage>,
 ) -> Result<(), Damage> {
-    let table_at = HEADER_LEN + TABLE_OFFSET;
-    let mut data_at = table_at + run.count as usize * ROW_LEN;
+    let table_at = HEADER_LEN + ENTRY_TABLE_OFFSET;
+    let mut data_at = table_at + run.count as usize * ENTRY_TABLE_ROW_LEN;
     let table = &mut value.get(table_at..data_at).ok_or(Damage::Length)?;
     for index in (run.first.index.0..).take(run.count as usize).map(LogIndex) {
         let kind = u8::read(table)?;
@@ -227,9 +229,9 @@ mod tests {
         Entry::new(Term(term), LogIndex(index), EntryKind::Command, data.into())
     }
 
-    fn runs(entries: &[Entry]) -> Vec<(u64, usize)> {
+    fn run_starts_and_lengths(entries: &[Entry]) -> Vec<(u64, usize)> {
         let mut runs = Vec::new();
-        split(entries.iter(), |run| {
+        split_into_runs(entries.iter(), |run| {
             runs.push((run[0].id.index.0, run.len()))
         });
         runs
@@ -250,14 +252,15 @@ mod tests {
         assert_eq!(value[HEADER_LEN..], *body);
     }
 
-    /// An older release would ignore the version switch.
+    /// An older release must refuse a log with a command that switches the cluster to a newer version, because it would
+    /// ignore that command.
     #[test]
     fn older_releases_refuse_a_version_switch() {
         let version = |data: &[u8]| {
             let entries = [entry(1, 4, b"x".to_vec()), entry(1, 5, data.to_vec())];
             let mut value = Vec::new();
             encode(Term(1), &[&entries[0], &entries[1]], &mut value);
-            assert_eq!(header(LogIndex(4), &value).unwrap().count, 2);
+            assert_eq!(decode_header(LogIndex(4), &value).unwrap().count, 2);
             value[0]
         };
         assert_eq!(version(&[VERSION_SWITCH, 0]), 2);
@@ -271,8 +274,8 @@ mod tests {
         let mut value = Vec::new();
         encode(Term(1), &[&entries[0], &entries[1]], &mut value);
         let value = Bytes::from(value);
-        let run = header(LogIndex(4), &value).unwrap();
-        assert_eq!(run.last(), LogIndex(5));
+        let run = decode_header(LogIndex(4), &value).unwrap();
+        assert_eq!(run.last_index(), LogIndex(5));
         let mut found = Vec::new();
         decode(run, &value, LogIndex(5), |entry| {
             found.push(entry);
@@ -288,14 +291,14 @@ mod tests {
         let many = (1..=130)
             .map(|index| entry(1, index, vec![]))
             .collect::<Vec<_>>();
-        assert_eq!(runs(&many), [(1, 64), (65, 64), (129, 2)]);
+        assert_eq!(run_starts_and_lengths(&many), [(1, 64), (65, 64), (129, 2)]);
         let large = [30_000, 30_000, 30_000, 90_000, 1].map(|length| vec![0; length]);
         let large = large
             .into_iter()
             .zip(1..)
             .map(|(data, index)| entry(1, index, data));
         assert_eq!(
-            runs(&large.collect::<Vec<_>>()),
+            run_starts_and_lengths(&large.collect::<Vec<_>>()),
             [(1, 2), (3, 1), (4, 1), (5, 1)]
         );
         let terms = [
@@ -303,15 +306,15 @@ mod tests {
             entry(2, 2, vec![]),
             entry(2, 3, vec![]),
         ];
-        assert_eq!(runs(&terms), [(1, 1), (2, 2)]);
-        assert_eq!(runs(&[]), []);
+        assert_eq!(run_starts_and_lengths(&terms), [(1, 1), (2, 2)]);
+        assert_eq!(run_starts_and_lengths(&[]), []);
     }
 
     #[test]
     fn keys_are_in_the_order_of_the_log() {
         assert!(key(LogIndex(255)) < key(LogIndex(256)));
         assert!(key(LogIndex(u64::MAX)) < key_of_next_group());
-        assert_eq!(first_of(&key(LogIndex(77))), Some(LogIndex(77)));
-        assert_eq!(first_of(&key_of_next_group()), None);
+        assert_eq!(first_index_from_key(&key(LogIndex(77))), Some(LogIndex(77)));
+        assert_eq!(first_index_from_key(&key_of_next_group()), None);
     }
 }

@@ -19,11 +19,11 @@ use raft_core::{Incarnation, LogId, LogIndex, NodeId};
 
 use crate::lock::{lock, unpoisoned};
 use crate::{OpenError, OpenedStore, StoreState};
-use runs::EntryRuns;
+use runs::SlicedLog;
 use snapshots::MemorySnapshot;
 use store::MemoryStore;
 
-/// The path of the disk in errors.
+/// The path that error messages show for a memory disk.
 const DISPLAY_PATH: &str = "memory";
 
 /// A disk in memory, for tests. A node uses it instead of a data folder.
@@ -37,23 +37,23 @@ pub struct MemoryDisk {
 
 #[derive(Default)]
 struct SharedDisk {
-    disk: Mutex<Disk>,
-    /// Notified when `syncs_held`, `write_waiting` or `crashes` change.
-    changed: Condvar,
+    disk: Mutex<DiskState>,
+    /// Notified when `syncs_paused`, `is_write_waiting` or `crash_count` change.
+    state_changed: Condvar,
 }
 
 #[derive(Default)]
-struct Disk {
+struct DiskState {
     state: StoreState,
-    log: EntryRuns,
-    /// All complete snapshots.
+    log: SlicedLog,
+    /// The finished snapshots on the disk, by the last entry that each one covers.
     snapshots: BTreeMap<LogId, MemorySnapshot>,
 
     in_use: bool,
-    crashes: u64,
-    syncs: u64,
-    syncs_held: bool,
-    write_waiting: bool,
+    crash_count: u64,
+    sync_count: u64,
+    syncs_paused: bool,
+    is_write_waiting: bool,
     writes_until_failure: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ impl MemoryDisk {
         disk.in_use = true;
         let current = disk.state.snapshot.as_ref().map(|meta| meta.last);
         disk.snapshots.retain(|last, _| Some(*last) == current);
-        let store = MemoryStore::new(self.shared.clone(), disk.crashes);
+        let store = MemoryStore::new(self.shared.clone(), disk.crash_count);
         let mut opened = disk.state.opened(store);
         opened.recovered.tail = disk.log.iter().cloned().collect();
         Ok(opened)
@@ -102,11 +102,11 @@ impl MemoryDisk {
     /// write. To restart it, shut it down, ignore the error, and start it again with the same disk.
     pub fn crash(&self) {
         let mut disk = self.shared.lock();
-        disk.crashes += 1;
+        disk.crash_count += 1;
         disk.in_use = false;
-        disk.syncs_held = false;
+        disk.syncs_paused = false;
         disk.writes_until_failure = None;
-        self.shared.changed.notify_all();
+        self.shared.state_changed.notify_all();
     }
 
     /// Simulates a faulty disk: removes all log entries from the index `from` on, although they were synced. The disk
@@ -120,13 +120,13 @@ impl MemoryDisk {
     /// Makes the disk hang: from now on, no write is synced before [`release`](Self::release). If the disk
     /// [crashes](Self::crash) before that, the waiting write is lost.
     pub fn hold(&self) {
-        self.shared.lock().syncs_held = true;
+        self.shared.lock().syncs_paused = true;
     }
 
     /// Ends [`hold`](Self::hold): syncs the waiting write, and lets further ones complete.
     pub fn release(&self) {
-        self.shared.lock().syncs_held = false;
-        self.shared.changed.notify_all();
+        self.shared.lock().syncs_paused = false;
+        self.shared.state_changed.notify_all();
     }
 
     /// Blocks the current thread until a write waits because of [`hold`](Self::hold).
@@ -134,8 +134,8 @@ impl MemoryDisk {
         let disk = self.shared.lock();
         let waits = self
             .shared
-            .changed
-            .wait_while(disk, |disk| !disk.write_waiting);
+            .state_changed
+            .wait_while(disk, |disk| !disk.is_write_waiting);
         drop(unpoisoned(waits));
     }
 
@@ -148,12 +148,12 @@ impl MemoryDisk {
     /// Returns the number of writes that were synced since the disk was created.
     #[must_use]
     pub fn syncs(&self) -> u64 {
-        self.shared.lock().syncs
+        self.shared.lock().sync_count
     }
 }
 
 impl SharedDisk {
-    fn lock(&self) -> MutexGuard<'_, Disk> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         lock(&self.disk)
     }
 }

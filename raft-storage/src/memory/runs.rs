@@ -11,91 +11,94 @@ use std::sync::Arc;
 use raft_core::{Entry, LogIndex};
 
 #[derive(Default)]
-pub(super) struct EntryRuns {
-    runs: VecDeque<EntrySlice>,
+pub(super) struct SlicedLog {
+    slices: VecDeque<EntrySlice>,
     /// Slices that were removed from the start of the log, and are not freed yet.
-    removed: VecDeque<EntrySlice>,
+    slices_to_free: VecDeque<EntrySlice>,
 }
 
-/// The entries `all[from..to]`.
+/// The range `shared_entries[start..end]` of a shared slice of entries.
 struct EntrySlice {
-    all: Arc<[Entry]>,
-    from: usize,
-    to: usize,
+    shared_entries: Arc<[Entry]>,
+    start: usize,
+    end: usize,
 }
 
 impl EntrySlice {
     fn entries(&self) -> &[Entry] {
-        &self.all[self.from..self.to]
+        &self.shared_entries[self.start..self.end]
     }
 
     fn first(&self) -> LogIndex {
-        self.all[self.from].id.index
+        self.shared_entries[self.start].id.index
     }
 
-    fn last(&self) -> LogIndex {
-        self.all[self.to - 1].id.index
+    fn last_index(&self) -> LogIndex {
+        self.shared_entries[self.end - 1].id.index
     }
 
-    /// Returns the position in `all` of the entry at `index`, which must not be after this slice.
+    /// Returns the position in `shared_entries` of the entry with the log index `index`, which must not be after this
+    /// slice.
     fn position_of(&self, index: LogIndex) -> usize {
-        self.from + index.0.saturating_sub(self.first().0) as usize
+        self.start + index.0.saturating_sub(self.first().0) as usize
     }
 }
 
-impl EntryRuns {
+impl SlicedLog {
     /// Appends the first `count` entries of `all`.
     pub(super) fn push(&mut self, all: &Arc<[Entry]>, count: usize) {
         if count > 0 {
             let all = Arc::clone(all);
-            self.runs.push_back(EntrySlice {
-                all,
-                from: 0,
-                to: count,
+            self.slices.push_back(EntrySlice {
+                shared_entries: all,
+                start: 0,
+                end: count,
             });
         }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.runs.iter().flat_map(EntrySlice::entries)
+        self.slices.iter().flat_map(EntrySlice::entries)
     }
 
-    /// Returns the entries from `from` on.
+    /// Returns the entries whose index is `from` or higher.
     pub(super) fn iter_from(&self, from: LogIndex) -> impl Iterator<Item = &Entry> {
-        let at = self.runs.partition_point(|run| run.last() < from);
-        let runs = self.runs.range(at..);
-        runs.flat_map(move |run| &run.all[run.position_of(from)..run.to])
+        let at = self.slices.partition_point(|run| run.last_index() < from);
+        let runs = self.slices.range(at..);
+        runs.flat_map(move |run| &run.shared_entries[run.position_of(from)..run.end])
     }
 
     /// Removes the entry at `from` and all later ones.
     pub(super) fn truncate(&mut self, from: LogIndex) {
-        while self.runs.back().is_some_and(|run| from <= run.first()) {
-            self.runs.pop_back();
+        while self.slices.back().is_some_and(|run| from <= run.first()) {
+            self.slices.pop_back();
         }
-        if let Some(run) = self.runs.back_mut() {
-            run.to = run.position_of(from).min(run.to);
+        if let Some(run) = self.slices.back_mut() {
+            run.end = run.position_of(from).min(run.end);
         }
     }
 
     /// Removes all entries up to and including `through`.
     pub(super) fn compact(&mut self, through: LogIndex) {
-        let whole = self.runs.partition_point(|run| run.last() <= through);
-        self.removed.extend(self.runs.drain(..whole));
-        if let Some(run) = self.runs.front_mut() {
-            run.from = run.position_of(through.next());
+        let whole = self
+            .slices
+            .partition_point(|run| run.last_index() <= through);
+        self.slices_to_free.extend(self.slices.drain(..whole));
+        if let Some(run) = self.slices.front_mut() {
+            run.start = run.position_of(through.next());
         }
     }
 
     /// Removes all entries.
     pub(super) fn clear(&mut self) {
-        self.removed.append(&mut self.runs);
+        self.slices_to_free.append(&mut self.slices);
     }
 
     /// Frees removed entries, one slice at a time, until at least `count` entries are freed.
-    pub(super) fn free(&mut self, count: usize) {
+    pub(super) fn free_removed(&mut self, count: usize) {
         let mut gone = 0;
         while gone < count
-            && let Some(run) = self.removed.pop_front()
+            && let Some(run) = self.slices_to_free.pop_front()
         {
             gone += run.entries().len();
         }
@@ -109,17 +112,17 @@ mod tests {
 
     use super::*;
 
-    fn run(indexes: std::ops::Range<u64>) -> Arc<[Entry]> {
+    fn entry_slice(indexes: std::ops::Range<u64>) -> Arc<[Entry]> {
         let entry = |index| Entry::new(Term(1), LogIndex(index), EntryKind::Command, Bytes::new());
         indexes.map(entry).collect()
     }
 
-    fn log() -> EntryRuns {
-        let mut log = EntryRuns::default();
-        log.push(&run(1..5), 4);
-        log.push(&run(5..9), 2);
-        log.push(&run(7..8), 0);
-        log.push(&run(7..9), 2);
+    fn sample_log() -> SlicedLog {
+        let mut log = SlicedLog::default();
+        log.push(&entry_slice(1..5), 4);
+        log.push(&entry_slice(5..9), 2);
+        log.push(&entry_slice(7..8), 0);
+        log.push(&entry_slice(7..9), 2);
         log
     }
 
@@ -129,7 +132,7 @@ mod tests {
 
     #[test]
     fn entries_can_be_read_from_any_index() {
-        let log = log();
+        let log = sample_log();
         assert_eq!(indexes(log.iter()), (1..9).collect::<Vec<_>>());
         for from in 0..12 {
             let expected = (from.max(1)..9).collect::<Vec<_>>();
@@ -145,7 +148,7 @@ mod tests {
     fn entries_can_be_removed_at_both_ends() {
         for cut in 0..10 {
             for from in 1..12 {
-                let mut log = log();
+                let mut log = sample_log();
                 log.truncate(LogIndex(from));
                 log.compact(LogIndex(cut));
                 let left = (cut + 1..from.min(9)).collect::<Vec<_>>();
@@ -159,18 +162,18 @@ mod tests {
     }
 
     #[test]
-    fn removed_entries_are_freed_run_by_run() {
-        let first = run(1..5);
-        let mut log = EntryRuns::default();
+    fn removed_entries_are_freed_slice_by_slice() {
+        let first = entry_slice(1..5);
+        let mut log = SlicedLog::default();
         log.push(&first, 4);
-        log.push(&run(5..9), 4);
+        log.push(&entry_slice(5..9), 4);
         log.clear();
         assert_eq!(indexes(log.iter()), []);
         assert_eq!(Arc::strong_count(&first), 2);
-        log.free(1);
+        log.free_removed(1);
         assert_eq!(Arc::strong_count(&first), 1);
-        assert_eq!(log.removed.len(), 1);
-        log.free(100);
-        assert!(log.removed.is_empty());
+        assert_eq!(log.slices_to_free.len(), 1);
+        log.free_removed(100);
+        assert!(log.slices_to_free.is_empty());
     }
 }

@@ -1,40 +1,40 @@
-//! Snapshots on the memory disk. They appear when they are finished, like a file that is renamed.
+//! Snapshots on the memory disk. A snapshot only becomes visible when it is finished, like a file that is renamed.
 
 use bytes::Bytes;
 use raft_core::{LogId, SnapshotMeta};
 
-use super::{DISPLAY_PATH, store::StoreView};
+use super::{DISPLAY_PATH, store::OpenStoreHandle};
 use crate::{
     CHUNK_BYTES, Damage, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
     StoredItem, snapshot::random_id,
 };
 
-/// A complete snapshot. Clones share its state.
+/// A finished snapshot on the memory disk. Clones share the snapshot's bytes.
 #[derive(Clone)]
 pub(super) struct MemorySnapshot {
     info: SnapshotInfo,
-    state: Bytes,
+    data: Bytes,
 }
 
-impl Snapshots for StoreView {
+impl Snapshots for OpenStoreHandle {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
         let info = SnapshotInfo {
             meta: meta.clone(),
-            cluster: self.disk()?.state.cluster,
+            cluster: self.lock_disk()?.state.cluster,
             id: random_id()?,
             bytes: 0,
         };
-        let (view, state) = (self.clone(), Vec::new());
-        Ok(Box::new(MemorySink { view, info, state }))
+        let (view, data) = (self.clone(), Vec::new());
+        Ok(Box::new(MemorySink { view, info, data }))
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
-        let snapshot = self.disk()?.snapshots.get(&last).cloned();
+        let snapshot = self.lock_disk()?.snapshots.get(&last).cloned();
         Ok(Box::new(snapshot.ok_or(StorageError::NoSnapshot { last })?))
     }
 
     fn remove(&self, last: LogId) -> Result<(), StorageError> {
-        if let Ok(mut disk) = self.disk()
+        if let Ok(mut disk) = self.lock_disk()
             && disk.state.snapshot.as_ref().map(|meta| meta.last) != Some(last)
         {
             disk.snapshots.remove(&last);
@@ -44,26 +44,29 @@ impl Snapshots for StoreView {
 }
 
 struct MemorySink {
-    view: StoreView,
+    view: OpenStoreHandle,
     info: SnapshotInfo,
-    state: Vec<u8>,
+    data: Vec<u8>,
 }
 
 impl SnapshotSink for MemorySink {
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        drop(self.view.disk()?);
-        self.state.extend_from_slice(bytes);
+        drop(self.view.lock_disk()?);
+        self.data.extend_from_slice(bytes);
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<SnapshotInfo, StorageError> {
-        let (mut info, state) = (self.info, Bytes::from(self.state));
-        info.bytes = state.len() as u64;
+        let (mut info, data) = (self.info, Bytes::from(self.data));
+        info.bytes = data.len() as u64;
         let snapshot = MemorySnapshot {
             info: info.clone(),
-            state,
+            data,
         };
-        self.view.disk()?.snapshots.insert(info.meta.last, snapshot);
+        self.view
+            .lock_disk()?
+            .snapshots
+            .insert(info.meta.last, snapshot);
         Ok(info)
     }
 }
@@ -82,7 +85,7 @@ impl SnapshotSource for MemorySnapshot {
             });
         }
         let from = number as usize * CHUNK_BYTES;
-        let end = (from + CHUNK_BYTES).min(self.state.len());
-        Ok(self.state.slice(from..end))
+        let end = (from + CHUNK_BYTES).min(self.data.len());
+        Ok(self.data.slice(from..end))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, MutexGuard};
 
 use raft_core::{Entry, LogIndex, SnapshotMeta};
 
-use super::{Disk, SharedDisk};
+use super::{DiskState, SharedDisk};
 use crate::lock::unpoisoned;
 use crate::{Batch, InvalidWrite, LogReader, LogStore, MetadataUpdate, Snapshots, StorageError};
 
@@ -21,34 +21,35 @@ struct DiskHandle {
 }
 
 impl DiskHandle {
-    fn disk(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
+    fn lock_disk(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
         let disk = self.shared.lock();
-        if disk.crashes != self.crashes {
+        if disk.crash_count != self.crashes {
             return Err(StorageError::Crashed);
         }
         Ok(disk)
     }
 
     /// Waits until the disk allows the next write to be synced, and then returns the disk.
-    fn wait_for_sync(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
-        let mut disk = self.disk()?;
+    fn wait_for_sync(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
+        let mut disk = self.lock_disk()?;
         if let Some(left) = disk.writes_until_failure {
             disk.writes_until_failure = (left > 1).then(|| left - 1);
             if left <= 1 {
                 return Err(StorageError::Injected);
             }
         }
-        if disk.syncs_held {
-            disk.write_waiting = true;
-            self.shared.changed.notify_all();
-            let waits = |disk: &mut Disk| disk.syncs_held && disk.crashes == self.crashes;
-            disk = unpoisoned(self.shared.changed.wait_while(disk, waits));
-            disk.write_waiting = false;
+        if disk.syncs_paused {
+            disk.is_write_waiting = true;
+            self.shared.state_changed.notify_all();
+            let waits =
+                |disk: &mut DiskState| disk.syncs_paused && disk.crash_count == self.crashes;
+            disk = unpoisoned(self.shared.state_changed.wait_while(disk, waits));
+            disk.is_write_waiting = false;
         }
-        if disk.crashes != self.crashes {
+        if disk.crash_count != self.crashes {
             return Err(StorageError::Crashed);
         }
-        disk.syncs += 1;
+        disk.sync_count += 1;
         Ok(disk)
     }
 }
@@ -60,7 +61,7 @@ pub(super) struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// Creates a store for a disk whose current crash count is `crashes`.
+    /// Creates a store for a disk that has crashed `crashes` times so far.
     pub(super) fn new(shared: Arc<SharedDisk>, crashes: u64) -> Self {
         Self {
             handle: DiskHandle { shared, crashes },
@@ -81,7 +82,7 @@ impl MemoryStore {
 
     fn try_write(&self, batch: &Batch) -> Result<(), StorageError> {
         if batch.is_empty() {
-            return self.handle.disk().map(drop);
+            return self.handle.lock_disk().map(drop);
         }
         let disk = &mut *self.handle.wait_for_sync()?;
         if let Some((SnapshotMeta { last, .. }, _)) = batch.snapshot()
@@ -98,11 +99,11 @@ impl MemoryStore {
             disk.log.truncate(from);
         }
         let mut count = 0;
-        for (run, len) in batch.runs() {
+        for (run, len) in batch.entry_slices() {
             disk.log.push(run, len);
             count += len;
         }
-        disk.log.free(2 * count + MIN_FREED_ENTRIES);
+        disk.log.free_removed(2 * count + MIN_FREED_ENTRIES);
         if let Some((meta, log_start)) = batch.snapshot() {
             disk.log.compact(log_start.index);
             disk.snapshots
@@ -122,15 +123,15 @@ impl LogStore for MemoryStore {
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
-        Arc::new(self.handle.view())
+        Arc::new(self.handle.open_store_handle())
     }
 
     fn snapshots(&self) -> Arc<dyn Snapshots> {
-        Arc::new(self.handle.view())
+        Arc::new(self.handle.open_store_handle())
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
-        if let Ok(mut disk) = self.handle.disk()
+        if let Ok(mut disk) = self.handle.lock_disk()
             && !matches!(self.failure, Some(StorageError::Closed))
         {
             disk.in_use = false;
@@ -148,39 +149,39 @@ impl Drop for MemoryStore {
 
 /// A handle to the disk that is valid only while the store is open.
 #[derive(Clone)]
-pub(super) struct StoreView {
+pub(super) struct OpenStoreHandle {
     handle: DiskHandle,
-    /// The disk's start count at the time the store was opened.
-    starts: u64,
+    /// How often the disk had been opened at the time this store was opened.
+    start_count_at_open: u64,
 }
 
 impl DiskHandle {
-    fn view(&self) -> StoreView {
-        StoreView {
+    fn open_store_handle(&self) -> OpenStoreHandle {
+        OpenStoreHandle {
             handle: self.clone(),
-            starts: self.shared.lock().state.starts,
+            start_count_at_open: self.shared.lock().state.start_count,
         }
     }
 }
 
-impl StoreView {
-    pub(super) fn disk(&self) -> Result<MutexGuard<'_, Disk>, StorageError> {
-        let disk = self.handle.disk()?;
-        if !disk.in_use || disk.state.starts != self.starts {
+impl OpenStoreHandle {
+    pub(super) fn lock_disk(&self) -> Result<MutexGuard<'_, DiskState>, StorageError> {
+        let disk = self.handle.lock_disk()?;
+        if !disk.in_use || disk.state.start_count != self.start_count_at_open {
             return Err(StorageError::Closed);
         }
         Ok(disk)
     }
 }
 
-impl LogReader for StoreView {
+impl LogReader for OpenStoreHandle {
     fn read(
         &self,
         from: LogIndex,
         through: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError> {
-        let disk = self.disk()?;
+        let disk = self.lock_disk()?;
         let stored = disk.log.iter_from(from).cloned().map(Ok);
         disk.state.read(from, through, bytes_max, stored)
     }

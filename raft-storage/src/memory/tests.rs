@@ -9,7 +9,7 @@ use crate::{Batch, MetadataUpdate, StorageError, suite};
 
 const NODE: NodeId = NodeId(1);
 
-fn vote(term: u64) -> Batch {
+fn vote_batch(term: u64) -> Batch {
     let mut batch = Batch::new();
     let hard_state = HardState {
         term: Term(term),
@@ -20,7 +20,7 @@ fn vote(term: u64) -> Batch {
 }
 
 #[test]
-fn passes_the_suite() {
+fn the_memory_disk_passes_the_conformance_suite() {
     suite::check(|| {
         let disk = MemoryDisk::new();
         Box::new(move |node| disk.open(node))
@@ -32,17 +32,20 @@ fn a_crash_loses_unsynced_data_and_disables_the_store() {
     let disk = MemoryDisk::new();
     let mut store = disk.open(Some(NODE)).unwrap().store;
     let reader = store.reader();
-    store.write(&vote(1)).unwrap();
+    store.write(&vote_batch(1)).unwrap();
     disk.hold();
     let writer = thread::spawn(move || {
-        let result = store.write(&vote(2));
+        let result = store.write(&vote_batch(2));
         (store, result)
     });
     disk.wait_until_held();
     disk.crash();
     let (mut store, result) = writer.join().unwrap();
     assert!(matches!(result, Err(StorageError::Crashed)));
-    assert!(matches!(store.write(&vote(3)), Err(StorageError::Crashed)));
+    assert!(matches!(
+        store.write(&vote_batch(3)),
+        Err(StorageError::Crashed)
+    ));
     let read = reader.read(LogIndex(1), LogIndex(1), 1);
     assert!(matches!(read, Err(StorageError::Crashed)));
 
@@ -79,9 +82,9 @@ fn after_a_failed_write_every_call_returns_the_first_error() {
     let disk = MemoryDisk::new();
     let mut store = disk.open(Some(NODE)).unwrap().store;
     disk.fail_write(2);
-    store.write(&vote(1)).unwrap();
+    store.write(&vote_batch(1)).unwrap();
     for term in 2..5 {
-        let error = store.write(&vote(term)).unwrap_err();
+        let error = store.write(&vote_batch(term)).unwrap_err();
         assert!(matches!(error, StorageError::Injected));
     }
     let error = store

@@ -1,4 +1,4 @@
-//! Backups of a data folder. Its node can be running.
+//! Creates backups of a data folder, even while its node is running.
 //!
 //! The files are not copied directly, because the node would have to stop for this. Instead, the database is opened for
 //! reading, which shows the state of a single moment, and its content is checked and written into a new database. The
@@ -23,16 +23,15 @@ use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 
 use super::{
     OfflineError,
-    consistent::{FolderSnapshot, view_with_snapshot},
+    consistent::{FolderWithSnapshot, read_folder_with_snapshot},
     export::{ExportFormat, write},
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
-    database::{self, Change, Database, Purpose, segments::FrameId},
+    database::{self, Change, Database, OpenMode, segments::FrameId},
     folder::{
-        DATABASE, Folder,
-        files::{list_folder, private_file},
-        make_private_folder,
+        DATABASE, Folder, create_private_folder,
+        files::{list_folder, private_file_options},
         mark::{self, Mark, MarkRecord},
         parent,
         store::{
@@ -47,7 +46,7 @@ use crate::{
         run,
     },
     snapshot::{
-        files::{FOLDER as SNAPSHOTS, SnapshotFiles},
+        files::{SNAPSHOT_FOLDER as SNAPSHOTS, SnapshotFiles},
         reader::SnapshotReader,
     },
 };
@@ -55,7 +54,7 @@ use crate::{
 /// The size of each write to the backup.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The content of a backup, or of a converted folder.
+/// A summary of the data in a backup, or in a folder that was converted to the other kind of store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
     /// The node to which the folder belongs, or `None` if it does not belong to one yet.
@@ -75,10 +74,10 @@ impl BackupSummary {
         let (start, last) = (found.outline.start(), found.outline.last());
         Self {
             node: owner.node,
-            cluster: found.state.cluster,
+            cluster: found.records.cluster,
             entries: last.index.0 - start.index.0,
             last,
-            snapshot: found.state.pointer.as_ref().map(|p| p.meta.last),
+            snapshot: found.records.pointer.as_ref().map(|p| p.meta.last),
         }
     }
 }
@@ -89,55 +88,63 @@ impl BackupSummary {
 /// # Errors
 /// See [`OfflineError`]. A damaged folder is not copied. After an error, there is nothing at `to`.
 pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
-    check_target(dir, to)?;
-    let source = view_with_snapshot(dir)?;
+    check_backup_target(dir, to)?;
+    let source = read_folder_with_snapshot(dir)?;
     let mark = source.view.mark;
     copy_folder(&source, to, mark, |_| 0)
 }
 
-/// Copies a folder to `to`, and checks the copy. `mark` determines the copy's kind of store and whether the copy is
-/// disabled. `starts` maps the original's number of starts to the copy's.
+/// Copies a data folder to `to`, and checks the copy. `mark` is the template for the copy's mark file, and determines
+/// its kind of store and whether it is disabled. `starts` maps the original's start count to the copy's.
 pub(super) fn copy_folder(
-    FolderSnapshot { view, snapshot }: &FolderSnapshot,
+    FolderWithSnapshot { view, snapshot }: &FolderWithSnapshot,
     to: &Path,
     mut mark: MarkRecord,
     starts: impl Fn(u64) -> u64,
 ) -> Result<BackupSummary, OfflineError> {
     let dir = view.folder.path();
-    let Some((db, found, owner)) = &view.content else {
+    let Some((db, found, owner)) = &view.database else {
         let dir = dir.to_owned();
         return Err(OfflineError::Empty { dir });
     };
-    let starts = starts(owner.starts);
+    let starts = starts(owner.start_count);
     let temporary = TemporaryFolder::create(to)?;
     Folder::unlocked(&temporary.dir).make_database()?;
     let empty = MarkRecord::new(None, owner.incarnation, mark.store);
-    let copy = database::open(&temporary.dir, &empty, Purpose::Create)?.into_writable()?;
-    let copied = copy_database(&**db, found, FolderOwner { starts, ..*owner }, &*copy);
+    let copy = database::open(&temporary.dir, &empty, OpenMode::Create)?.into_writable()?;
+    let copied = copy_database(
+        &**db,
+        found,
+        FolderOwner {
+            start_count: starts,
+            ..*owner
+        },
+        &*copy,
+    );
     mark.frame = copied.map_err(|error| OpenError::from(error).in_folder(dir))?;
     drop(copy);
     if let Some(source) = snapshot {
         copy_snapshot(source, &temporary.dir)?;
     }
-    mark.node = owner.node;
-    mark.claim = found.claim(starts);
+    mark.owner = owner.node;
+    mark.required = found.durable_state(starts);
     Mark::create(&temporary.dir, mark)?;
-    let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, Purpose::Read);
+    let checked = open_checked(&Folder::unlocked(&temporary.dir), mark, OpenMode::Read);
     let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
-    temporary.finish(to)?;
+    temporary.rename_to(to)?;
     Ok(summary)
 }
 
-pub(super) fn check_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
+pub(super) fn check_backup_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     if !list_folder(to)?.is_empty() {
         let path = to.to_owned();
         return Err(OfflineError::NotEmpty { path });
     }
-    check_outside(dir, to)
+    check_outside_data_folders(dir, to)
 }
 
 /// Fails if the new file or folder `to` would be inside `dir` or another data folder, whose files it could replace.
-pub(super) fn check_outside(dir: &Path, to: &Path) -> Result<(), OfflineError> {
+pub(super) fn check_outside_data_folders(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     let above = parent(to).unwrap_or(Path::new("/"));
     let above = fs::canonicalize(above).map_err(StorageError::io("find", above))?;
     let dir = fs::canonicalize(dir).ok();
@@ -152,7 +159,7 @@ pub(super) fn check_outside(dir: &Path, to: &Path) -> Result<(), OfflineError> {
     Ok(())
 }
 
-/// Copies the database, and returns the last frame that was written to the copy.
+/// Copies the records and the log to the database `to`, and returns the id of the last frame that was written there.
 fn copy_database(
     from: &dyn Database,
     found: &DatabaseContent,
@@ -161,11 +168,11 @@ fn copy_database(
 ) -> Result<FrameId, StorageError> {
     let mut change = Change::new();
     for (key, value) in from.records()? {
-        // Records that only other versions know are copied, too, if they are intact.
-        if let Err((_, damage)) = records::check(&key, &value)
+        // Intact records with an unknown name are copied too, because another version of this library may need them.
+        if let Err((_, damage)) = records::check_record(&key, &value)
             && damage != Damage::Unknown
         {
-            return Err(from.damaged(StoredItem::Database, damage));
+            return Err(from.damage_error(StoredItem::Database, damage));
         }
         change.put_record(&key, &value);
     }
@@ -175,14 +182,14 @@ fn copy_database(
         found.outline.last().index,
     );
     if first <= last {
-        from.runs(first, LogIndex::MAX, |run, value| {
+        from.for_each_run(first, LogIndex::MAX, |run, value| {
             let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |_| true);
-            decoded.map_err(from.damaged_run(run))?;
+            decoded.map_err(from.run_damage_error(run))?;
             if change.size_bytes() >= BATCH_BYTES {
                 to.write(&mut change)?;
                 change.clear();
             }
-            change.put_run(run.first.index, value);
+            change.put_encoded_entries(run.first.index, value);
             Ok(true)
         })?;
     }
@@ -191,17 +198,17 @@ fn copy_database(
 
 fn copy_snapshot(source: &SnapshotReader, to: &Path) -> Result<(), StorageError> {
     let folder = to.join(SNAPSHOTS);
-    make_private_folder(&folder).map_err(StorageError::io("create", &folder))?;
+    create_private_folder(&folder).map_err(StorageError::io("create", &folder))?;
     let info = source.info();
     let path = SnapshotFiles::new(to, info.cluster, None).file(info.meta.last);
-    let file = private_file().create_new(true).open(&path);
+    let file = private_file_options().create_new(true).open(&path);
     let mut file = file.map_err(StorageError::io("create", &path))?;
     write(source, info, ExportFormat::Framed, &mut file, &path)?;
     file.sync_all().map_err(StorageError::io("sync", &path))?;
     sync_folder(&folder)
 }
 
-/// A folder with a temporary name. It is deleted when this is dropped.
+/// A folder with a temporary name. Dropping this value deletes the folder, unless it was renamed to its final name.
 struct TemporaryFolder {
     dir: PathBuf,
     kept: bool,
@@ -221,8 +228,8 @@ impl TemporaryFolder {
         Ok(Self { dir, kept: false })
     }
 
-    fn finish(mut self, target: &Path) -> Result<(), OfflineError> {
-        // A rename can only replace an empty folder.
+    fn rename_to(mut self, target: &Path) -> Result<(), OfflineError> {
+        // A rename can only replace an empty folder, so it never overwrites existing files at the target.
         match fs::rename(&self.dir, target) {
             Ok(()) => self.kept = true,
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
@@ -239,7 +246,7 @@ impl TemporaryFolder {
 impl Drop for TemporaryFolder {
     fn drop(&mut self) {
         if !self.kept {
-            // If this fails, the name shows that the folder is incomplete.
+            // If the deletion fails, the temporary name still shows that the folder is incomplete.
             let _ = fs::remove_dir_all(&self.dir);
         }
     }

@@ -20,96 +20,99 @@ use raft_core::{Entry, Incarnation, LogIndex};
 use super::OfflineError;
 use crate::{
     OpenError, StorageError, StoreKind,
-    database::{self, Database, Purpose, segments::SEGMENT},
+    database::{self, Database, OpenMode, segments::SEGMENT_EXTENSION},
     folder::{
         DATABASE, FolderUse, exists, folder_use, is_in_use,
-        limits::files_limit,
+        limits::open_files_limit,
         mark::{self, Mark, MarkRecord},
-        store::content::each_entry,
+        store::content::for_each_entry,
         store::open::{FolderView, inspect},
     },
     snapshot::reader::SnapshotReader,
 };
 
-const MAX_ATTEMPTS: usize = 8;
+const MAX_READ_ATTEMPTS: usize = 8;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The number of files that are opened in addition to the table files or segments of a running node.
-const OTHER_FILES: u64 = 48;
+const EXTRA_OPEN_FILES: u64 = 48;
 
 /// Checks that `dir` contains data of a node, and that this process can open enough files to read it.
 pub(super) fn check_is_data_folder(dir: &Path) -> Result<(), OfflineError> {
     for name in [mark::FILE, DATABASE] {
         let found = exists(&dir.join(name)).map_err(StorageError::io("access", dir));
         if found.map_err(|cause| OfflineError::Inaccessible { cause })? {
-            return check_files(dir);
+            return check_open_file_limit(dir);
         }
     }
     let dir = dir.to_owned();
     Err(OfflineError::NotADataFolder { dir })
 }
 
-/// Repeats `once` until it has read a consistent state and `is_acceptable` returns true. If no node uses the folder, an
-/// unacceptable result is returned at once.
+/// Repeats the read `once` until it has seen a consistent state and `is_acceptable` returns true for its result. If no
+/// node uses the folder, an unacceptable result is returned without a retry.
 pub(super) fn read_consistently<T>(
     dir: &Path,
     mut once: impl FnMut() -> T,
     is_acceptable: impl Fn(&T) -> bool,
 ) -> Result<T, OfflineError> {
     let mut wait = FIRST_RETRY_DELAY;
-    for tried in 1..=MAX_ATTEMPTS {
+    for tried in 1..=MAX_READ_ATTEMPTS {
         let used_before = is_in_use(dir);
         let logs = files(dir, "log");
         let result = once();
         let moved = !logs.iter().all(|log| log.exists());
         let used = used_before || is_in_use(dir);
         // If no node is using the folder, its problems are permanent. Otherwise, a concurrent write may be the cause.
-        if !moved && (is_acceptable(&result) || !used || tried == MAX_ATTEMPTS) {
+        if !moved && (is_acceptable(&result) || !used || tried == MAX_READ_ATTEMPTS) {
             return Ok(result);
         }
         thread::sleep(wait);
         wait *= 2;
     }
-    let (dir, tries) = (dir.to_owned(), MAX_ATTEMPTS);
+    let (dir, tries) = (dir.to_owned(), MAX_READ_ATTEMPTS);
     Err(OfflineError::Moving { dir, tries })
 }
 
 /// Reads and checks a data folder in the same way as a starting node.
-pub(super) fn view(dir: &Path) -> Result<FolderView, OfflineError> {
+pub(super) fn read_folder(dir: &Path) -> Result<FolderView, OfflineError> {
     check_is_data_folder(dir)?;
     Ok(read_consistently(dir, || inspect(dir), Result::is_ok)??)
 }
 
-/// Like [`view`], but fails while a node uses the folder.
-pub(super) fn view_stopped(dir: &Path) -> Result<FolderView, OfflineError> {
+/// Like [`read_folder`], but fails while a node uses the folder.
+pub(super) fn read_stopped(dir: &Path) -> Result<FolderView, OfflineError> {
     check_is_data_folder(dir)?;
     if folder_use(dir)? != FolderUse::Free {
         let dir = dir.to_owned();
         return Err(OpenError::Locked { dir }.into());
     }
-    view(dir)
+    read_folder(dir)
 }
 
-/// A folder at a single moment, with its snapshot. The snapshot is open, so it can be read even if a running node
-/// deletes it.
-pub(super) struct FolderSnapshot {
+/// The contents of a data folder at a single moment, with its snapshot file. That file is open, so it can be read even
+/// if a running node deletes it.
+pub(super) struct FolderWithSnapshot {
     pub(super) view: FolderView,
     pub(super) snapshot: Option<Arc<SnapshotReader>>,
 }
 
 /// Reads a folder like [`inspect`], and opens the snapshot to which its database refers.
-pub(super) fn view_with_snapshot(dir: &Path) -> Result<FolderSnapshot, OfflineError> {
+pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot, OfflineError> {
     check_is_data_folder(dir)?;
     let once = || {
         let view = inspect(dir)?;
-        let snapshot = snapshot_of(&view).map_err(|error| OpenError::from(error).in_folder(dir))?;
-        Ok::<_, OpenError>(FolderSnapshot { view, snapshot })
+        let snapshot =
+            open_snapshot(&view).map_err(|error| OpenError::from(error).in_folder(dir))?;
+        Ok::<_, OpenError>(FolderWithSnapshot { view, snapshot })
     };
     Ok(read_consistently(dir, once, Result::is_ok)??)
 }
 
 /// Opens the snapshot to which the database refers.
-pub(super) fn snapshot_of(view: &FolderView) -> Result<Option<Arc<SnapshotReader>>, StorageError> {
-    let state = view.content.as_ref().map(|(_, found, _)| &found.state);
+pub(super) fn open_snapshot(
+    view: &FolderView,
+) -> Result<Option<Arc<SnapshotReader>>, StorageError> {
+    let state = view.database.as_ref().map(|(_, found, _)| &found.records);
     let pointer = state.and_then(|state| state.pointer.as_ref());
     let snapshot = pointer.map(|pointer| view.folder.snapshot(pointer.file_id()));
     snapshot.transpose()
@@ -118,11 +121,11 @@ pub(super) fn snapshot_of(view: &FolderView) -> Result<Option<Arc<SnapshotReader
 /// Opens the database of a folder, if there is one, even if a node would refuse the folder. If the mark file cannot be
 /// read, the kind of store is inferred from the files.
 pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, OpenError> {
-    let (mut purpose, mut mark) = (Purpose::for_reading(dir), Mark::read(dir).ok().flatten());
+    let (mut purpose, mut mark) = (OpenMode::for_reading(dir), Mark::read(dir).ok().flatten());
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
         if mark.is_none() && store.exists_in(dir)? {
             (purpose, mark) = (
-                Purpose::Read,
+                OpenMode::Read,
                 Some(MarkRecord::new(None, Incarnation(0), store)),
             );
         }
@@ -144,12 +147,12 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 
 /// Checks that this process can open enough files to read the folder. If a node is running, all table files or segments
 /// must be open at once, because the node may delete any of them. Otherwise, a few open files are enough.
-fn check_files(dir: &Path) -> Result<(), OfflineError> {
+fn check_open_file_limit(dir: &Path) -> Result<(), OfflineError> {
     let tables = match is_in_use(dir) {
-        true => (files(dir, "sst").len() + files(dir, SEGMENT).len()) as u64,
+        true => (files(dir, "sst").len() + files(dir, SEGMENT_EXTENSION).len()) as u64,
         false => 0,
     };
-    let (needed, limit) = (tables + OTHER_FILES, files_limit());
+    let (needed, limit) = (tables + EXTRA_OPEN_FILES, open_files_limit());
     if needed <= limit {
         return Ok(());
     }
@@ -176,13 +179,13 @@ pub fn entries(
     range: EntryRange,
     each: impl FnMut(Entry) -> bool,
 ) -> Result<(), OfflineError> {
-    let Some((db, found, _)) = view(dir)?.content else {
+    let Some((db, found, _)) = read_folder(dir)?.database else {
         return Ok(());
     };
     let first = range.from.max(found.outline.start().index.next());
     if first > range.through.min(found.outline.last().index) {
         return Ok(());
     }
-    let read = each_entry(&*db, first, range.through, each);
+    let read = for_each_entry(&*db, first, range.through, each);
     read.map_err(|error| OpenError::from(error).in_folder(dir).into())
 }

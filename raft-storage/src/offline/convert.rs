@@ -1,4 +1,4 @@
-//! Converts a data folder into a new one with the other store.
+//! Converts a data folder into a new folder with the other kind of store (RocksDB or segments).
 //!
 //! The copy is the same node: it has the same id, the same incarnation and the same number of starts. If both folders
 //! were started, the node could vote twice. So the mark files are written in this order, each durably:
@@ -15,12 +15,12 @@ use std::path::Path;
 
 use super::{
     BackupSummary, OfflineError,
-    backup::{check_target, copy_folder},
-    consistent::{FolderSnapshot, check_is_data_folder, snapshot_of},
+    backup::{check_backup_target, copy_folder},
+    consistent::{FolderWithSnapshot, check_is_data_folder, open_snapshot},
 };
 use crate::{
     OpenError, StoreKind,
-    database::Purpose,
+    database::OpenMode,
     folder::{
         Folder,
         mark::{self, Mark, MarkRecord},
@@ -45,7 +45,7 @@ use crate::{
 pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     check_is_data_folder(dir)?;
     let _original = Folder::open(dir)?;
-    let mut old = open_mark(dir)?;
+    let mut old = open_mark_file(dir)?;
     let original = old.record();
     let store = match original.store {
         StoreKind::RocksDb => StoreKind::Segments,
@@ -57,41 +57,42 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let of_original = |id: Option<u64>| id.map(|id| id | 1);
     let left = Mark::read(to).ok().flatten();
     let left = left.filter(|copy| copy.incarnation == original.incarnation && copy.store == store);
-    let left = left.filter(|copy| copy.conversion.is_some_and(|id| id % 2 == 0));
-    if left.is_none_or(|copy| of_original(copy.conversion) != original.conversion) {
-        let view = inspect_folder(Folder::unlocked(dir), Purpose::Read);
+    let left = left.filter(|copy| copy.conversion_id.is_some_and(|id| id % 2 == 0));
+    if left.is_none_or(|copy| of_original(copy.conversion_id) != original.conversion_id) {
+        let view = inspect_folder(Folder::unlocked(dir), OpenMode::Read);
         let view = view.map_err(|error| error.in_folder(dir))?;
-        // A copy that an interrupted conversion has left is only used if the original has not changed since.
-        let content = view.content.as_ref();
-        let state = content.map(|(_, found, owner)| found.claim(owner.starts));
-        if left.is_none_or(|copy| Some(copy.claim) != state) {
-            check_target(dir, to)?;
-            let snapshot = snapshot_of(&view)?;
+        // If an interrupted conversion has left a copy, that copy is only used if the original folder has not changed
+        // since.
+        let content = view.database.as_ref();
+        let state = content.map(|(_, found, owner)| found.durable_state(owner.start_count));
+        if left.is_none_or(|copy| Some(copy.required) != state) {
+            check_backup_target(dir, to)?;
+            let snapshot = open_snapshot(&view)?;
             let mark = MarkRecord {
                 store,
-                conversion: id,
+                conversion_id: id,
                 ..original
             };
-            copy_folder(&FolderSnapshot { view, snapshot }, to, mark, |starts| {
+            copy_folder(&FolderWithSnapshot { view, snapshot }, to, mark, |starts| {
                 starts
             })?;
-            crash_point::reached(CrashPoint::CopyMade)?;
+            crash_point::crash_if_requested(CrashPoint::ConvertedCopyCreated)?;
         }
     }
     let copy = Folder::open(to)?;
-    let mut new = open_mark(to)?;
-    let checked = open_checked(&copy, new.record(), Purpose::Read);
+    let mut new = open_mark_file(to)?;
+    let checked = open_checked(&copy, new.record(), OpenMode::Read);
     let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);
-    if original.conversion.is_none() {
+    if original.conversion_id.is_none() {
         new.write_conversion(id)?;
     }
-    old.write_conversion(of_original(new.record().conversion))?;
-    crash_point::reached(CrashPoint::OriginalDisabled)?;
+    old.write_conversion(of_original(new.record().conversion_id))?;
+    crash_point::crash_if_requested(CrashPoint::OriginalDisabled)?;
     new.write_conversion(None)?;
     Ok(summary)
 }
 
-fn open_mark(dir: &Path) -> Result<Mark, OpenError> {
+fn open_mark_file(dir: &Path) -> Result<Mark, OpenError> {
     let mark = dir.join(mark::FILE);
     Mark::open(dir)?.ok_or(OpenError::MarkMissing { mark })
 }

@@ -30,7 +30,7 @@ pub enum OfflineError {
         /// The error, which contains the path.
         cause: StorageError,
     },
-    /// A node would not open this folder, either.
+    /// The folder cannot be opened. A starting node would fail with the same error.
     #[error(transparent)]
     Open(Box<OpenError>),
     /// A running node changed its files during every attempt to read them.
@@ -41,7 +41,7 @@ pub enum OfflineError {
     Moving {
         /// The path of the data folder.
         dir: PathBuf,
-        /// The number of attempts.
+        /// How many times the read was attempted.
         tries: usize,
     },
     /// Reading the folder needs more open files than this process can have.
@@ -96,7 +96,7 @@ pub enum OfflineError {
     )]
     #[non_exhaustive]
     NotASnapshot {
-        /// The path of the file.
+        /// The path of the file that is not a snapshot.
         file: PathBuf,
     },
     /// The exported snapshot is damaged or incomplete. The data folder is not the cause.
@@ -108,7 +108,7 @@ pub enum OfflineError {
     SnapshotDamaged {
         /// The path of the snapshot file.
         file: PathBuf,
-        /// The damaged part.
+        /// Which part of the snapshot file is damaged.
         item: StoredItem,
         /// What is wrong with the damaged part.
         damage: Damage,
@@ -152,7 +152,7 @@ pub enum OfflineError {
     NotNewer {
         /// The path of the snapshot file.
         file: PathBuf,
-        /// The last entry that this snapshot covers.
+        /// The last entry that the snapshot to be imported covers.
         theirs: LogId,
         /// The path of the data folder.
         dir: PathBuf,
@@ -166,7 +166,7 @@ pub enum OfflineError {
     #[error(
         "node {node} is not a member of this cluster, whose members are {}: name only remaining members, and let new nodes \
          join later",
-        list(members)
+        format_node_list(members)
     )]
     NotAMember {
         /// The id that is not a member.
@@ -177,14 +177,14 @@ pub enum OfflineError {
     /// The list of voters does not contain the node of this folder.
     #[error(
         "data folder {} belongs to node {node}, which is not one of the voters {}: recover only the folders of these voters",
-        dir.display(), list(voters)
+        dir.display(), format_node_list(voters)
     )]
     NotAVoter {
         /// The path of the data folder.
         dir: PathBuf,
         /// The node to which the folder belongs.
         node: NodeId,
-        /// The list of voters.
+        /// The voters that were requested for the recovery.
         voters: BTreeSet<NodeId>,
     },
     /// The node of this folder was removed from the cluster permanently.
@@ -209,7 +209,8 @@ impl From<OpenError> for OfflineError {
     }
 }
 
-/// Describes why a path is not a data folder. This runs when the error is displayed, as the error has no such field.
+/// Describes why a path is not a data folder. The path is examined when the error is displayed, because the error has
+/// no field for the reason.
 fn describe_path(dir: &Path) -> String {
     match (fs::metadata(dir), fs::read_link(dir)) {
         (Ok(found), _) if found.is_dir() => {
@@ -223,7 +224,7 @@ fn describe_path(dir: &Path) -> String {
     }
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
+fn format_node_list(nodes: &BTreeSet<NodeId>) -> String {
     let nodes: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     nodes.join(", ")
 }

@@ -11,16 +11,16 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{
     OfflineError,
-    backup::check_outside,
-    consistent::{FolderSnapshot, view_with_snapshot},
+    backup::check_outside_data_folders,
+    consistent::{FolderWithSnapshot, read_folder_with_snapshot},
 };
 use crate::{
     SnapshotInfo, SnapshotSource as _, StorageError,
-    folder::{files::private_file, sync_folder},
+    folder::{files::private_file_options, sync_folder},
     snapshot::{format, random_id, reader::SnapshotReader},
 };
 
-/// The format of an export.
+/// The format in which a snapshot is exported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
     /// The snapshot with its header and checksums, which [`Import`](super::Import) can read.
@@ -29,7 +29,7 @@ pub enum ExportFormat {
     Raw,
 }
 
-/// The target of an export.
+/// Where an exported snapshot is written.
 pub enum ExportTarget<'t> {
     /// A file. It is written under a temporary name, and renamed when it is complete and synced.
     File {
@@ -42,7 +42,7 @@ pub enum ExportTarget<'t> {
     Stream(&'t mut dyn Write),
 }
 
-/// The result of an export.
+/// The description and the size of an exported snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportSummary {
     /// The description of the snapshot. It contains the current cluster and configuration of the folder, which an
@@ -67,7 +67,7 @@ pub fn export(
             let path = path.to_owned();
             return Err(OfflineError::Exists { path });
         }
-        check_outside(dir, path)?;
+        check_outside_data_folders(dir, path)?;
     }
     let (source, info) = open_current(dir)?;
     let bytes = match to {
@@ -76,7 +76,7 @@ pub fn export(
             let temporary = TemporaryFile::create(path)?;
             let mut file = &temporary.file;
             let bytes = write(&source, &info, form, &mut file, &temporary.path)?;
-            temporary.finish(path, replace)?;
+            temporary.rename_to(path, replace)?;
             bytes
         }
     };
@@ -85,8 +85,8 @@ pub fn export(
 
 /// Opens the snapshot to which the database of a folder refers, and returns its current description.
 fn open_current(dir: &Path) -> Result<(Arc<SnapshotReader>, SnapshotInfo), OfflineError> {
-    let FolderSnapshot { view, snapshot } = view_with_snapshot(dir)?;
-    let state = view.content.as_ref().map(|(_, found, _)| &found.state);
+    let FolderWithSnapshot { view, snapshot } = read_folder_with_snapshot(dir)?;
+    let state = view.database.as_ref().map(|(_, found, _)| &found.records);
     let (Some(state), Some(source)) = (state, snapshot) else {
         let dir = dir.to_owned();
         return Err(OfflineError::NoSnapshot { dir });
@@ -119,7 +119,7 @@ pub(super) fn write(
     };
     let framed = form == ExportFormat::Framed;
     if framed {
-        put(&format::header(info))?;
+        put(&format::encode_header(info))?;
     }
     for number in 0..info.chunks() {
         let data = source.read_chunk(number)?;
@@ -129,13 +129,13 @@ pub(super) fn write(
         put(&data)?;
     }
     if framed {
-        put(&format::trailer(info))?;
+        put(&format::encode_trailer(info))?;
     }
     out.flush().map_err(StorageError::io("write", path))?;
     Ok(bytes)
 }
 
-/// A file with a temporary name, next to its final path. It is deleted when this is dropped.
+/// A file with a temporary name, next to its final path. Dropping this value deletes the file, unless it was renamed.
 struct TemporaryFile {
     file: File,
     path: PathBuf,
@@ -146,12 +146,12 @@ impl TemporaryFile {
         let mut name = target.file_name().unwrap_or_default().to_owned();
         name.push(format!(".part-{}", std::process::id()));
         let path = target.with_file_name(name);
-        let file = private_file().truncate(true).open(&path);
+        let file = private_file_options().truncate(true).open(&path);
         let file = file.map_err(StorageError::io("create", &path))?;
         Ok(Self { file, path })
     }
 
-    fn finish(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
+    fn rename_to(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
         self.file
             .sync_all()
             .map_err(StorageError::io("sync", &self.path))?;
@@ -164,7 +164,8 @@ impl TemporaryFile {
                     let path = target.to_owned();
                     return Err(OfflineError::Exists { path });
                 }
-                // This file system does not support the no-replace flag. The target was already found to be missing.
+                // The file system does not support the no-replace flag, so use a plain rename. An earlier check found
+                // that the target does not exist.
                 Err(error) if error.raw_os_error() == Some(22) => fs::rename(&self.path, target),
                 renamed => renamed,
             }

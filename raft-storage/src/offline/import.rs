@@ -8,26 +8,27 @@ use std::{
 
 use raft_core::{HardState, LogId, SnapshotWrite, Term};
 
-use super::{OfflineError, consistent::view_stopped};
+use super::{OfflineError, consistent::read_stopped};
 use crate::{
     Batch, Damage, OpenError, SnapshotInfo, SnapshotSource as _, StorageError, StoreKind,
     open_folder,
     snapshot::{format, reader::SnapshotReader},
 };
 
-/// A planned import. Nothing was changed yet.
+/// A checked plan for importing a snapshot into a data folder. Creating the plan does not change the folder.
 #[derive(Clone, Debug)]
 pub struct Import {
     dir: PathBuf,
     file: PathBuf,
     /// The description of the snapshot.
     pub info: SnapshotInfo,
-    /// What happens to the log.
+    /// Whether the import keeps the entries after the snapshot, or replaces the whole log.
     pub effect: ImportEffect,
     /// The node's new term, if the snapshot has a higher term than the node. The node has no vote in the new term.
     pub raises_term: Option<Term>,
-    /// The state of the folder when the import was planned.
-    node: Option<raft_core::NodeId>,
+    /// The owner of the folder when the import was planned. This field and the next two detect later changes of the
+    /// folder.
+    owner: Option<raft_core::NodeId>,
     hard_state: HardState,
     last: LogId,
 }
@@ -35,14 +36,14 @@ pub struct Import {
 /// What an import does to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportEffect {
-    /// The log contains the last entry of the snapshot, and will start after it.
+    /// The log contains the last entry that the snapshot covers. The import keeps the entries after that entry.
     Begins {
         /// The number of log entries that remain after the snapshot.
         keeps: u64,
     },
     /// The log does not contain the snapshot's last entry. The log is deleted, and a new one starts after the snapshot.
     Replaces {
-        /// The last entry that is deleted.
+        /// The last entry of the log that the import deletes.
         last: LogId,
     },
 }
@@ -54,8 +55,8 @@ impl Import {
     /// See [`OfflineError`]. For example, the snapshot belongs to another cluster, is damaged, or is not newer than
     /// that of the folder. Returns [`OpenError::Locked`] while the node is running.
     pub fn plan(dir: &Path, file: &Path) -> Result<Self, OfflineError> {
-        let view = view_stopped(dir)?;
-        let Some((_, found, owner)) = &view.content else {
+        let view = read_stopped(dir)?;
+        let Some((_, found, owner)) = &view.database else {
             let dir = dir.to_owned();
             return Err(OfflineError::Empty { dir });
         };
@@ -69,7 +70,7 @@ impl Import {
         let Some(theirs) = info.cluster else {
             return Err(OfflineError::SnapshotOfNone { file });
         };
-        let Some(ours) = found.state.cluster else {
+        let Some(ours) = found.records.cluster else {
             return Err(OfflineError::NoCluster { dir });
         };
         if ours != theirs {
@@ -80,7 +81,7 @@ impl Import {
                 ours,
             });
         }
-        let (last, covered) = (info.meta.last, found.outline.covered());
+        let (last, covered) = (info.meta.last, found.outline.snapshot_last());
         if last.index <= covered.index {
             return Err(OfflineError::NotNewer {
                 file,
@@ -103,7 +104,7 @@ impl Import {
             effect,
             raises_term: (hard_state.term < last.term).then_some(last.term),
             info,
-            node: owner.node,
+            owner: owner.node,
             hard_state,
             last: log_last,
         })
@@ -118,7 +119,7 @@ impl Import {
     /// # Errors
     /// The errors of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since the plan.
     pub fn carry_out(&self) -> Result<(), OfflineError> {
-        let opened = open_folder(&self.dir, self.node, StoreKind::default())?;
+        let opened = open_folder(&self.dir, self.owner, StoreKind::default())?;
         let mut store = opened.store;
         let same = opened.recovered.last == self.last
             && opened.recovered.hard_state == self.hard_state

@@ -23,10 +23,10 @@ use std::{
 
 use raft_core::{ClusterId, LogId, LogIndex, NodeId, membership::Configuration};
 
-use super::{OfflineError, consistent::view_stopped};
+use super::{OfflineError, consistent::read_stopped};
 use crate::{
     OpenError, StorageError,
-    database::{Change, Purpose},
+    database::{Change, OpenMode},
     folder::{
         Folder,
         mark::Mark,
@@ -39,17 +39,17 @@ use crate::{
     snapshot::random_id,
 };
 
-/// A planned recovery. Nothing was changed yet.
+/// A checked plan for forcing a new set of voters on a data folder. Creating the plan does not change the folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     dir: PathBuf,
     /// The node to which the folder belongs.
     pub node: NodeId,
-    /// The new voters.
+    /// The voters after the recovery.
     pub voters: BTreeSet<NodeId>,
-    /// The current voters.
+    /// The voters before the recovery.
     pub voters_before: BTreeSet<NodeId>,
-    /// The new voters, with everything that this folder knows about them.
+    /// The configuration after the recovery: the new voters, with all details that this folder has about them.
     configuration: Configuration,
     /// The last entry of this folder's log.
     pub last: LogId,
@@ -59,16 +59,17 @@ pub struct Recovery {
     pub changes: Vec<LogIndex>,
     /// The current cluster id.
     pub cluster_before: ClusterId,
-    /// The new cluster id. It must be the same for all remaining nodes. With a single voter, each plan has a random one.
+    /// The cluster id after the recovery, which must be the same on all remaining nodes. With a single voter, each plan
+    /// has a random id.
     pub cluster: ClusterId,
     /// Whether the folder was already recovered with these voters, so that there is nothing to do.
     pub done: bool,
 }
 
-/// The result of a recovery.
+/// Whether a recovery has changed the folder, or had already been carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryResult {
-    /// The folder was recovered.
+    /// This call has recovered the folder.
     Now,
     /// The folder had already been recovered, and was not changed.
     Before,
@@ -81,7 +82,7 @@ impl Recovery {
     /// See [`OfflineError`]. For example, one of the voters is not a member. Returns [`OpenError::Locked`] while the
     /// node is running.
     pub fn plan(dir: &Path, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
-        Self::plan_from_view(dir, &view_stopped(dir)?, voters, ClusterId(random_id()?))
+        Self::plan_from_view(dir, &read_stopped(dir)?, voters, ClusterId(random_id()?))
     }
 
     /// Plans the recovery. `random` becomes the new cluster id if there is only one voter.
@@ -92,11 +93,11 @@ impl Recovery {
         random: ClusterId,
     ) -> Result<Self, OfflineError> {
         let dir = dir.to_owned();
-        let Some((_, found, owner)) = &view.content else {
+        let Some((_, found, owner)) = &view.database else {
             return Err(OfflineError::Empty { dir });
         };
-        let state = &found.state;
-        let whose = (owner.node, state.known(), state.cluster);
+        let state = &found.records;
+        let whose = (owner.node, state.last_known_members(), state.cluster);
         let (Some(node), Some(known), Some(cluster_before)) = whose else {
             return Err(OfflineError::NoCluster { dir });
         };
@@ -132,8 +133,9 @@ impl Recovery {
         let is_in_force = in_force.is_some_and(|forced| forced.voters == *voters)
             && in_effect == in_force
             && known.members() == *voters;
-        // A backup of a recovered folder has the same records as that folder, which may still be in use.
-        let done = is_in_force && owner.starts > 0;
+        // A backup, which has no starts, never counts as already recovered: it has the same records as the recovered
+        // folder, which may still be in use.
+        let done = is_in_force && owner.start_count > 0;
         let cluster = if voters.len() == 1 && !done {
             random
         } else if is_in_force {
@@ -148,8 +150,9 @@ impl Recovery {
             voters_before,
             configuration,
             last: found.outline.last(),
-            covered: found.outline.covered(),
-            // The configuration forced by an earlier recovery is listed at index `through`, but is not a change.
+            covered: found.outline.snapshot_last(),
+            // The configuration that an earlier recovery forced is listed at the index `through`. Skip it, because it
+            // is not a membership change.
             changes: changes.filter(|at| *at > through).collect(),
             cluster_before,
             cluster,
@@ -166,22 +169,22 @@ impl Recovery {
             return Ok(RecoveryResult::Before);
         }
         let folder = Folder::open(&self.dir)?;
-        let view =
-            inspect_folder(folder, Purpose::Start).map_err(|error| error.in_folder(&self.dir))?;
+        let view = inspect_folder(folder, OpenMode::WriteExisting)
+            .map_err(|error| error.in_folder(&self.dir))?;
         if Self::plan_from_view(&self.dir, &view, &self.voters, self.cluster)? != *self {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
         }
-        let written = self.write(view);
+        let written = self.write_recovery(view);
         written.map_err(|error| error.in_folder(&self.dir))?;
         Ok(RecoveryResult::Now)
     }
 
-    fn write(&self, view: FolderView) -> Result<(), OpenError> {
+    fn write_recovery(&self, view: FolderView) -> Result<(), OpenError> {
         let FolderView {
-            folder, content, ..
+            folder, database, ..
         } = view;
-        let Some((db, found, mut owner)) = content else {
+        let Some((db, found, mut owner)) = database else {
             return Err(StorageError::Closed.into());
         };
         let db = make_writable(db, &found)?;
@@ -192,14 +195,14 @@ impl Recovery {
         let mut state = NodeRecords {
             cluster: Some(self.cluster),
             forced: Some(forced.clone()),
-            ..found.state.clone()
+            ..found.records.clone()
         };
         let mut change = Change::new();
-        owner.starts = owner.starts.max(1);
+        owner.start_count = owner.start_count.max(1);
         state::put(&mut change, "identity", &owner);
-        state.set_known(&mut change, &self.configuration);
+        state.set_known_members(&mut change, &self.configuration);
         state::put(&mut change, "cluster", &self.cluster);
-        if let Some(mut pointer) = found.state.pointer.clone() {
+        if let Some(mut pointer) = found.records.pointer.clone() {
             pointer.meta.configuration = Arc::new(self.configuration.clone());
             state::put(&mut change, "snapshot", &pointer);
         }
@@ -208,8 +211,8 @@ impl Recovery {
         let written = db.write(&mut change)?;
         if let Some(mut mark) = Mark::open(folder.path())? {
             mark.set_frame(written.frame);
-            let mut claim = mark.record().claim;
-            (claim.starts, claim.records) = (owner.starts, state.records);
+            let mut claim = mark.record().required;
+            (claim.starts, claim.records) = (owner.start_count, state.revision);
             mark.write_synced(claim)?;
         }
         // The database has to be closed before the folder is unlocked.
@@ -240,12 +243,12 @@ fn reduce_to_voters(
 /// to be secret, only different from before, and equal for all remaining nodes.
 #[must_use]
 pub fn cluster_after(before: ClusterId, voters: &BTreeSet<NodeId>) -> ClusterId {
-    const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-    const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
-    let mut hash = OFFSET;
+    const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+    const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+    let mut hash = FNV_OFFSET_BASIS;
     let mut mix = |bytes: &[u8]| {
         for byte in bytes {
-            hash = (hash ^ u128::from(*byte)).wrapping_mul(PRIME);
+            hash = (hash ^ u128::from(*byte)).wrapping_mul(FNV_PRIME);
         }
     };
     mix(b"raft-actor recovery 1");

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     DurableState, OpenError, SnapshotSource as _, StorageError, StoreKind,
-    database::{Database, LogPart},
+    database::{Database, ScanItem},
     folder::{
         DATABASE, Folder, folder_use,
         mark::{self, Mark},
@@ -25,8 +25,8 @@ use crate::{
         store::{content::DatabaseContent, open::inspect, state::NodeRecords},
     },
     format::{records::SnapshotPointer, run},
-    snapshot::files::FOLDER as SNAPSHOTS,
-    store::has_departed,
+    snapshot::files::SNAPSHOT_FOLDER as SNAPSHOTS,
+    store::was_removed,
 };
 
 /// The status of a data folder. Parts that cannot be read are `None`, and `refusal` contains the reason.
@@ -37,7 +37,7 @@ pub struct FolderStatus {
     /// Which process uses the folder. `By(None)` can also mean that this is unknown: then [`folder_use`] returns the
     /// reason.
     pub used: FolderUse,
-    /// The content of the mark file.
+    /// The content of the mark file, which records how much the database must contain.
     pub mark: Option<MarkStatus>,
     /// The content of the database.
     pub content: Option<DatabaseStatus>,
@@ -50,18 +50,18 @@ pub struct FolderStatus {
     pub refusal: Option<OpenError>,
 }
 
-/// The content of a mark file.
+/// The content of a mark file: the file next to the database that records how much the database must contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MarkStatus {
     /// The node to which the folder belongs, or `None` if it does not belong to one yet.
     pub node: Option<NodeId>,
-    /// The id of the folder.
+    /// The random id that the data folder was given when it was created.
     pub incarnation: Incarnation,
-    /// What the database must contain at least.
+    /// The state that is known to be synced, and that the database must therefore contain.
     pub claim: DurableState,
 }
 
-/// The content of a database.
+/// A summary of the log and the other data in a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseStatus {
     /// The node to which the database belongs, if any, with its incarnation and its number of starts. `None` if the
@@ -69,9 +69,9 @@ pub struct DatabaseStatus {
     pub owner: Option<(Option<NodeId>, Incarnation, u64)>,
     /// The term and the vote.
     pub hard_state: HardState,
-    /// The cluster, if there is one.
+    /// The id of the cluster, if the node belongs to one.
     pub cluster: Option<ClusterId>,
-    /// The members that were stored last.
+    /// The cluster members that the node has stored most recently.
     pub known: Option<Configuration>,
     /// The last entry that was removed from the start of the log.
     pub log_start: LogId,
@@ -81,13 +81,13 @@ pub struct DatabaseStatus {
     pub entries: u64,
     /// The total size of the log entries' data, in bytes.
     pub bytes: u64,
-    /// The terms in the log.
+    /// The index range of each term in the log.
     pub terms: Vec<TermRange>,
     /// The configuration in effect, with its index. `None` if the initial list of peers is still in effect.
     pub configuration: Option<(LogIndex, Configuration)>,
     /// The configuration that an operator has forced in a recovery, if any.
     pub forced: Option<ForcedStatus>,
-    /// The positions of the named readers.
+    /// The stored positions of the named log readers, by name.
     pub cursors: BTreeMap<String, LogIndex>,
     /// The number of writes of the cluster id, the members or a cursor.
     pub records: u64,
@@ -98,7 +98,7 @@ impl DatabaseStatus {
     #[must_use]
     pub fn has_departed(&self) -> bool {
         let node = self.owner.and_then(|(node, ..)| node);
-        has_departed(node, self.known.as_ref())
+        was_removed(node, self.known.as_ref())
     }
 }
 
@@ -131,7 +131,7 @@ pub struct SnapshotStatus {
     pub last: LogId,
     /// The size of the state in bytes, if the file can be read.
     pub bytes: Option<u64>,
-    /// The cluster to which the state belongs, if the file contains it.
+    /// The cluster in which the snapshot was taken, if the file records it.
     pub cluster: Option<ClusterId>,
     /// The problem with the header or the trailer of the file, if there is one. The chunks are not read.
     pub wrong: Option<StorageError>,
@@ -155,7 +155,7 @@ pub struct DiskUse {
 /// error here, but part of the status.
 pub fn status(dir: &Path) -> Result<FolderStatus, OfflineError> {
     check_is_data_folder(dir)?;
-    let once = || status_once(dir);
+    let once = || read_status_once(dir);
     let mut status = read_consistently(dir, once, |status| status.refusal.is_none())?;
     if status.refusal.is_none() {
         let refused = read_only_error(dir).map(|cause| OpenError::Refused { cause });
@@ -176,18 +176,18 @@ pub fn store_kind(dir: &Path) -> Result<StoreKind, OfflineError> {
         .store)
 }
 
-fn status_once(dir: &Path) -> FolderStatus {
+fn read_status_once(dir: &Path) -> FolderStatus {
     let mark = Mark::read(dir).ok().flatten();
     let (mut content, mut snapshot) = (None, None);
     let mut describe =
         |folder: &Folder, db: &dyn Database, state: &NodeRecords, found: Option<&_>| {
-            content = Some(content_of(db, state, found));
-            snapshot = state.pointer.as_ref().map(|p| snapshot_of(folder, p));
+            content = Some(database_status(db, state, found));
+            snapshot = state.pointer.as_ref().map(|p| snapshot_status(folder, p));
         };
     let refusal = match inspect(dir) {
         Ok(view) => {
-            if let Some((db, found, _)) = &view.content {
-                describe(&view.folder, &**db, &found.state, Some(found));
+            if let Some((db, found, _)) = &view.database {
+                describe(&view.folder, &**db, &found.records, Some(found));
             }
             None
         }
@@ -206,36 +206,37 @@ fn status_once(dir: &Path) -> FolderStatus {
         dir: dir.to_owned(),
         used: folder_use(dir).unwrap_or(FolderUse::By(None)),
         mark: mark.map(|record| MarkStatus {
-            node: record.node,
+            node: record.owner,
             incarnation: record.incarnation,
-            claim: record.claim,
+            claim: record.required,
         }),
         content,
         snapshot,
-        disk: disk_use(dir),
+        disk: measure_disk_use(dir),
         refusal,
     }
 }
 
-/// Returns the content of a database. `found` is `None` if the database is incomplete.
-fn content_of(
+/// Summarises a database. `found` is its loaded content, or `None` if the database is incomplete.
+fn database_status(
     db: &dyn Database,
     state: &NodeRecords,
     found: Option<&DatabaseContent>,
 ) -> DatabaseStatus {
     let pointer = state.pointer.clone().unwrap_or_default();
-    let start = pointer.log_start;
-    let (mut entries, mut bytes, mut last) = (0, 0, start);
+    let log_start = pointer.log_start;
+    let (mut entries, mut bytes, mut last) = (0, 0, log_start);
     let mut terms: Vec<TermRange> = Vec::new();
-    db.scan(start.index.next(), LogIndex::MAX, &mut |part| {
-        let LogPart::Run(run, value) = part else {
+    db.scan(log_start.index.next(), LogIndex::MAX, &mut |part| {
+        let ScanItem::Entries(run, value) = part else {
             return true;
         };
-        // If a run is damaged, only the entries before the damage are counted. `refusal` reports the damage.
+        // If stored entries are damaged, only the entries before the damage are counted. The field `refusal` of the
+        // status reports the damage.
         let _ = run::decode(
             run,
             &Bytes::copy_from_slice(value),
-            start.index.next(),
+            log_start.index.next(),
             |entry| {
                 entries += 1;
                 bytes += entry.data.len() as u64;
@@ -261,11 +262,11 @@ fn content_of(
     DatabaseStatus {
         owner: state
             .owner
-            .map(|owner| (owner.node, owner.incarnation, owner.starts)),
+            .map(|owner| (owner.node, owner.incarnation, owner.start_count)),
         hard_state: state.hard_state,
         cluster: state.cluster,
-        known: state.known(),
-        log_start: start,
+        known: state.last_known_members(),
+        log_start,
         last,
         entries,
         bytes,
@@ -276,13 +277,13 @@ fn content_of(
             configuration: forced.configuration.clone(),
         }),
         cursors: state.cursors.clone(),
-        records: state.records,
+        records: state.revision,
     }
 }
 
-fn snapshot_of(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
+fn snapshot_status(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
     let last = pointer.meta.last;
-    let file = folder.snapshot_file(last);
+    let file = folder.snapshot_path(last);
     let opened = folder.snapshot(pointer.file_id());
     let info = opened.as_ref().ok().map(|source| source.info());
     SnapshotStatus {
@@ -294,7 +295,7 @@ fn snapshot_of(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus {
     }
 }
 
-fn disk_use(dir: &Path) -> DiskUse {
+fn measure_disk_use(dir: &Path) -> DiskUse {
     DiskUse {
         total: folder_size(dir),
         database: folder_size(&dir.join(DATABASE)),

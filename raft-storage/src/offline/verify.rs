@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
-    database::{Database, LogPart, Records},
+    database::{Database, Records, ScanItem},
     folder::{
         DATABASE, Folder,
         mark::{self, Mark},
@@ -23,15 +23,15 @@ use crate::{
         records::{self, SnapshotPointer},
         run::{self, Run},
     },
-    snapshot::files::{FOLDER as SNAPSHOTS, SnapshotFiles},
+    snapshot::files::{SNAPSHOT_FOLDER as SNAPSHOTS, SnapshotFiles},
 };
 
 /// A part of a data folder that is damaged or unusual.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The file or folder.
+    /// The file or folder that has the problem.
     pub file: PathBuf,
-    /// The affected part.
+    /// A description of the affected item within the file or folder.
     pub item: String,
     /// A description of what is wrong.
     pub reason: String,
@@ -43,7 +43,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The numbers of items that were checked and found intact.
+/// How many log entries, records and snapshot chunks a verification has found intact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckedCounts {
     /// The number of intact log entries.
@@ -54,7 +54,7 @@ pub struct CheckedCounts {
     pub chunks: u64,
 }
 
-/// The result of a verification.
+/// The findings from verifying a data folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerificationReport {
     /// The numbers of intact entries, records and snapshot chunks.
@@ -66,25 +66,25 @@ pub struct VerificationReport {
 }
 
 impl VerificationReport {
-    fn problem(&mut self, file: &Path, item: impl fmt::Display, reason: impl fmt::Display) {
-        self.problems.push(problem(file, item, reason));
+    fn add_problem(&mut self, file: &Path, item: impl fmt::Display, reason: impl fmt::Display) {
+        self.problems.push(new_problem(file, item, reason));
     }
 
-    fn note(&mut self, file: &Path, item: impl fmt::Display, reason: impl fmt::Display) {
-        self.notes.push(problem(file, item, reason));
+    fn add_note(&mut self, file: &Path, item: impl fmt::Display, reason: impl fmt::Display) {
+        self.notes.push(new_problem(file, item, reason));
     }
 
     /// Adds `error` as a problem. If the error names its own file or item, these replace `file` and `item`.
     fn add_error(&mut self, file: &Path, item: impl fmt::Display, error: &StorageError) {
         match error {
-            StorageError::Damaged { path, item, damage } => self.problem(path, item, damage),
-            StorageError::Io { path, .. } => self.problem(path, item, error),
-            other => self.problem(file, item, other),
+            StorageError::Damaged { path, item, damage } => self.add_problem(path, item, damage),
+            StorageError::Io { path, .. } => self.add_problem(path, item, error),
+            other => self.add_problem(file, item, other),
         }
     }
 }
 
-fn problem(file: &Path, item: impl fmt::Display, reason: impl fmt::Display) -> Problem {
+fn new_problem(file: &Path, item: impl fmt::Display, reason: impl fmt::Display) -> Problem {
     Problem {
         file: file.to_owned(),
         item: item.to_string(),
@@ -108,17 +108,18 @@ pub fn verify(dir: &Path) -> Result<VerificationReport, OfflineError> {
 
 fn verify_once(dir: &Path) -> VerificationReport {
     let mut report = VerificationReport::default();
-    verify_mark(dir, &mut report);
+    verify_mark_file(dir, &mut report);
     let path = dir.join(DATABASE);
     let (folder, mut pointer) = (Folder::unlocked(dir), None);
     match open_unchecked(dir) {
         Ok(Some(db)) => pointer = verify_database(&*db, &mut report),
         Err(OpenError::Storage(error)) => report.add_error(&path, StoredItem::Database, &error),
-        // The check below reports this.
+        // The call of `inspect` below reports a database that is missing or cannot be opened.
         Ok(None) | Err(_) => {}
     }
     verify_snapshots(&folder, pointer.as_ref(), &mut report);
-    // This also checks that the parts fit together, and that nothing is missing.
+    // Check the folder as a starting node would. This also verifies that its files are consistent with each other, and
+    // that nothing is missing.
     if let Err(refusal) = inspect(dir) {
         let is_reported = match &refusal {
             OpenError::Damaged { .. } | OpenError::MarkDamaged { .. } => {
@@ -133,29 +134,30 @@ fn verify_once(dir: &Path) -> VerificationReport {
         };
         match &refusal {
             _ if is_reported => {}
-            // The error concerns this process, so the advice for a node does not apply.
-            OpenError::Refused { cause } => report.problem(dir, "the data folder", cause),
-            _ => report.problem(dir, "the data folder", &refusal),
+            // The error comes from the environment of this process, so report its cause without the advice that is
+            // meant for a node.
+            OpenError::Refused { cause } => report.add_problem(dir, "the data folder", cause),
+            _ => report.add_problem(dir, "the data folder", &refusal),
         }
     }
     report
 }
 
-fn verify_mark(dir: &Path, report: &mut VerificationReport) {
+fn verify_mark_file(dir: &Path, report: &mut VerificationReport) {
     let path = dir.join(mark::FILE);
     if !path.exists() {
         return;
     }
-    match Mark::damage(dir) {
+    match Mark::find_damage(dir) {
         Ok([Some(first), Some(second)]) => {
-            report.problem(&path, "the first half", first);
-            report.problem(&path, "the second half", second);
+            report.add_problem(&path, "the first half", first);
+            report.add_problem(&path, "the second half", second);
         }
         Ok([None, None]) => {}
         Ok([first, _]) => {
             let half = if first.is_some() { "first" } else { "second" };
             let reason = "is damaged, for example by a power loss; the node uses the other half";
-            report.note(&path, format!("the {half} half"), reason);
+            report.add_note(&path, format!("the {half} half"), reason);
         }
         Err(error) => report.add_error(&path, "the mark", &error),
     }
@@ -167,7 +169,7 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
     for damage in db.damage() {
         report.add_error(path, StoredItem::Database, damage);
     }
-    // If the pointer is damaged, the start of the log is unknown.
+    // Read the snapshot record. If that record is damaged, the start of the log is unknown.
     let pointer = match db.records() {
         Ok(all) => {
             verify_records(&all, path, report);
@@ -184,19 +186,20 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
 
 fn verify_records(all: &Records, path: &Path, report: &mut VerificationReport) {
     for (key, value) in all {
-        match records::check(key, value) {
+        match records::check_record(key, value) {
             Ok(()) => report.checked.records += 1,
             Err((name, Damage::Unknown)) => {
-                report.note(path, format!("the record \"{name}\""), Damage::Unknown);
+                report.add_note(path, format!("the record \"{name}\""), Damage::Unknown);
             }
             Err((name, damage)) => {
-                report.problem(path, format!("the record \"{name}\""), damage);
+                report.add_problem(path, format!("the record \"{name}\""), damage);
             }
         }
     }
 }
 
-/// Checks every run, its entries, and that there are no gaps. `pointer` is `None` if the start of the log is unknown.
+/// Checks that all stored log entries are intact, and that there are no gaps. `pointer` is `None` if the start of the
+/// log is unknown.
 fn verify_log(
     db: &dyn Database,
     pointer: Option<Option<&SnapshotPointer>>,
@@ -205,30 +208,30 @@ fn verify_log(
     let path = db.path();
     let start = pointer.map(|pointer| pointer.map(|p| p.log_start).unwrap_or_default());
     let first = start.map_or(LogIndex(1), |start| start.index.next());
-    // The expected first index of the next run. It is unknown after a damaged run.
+    // The index at which the next stored run of entries should start. The index is unknown after a damaged run.
     let mut expected = start.map(|start| start.index.next());
     let mut term = start.unwrap_or_default().term;
     db.scan(first, LogIndex::MAX, &mut |part| {
         match part {
-            LogPart::Run(run, value) => {
+            ScanItem::Entries(run, value) => {
                 let item = StoredItem::Run(run.first.index);
                 if let Some(expected) = expected
                     && run.first.index.max(first) != expected
                 {
-                    report.problem(path, item, Damage::Hole { expected });
+                    report.add_problem(path, item, Damage::Hole { expected });
                 }
                 if run.first.term < term {
-                    report.problem(path, item, Damage::TermBack);
+                    report.add_problem(path, item, Damage::TermBack);
                 }
                 term = run.first.term;
-                expected = Some(run.last().next());
+                expected = Some(run.last_index().next());
                 verify_run(run, &bytes::Bytes::copy_from_slice(value), path, report);
             }
-            LogPart::Damaged(error) => {
+            ScanItem::Damaged(error) => {
                 report.add_error(path, StoredItem::Database, &error);
                 expected = None;
             }
-            LogPart::Unreadable {
+            ScanItem::Unreadable {
                 from,
                 through,
                 cause,
@@ -252,7 +255,7 @@ fn verify_run(run: Run, value: &bytes::Bytes, path: &Path, report: &mut Verifica
             .flatten();
         match wrong {
             None => report.checked.entries += 1,
-            Some(error) => report.problem(
+            Some(error) => report.add_problem(
                 path,
                 StoredItem::Entry(entry.id.index),
                 Damage::Configuration(error),
@@ -261,7 +264,7 @@ fn verify_run(run: Run, value: &bytes::Bytes, path: &Path, report: &mut Verifica
         true
     };
     if let Err(damage) = run::decode(run, value, run.first.index, each) {
-        report.problem(path, StoredItem::Run(run.first.index), damage);
+        report.add_problem(path, StoredItem::Run(run.first.index), damage);
     }
 }
 
@@ -292,7 +295,7 @@ fn verify_snapshots(
         Ok(whole) => {
             for last in whole.into_iter().filter(|last| Some(*last) != current) {
                 let reason = "is outdated; the node deletes it at the next start";
-                report.note(&files.file(last), "a snapshot", reason);
+                report.add_note(&files.file(last), "a snapshot", reason);
             }
         }
         Err(error) => report.add_error(&dir.join(SNAPSHOTS), "the snapshots", &error),

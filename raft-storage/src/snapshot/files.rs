@@ -27,8 +27,8 @@ use crate::folder::{
 };
 use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, lock::lock};
 
-/// The name of the folder within the data folder.
-pub(crate) const FOLDER: &str = "snapshots";
+/// The name of the subfolder of the data folder that contains the snapshot files.
+pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 
 const COMPLETE_SUFFIX: &str = ".snap";
 pub(super) const PARTIAL_SUFFIX: &str = ".part";
@@ -37,8 +37,8 @@ pub(super) const PARTIAL_SUFFIX: &str = ".part";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotFileId {
     pub(crate) last: LogId,
-    pub(crate) id: u128,
-    pub(crate) bytes: u64,
+    pub(crate) snapshot_id: u128,
+    pub(crate) size_bytes: u64,
 }
 
 /// Stores [`Snapshots`] as files with checksums, in the subfolder `snapshots`. Clones share the same snapshots.
@@ -48,20 +48,20 @@ pub(crate) struct SnapshotFileId {
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
     pub(super) dir: PathBuf,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SnapshotFilesState>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
-    pub(super) closed: bool,
+pub(super) struct SnapshotFilesState {
+    pub(super) is_closed: bool,
     cluster: Option<ClusterId>,
     /// The snapshot to which the database refers.
     current: Option<SnapshotFileId>,
-    /// The snapshot to which a write in progress will refer.
+    /// The last entry of the snapshot that a write in progress will refer to. That snapshot must not be deleted.
     reserved: Option<LogId>,
 }
 
-impl State {
+impl SnapshotFilesState {
     /// Returns whether the database refers to this snapshot, or is about to.
     pub(super) fn is_needed(&self, last: LogId) -> bool {
         self.reserved == Some(last) || self.current.is_some_and(|current| current.last == last)
@@ -119,33 +119,33 @@ impl SnapshotFiles {
         cluster: Option<ClusterId>,
         current: Option<SnapshotFileId>,
     ) -> Self {
-        let state = State {
+        let state = SnapshotFilesState {
             cluster,
             current,
-            ..State::default()
+            ..SnapshotFilesState::default()
         };
         Self {
-            dir: data_dir.join(FOLDER),
+            dir: data_dir.join(SNAPSHOT_FOLDER),
             state: Arc::new(state.into()),
         }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, SnapshotFilesState> {
         lock(&self.state)
     }
 
-    /// Sets the cluster to which later snapshots belong.
+    /// Sets the cluster id that is written into snapshots created from now on.
     pub(crate) fn set_cluster(&self, cluster: Option<ClusterId>) {
         self.state().cluster = cluster;
     }
 
-    /// From now on, no snapshot can be created, finished or opened.
+    /// Closes the snapshot files. After this call, no snapshot can be created, finished or opened.
     pub fn close(&self) {
-        self.state().closed = true;
+        self.state().is_closed = true;
     }
 
     pub(super) fn check_open(&self) -> Result<(), StorageError> {
-        if self.state().closed {
+        if self.state().is_closed {
             return Err(StorageError::Closed);
         }
         Ok(())
@@ -171,7 +171,7 @@ impl SnapshotFiles {
         Ok(current)
     }
 
-    /// Records that the database refers to this snapshot now, durably.
+    /// Remembers that a durable write has made `current` the snapshot to which the database refers.
     pub(crate) fn set_current(&self, current: SnapshotFileId) {
         let mut state = self.state();
         state.current = Some(current);
@@ -204,7 +204,7 @@ impl SnapshotFiles {
         for file in list_folder(&self.dir)? {
             let name = file.file_name().to_string_lossy().into_owned();
             let part = name.contains(PARTIAL_SUFFIX);
-            let last = snapshot_of(&name);
+            let last = parse_name(&name);
             if (part || last.is_some()) && should_remove(last) {
                 let path = file.path();
                 fs::remove_file(&path).map_err(StorageError::io("remove", &path))?;
@@ -216,11 +216,11 @@ impl SnapshotFiles {
     /// Returns the last entries of all complete snapshots, in order.
     pub(crate) fn list(&self) -> Result<BTreeSet<LogId>, StorageError> {
         let files = list_folder(&self.dir)?.into_iter();
-        let snapshots = files.filter_map(|file| snapshot_of(&file.file_name().to_string_lossy()));
+        let snapshots = files.filter_map(|file| parse_name(&file.file_name().to_string_lossy()));
         Ok(snapshots.collect())
     }
 
-    fn make_folder(&self) -> Result<(), StorageError> {
+    fn create_folder(&self) -> Result<(), StorageError> {
         match DirBuilder::new().mode(0o700).create(&self.dir) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 Err(StorageError::io("create", &self.dir)(error))
@@ -231,8 +231,9 @@ impl SnapshotFiles {
     }
 }
 
-/// Returns the last entry of the snapshot in a file with this name, or `None` for any other file.
-fn snapshot_of(name: &str) -> Option<LogId> {
+/// Parses the name of a snapshot file into the last entry that the snapshot covers. Returns `None` for any other file
+/// name.
+fn parse_name(name: &str) -> Option<LogId> {
     let (index, term) = name.strip_suffix(COMPLETE_SUFFIX)?.split_once('-')?;
     Some(LogId::new(
         Term(term.parse().ok()?),
@@ -243,14 +244,14 @@ fn snapshot_of(name: &str) -> Option<LogId> {
 impl Snapshots for SnapshotFiles {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
         self.check_open()?;
-        self.make_folder()?;
+        self.create_folder()?;
         let info = SnapshotInfo {
             meta: meta.clone(),
             cluster: self.state().cluster,
             id: random_id()?,
             bytes: 0,
         };
-        Ok(Box::new(SnapshotWriter::begin(self.clone(), info)?))
+        Ok(Box::new(SnapshotWriter::create(self.clone(), info)?))
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
@@ -268,7 +269,7 @@ impl Snapshots for SnapshotFiles {
 
     fn remove(&self, last: LogId) -> Result<(), StorageError> {
         let state = self.state();
-        if state.closed || state.is_needed(last) {
+        if state.is_closed || state.is_needed(last) {
             return Ok(());
         }
         remove_file(&self.file(last))

@@ -23,36 +23,36 @@ use raft_core::{ClusterId, SnapshotMeta};
 use super::{CHUNK_BYTES, SnapshotInfo};
 use crate::{
     Damage,
-    format::{Field, checksummed, read},
+    format::{StoredField, checksummed, read},
 };
 
 pub(crate) const MAGIC: &[u8; 8] = b"raftsnap";
 /// The maximum length of a header in bytes. A file that states a greater length is damaged.
 pub(crate) const MAX_HEADER_LEN: usize = 1 << 20;
-/// The length of everything before the data of a chunk.
+/// The length in bytes of the header (length and checksum) that precedes the data of each chunk.
 pub(crate) const CHUNK_HEADER_LEN: usize = 8;
 pub(crate) const TRAILER_LEN: usize = 24;
 const TRAILER_TAG: u32 = u32::MAX;
 const GROUP: u64 = 0;
 
-/// Returns the start of a file: everything before the first chunk.
-pub(crate) fn header(info: &SnapshotInfo) -> Vec<u8> {
+/// Encodes the start of a snapshot file: everything before the first chunk.
+pub(crate) fn encode_header(info: &SnapshotInfo) -> Vec<u8> {
     let mut body = Vec::new();
-    checksummed::begin(&mut body);
+    checksummed::begin_value(&mut body);
     GROUP.write(&mut body);
     info.id.write(&mut body);
     info.meta.last.write(&mut body);
     info.cluster.map(|cluster| cluster.0).write(&mut body);
     (CHUNK_BYTES as u32).write(&mut body);
     info.meta.configuration.write(&mut body);
-    checksummed::finish(MAGIC, &mut body);
+    checksummed::write_checksum(MAGIC, &mut body);
     let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
     [&MAGIC[..], &len.to_be_bytes(), &body].concat()
 }
 
 /// Decodes the header, without the magic number and the length. Only the trailer contains the size of the state.
 pub(crate) fn read_header(value: &[u8]) -> Result<SnapshotInfo, Damage> {
-    let input = &mut checksummed::open(MAGIC, value)?;
+    let input = &mut checksummed::verify(MAGIC, value)?;
     let (group, id, last) = (u64::read(input)?, read(input)?, read(input)?);
     let cluster: Option<u128> = read(input)?;
     let chunk_bytes = u32::read(input)?;
@@ -71,18 +71,18 @@ pub(crate) fn read_header(value: &[u8]) -> Result<SnapshotInfo, Damage> {
 }
 
 /// Returns the checksum of the chunk `number`.
-pub(crate) fn checksum(id: u128, number: u64, data: &[u8]) -> u32 {
+pub(crate) fn chunk_checksum(id: u128, number: u64, data: &[u8]) -> u32 {
     let sum = crc32c::crc32c(&id.to_be_bytes());
     let sum = crc32c::crc32c_append(sum, &number.to_be_bytes());
     crc32c::crc32c_append(sum, data)
 }
 
-/// Returns everything before the data of a chunk.
+/// Encodes the header (length and checksum) that precedes the data of a chunk.
 pub(crate) fn chunk_header(id: u128, number: u64, data: &[u8]) -> [u8; CHUNK_HEADER_LEN] {
     let len = u32::try_from(data.len()).unwrap_or(TRAILER_TAG);
     let mut header = [0; CHUNK_HEADER_LEN];
     header[..4].copy_from_slice(&len.to_be_bytes());
-    header[4..].copy_from_slice(&checksum(id, number, data).to_be_bytes());
+    header[4..].copy_from_slice(&chunk_checksum(id, number, data).to_be_bytes());
     header
 }
 
@@ -98,20 +98,20 @@ pub(crate) fn check_chunk(info: &SnapshotInfo, number: u64, chunk: &[u8]) -> Res
     }
 }
 
-/// Returns the end of a file.
-pub(crate) fn trailer(info: &SnapshotInfo) -> [u8; TRAILER_LEN] {
+/// Encodes the trailer, the last bytes of a snapshot file.
+pub(crate) fn encode_trailer(info: &SnapshotInfo) -> [u8; TRAILER_LEN] {
     let mut trailer = [0; TRAILER_LEN];
     trailer[..4].copy_from_slice(&TRAILER_TAG.to_be_bytes());
     trailer[8..16].copy_from_slice(&info.chunks().to_be_bytes());
     trailer[16..].copy_from_slice(&info.bytes.to_be_bytes());
-    let sum = checksum(info.id, u64::MAX, &trailer[8..]);
+    let sum = chunk_checksum(info.id, u64::MAX, &trailer[8..]);
     trailer[4..8].copy_from_slice(&sum.to_be_bytes());
     trailer
 }
 
-/// Decodes the end of a file, and returns the size of the state.
+/// Decodes the trailer of a snapshot file, and returns the size of the snapshot's data in bytes.
 pub(crate) fn read_trailer(id: u128, trailer: &[u8; TRAILER_LEN]) -> Result<u64, Damage> {
-    let sum = checksum(id, u64::MAX, &trailer[8..]);
+    let sum = chunk_checksum(id, u64::MAX, &trailer[8..]);
     let mut input = &trailer[..];
     let (tag, stored) = (input.get_u32(), input.get_u32());
     let (chunks, bytes) = (input.get_u64(), input.get_u64());
@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    fn info(bytes: u64) -> SnapshotInfo {
+    fn sample_info(bytes: u64) -> SnapshotInfo {
         SnapshotInfo {
             meta: SnapshotMeta {
                 last: LogId::new(Term(3), LogIndex(700)),
@@ -165,21 +165,27 @@ mod tests {
 
     #[test]
     fn the_encoding_does_not_change() {
-        let header = header(&info(0));
+        let header = encode_header(&sample_info(0));
         let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        assert_eq!(hex(&header), HEADER);
-        assert_eq!(hex(&chunk_header(0x0123, 4, b"state")), CHUNK);
-        assert_eq!(hex(&trailer(&info(CHUNK_BYTES as u64 + 1))), TRAILER);
-        assert_eq!(read_header(&header[12..]), Ok(info(0)));
+        assert_eq!(hex(&header), EXPECTED_HEADER_HEX);
+        assert_eq!(
+            hex(&chunk_header(0x0123, 4, b"state")),
+            EXPECTED_CHUNK_HEADER_HEX
+        );
+        assert_eq!(
+            hex(&encode_trailer(&sample_info(CHUNK_BYTES as u64 + 1))),
+            EXPECTED_TRAILER_HEX
+        );
+        assert_eq!(read_header(&header[12..]), Ok(sample_info(0)));
     }
 
-    const HEADER: &str = "72616674736e61700000006001c805884a000000000000000000000000000000000000000000000123000000000000000300000000000002bc010000000000000000000000000000004d00040000010000020000000000000001000000000000000200000000000000000000";
-    const CHUNK: &str = "00000005e5740bc4";
-    const TRAILER: &str = "ffffffff6b72f64800000000000000020000000000040001";
+    const EXPECTED_HEADER_HEX: &str = "72616674736e61700000006001c805884a000000000000000000000000000000000000000000000123000000000000000300000000000002bc010000000000000000000000000000004d00040000010000020000000000000001000000000000000200000000000000000000";
+    const EXPECTED_CHUNK_HEADER_HEX: &str = "00000005e5740bc4";
+    const EXPECTED_TRAILER_HEX: &str = "ffffffff6b72f64800000000000000020000000000040001";
 
     #[test]
     fn a_chunk_from_another_position_or_snapshot_does_not_match() {
-        let info = info(9);
+        let info = sample_info(9);
         let mut chunk = chunk_header(info.id, 0, b"the state").to_vec();
         chunk.extend_from_slice(b"the state");
         assert_eq!(check_chunk(&info, 0, &chunk), Ok(()));
@@ -198,11 +204,17 @@ mod tests {
 
     #[test]
     fn any_flipped_bit_of_the_header_or_trailer_is_detected() {
-        let (header, end) = (header(&info(9)), trailer(&info(9)));
+        let (header, end) = (
+            encode_header(&sample_info(9)),
+            encode_trailer(&sample_info(9)),
+        );
         for bit in 0..end.len() * 8 {
             let mut flipped = end;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(read_trailer(info(9).id, &flipped).is_err(), "bit {bit}");
+            assert!(
+                read_trailer(sample_info(9).id, &flipped).is_err(),
+                "bit {bit}"
+            );
         }
         for bit in 0..(header.len() - 12) * 8 {
             let mut flipped = header[12..].to_vec();
@@ -214,7 +226,7 @@ mod tests {
     #[test]
     fn chunks_do_not_overlap_and_leave_no_gaps() {
         for bytes in [0, 1, CHUNK_BYTES as u64, CHUNK_BYTES as u64 * 3 + 5] {
-            let info = info(bytes);
+            let info = sample_info(bytes);
             let mut at = 100;
             for number in 0..info.chunks() {
                 let (begins, len) = chunk_at(&info, 100, number).unwrap();

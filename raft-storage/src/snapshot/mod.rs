@@ -30,7 +30,7 @@ use crate::StorageError;
 /// The size of each chunk of a snapshot except the last one.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// The snapshots of one node.
+/// Creates, opens and deletes the snapshots of one node.
 pub trait Snapshots: Send + Sync + 'static {
     /// Starts to write a snapshot of the state at `meta.last`. If the sink is dropped before it is finished, nothing
     /// remains.
@@ -63,7 +63,7 @@ pub trait SnapshotSink: Send {
     /// After the first error, each later call returns it again.
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError>;
 
-    /// Makes the snapshot durable and complete. An earlier one that ends at the same entry is replaced.
+    /// Makes the snapshot durable and complete. An earlier snapshot that ends at the same entry is replaced.
     ///
     /// # Errors
     /// If this returns an error, nothing of the snapshot remains.
@@ -85,14 +85,14 @@ pub trait SnapshotSource: Send + Sync {
 /// The description of a complete snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// What the snapshot covers.
+    /// The last log entry that the snapshot covers, and the configuration at that entry.
     pub meta: SnapshotMeta,
-    /// The cluster to which the state belongs, if it was known.
+    /// The cluster in which the snapshot was taken, if its id was known at that time.
     pub cluster: Option<ClusterId>,
     /// A random id, chosen when the snapshot is created. Two snapshots that end at the same entry can have different
     /// bytes, so the transfer of one cannot be resumed with the other.
     pub id: u128,
-    /// The size of the state in bytes.
+    /// The size of the snapshot's data in bytes.
     pub bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Reading a snapshot file. Every part of it is checked when it is read.
+//! Reads a snapshot file. The header, the trailer and each chunk are checked when they are read.
 
 use std::{
     fs::File,
@@ -49,10 +49,14 @@ impl SnapshotReader {
         }
     }
 
-    /// Returns the id under which the database would record this file as the snapshot that ends at `last`.
+    /// Returns the values by which the database would identify this file as the snapshot that ends at `last`.
     pub(super) fn file_id(&self, last: LogId) -> SnapshotFileId {
         let SnapshotInfo { id, bytes, .. } = self.info;
-        SnapshotFileId { last, id, bytes }
+        SnapshotFileId {
+            last,
+            snapshot_id: id,
+            size_bytes: bytes,
+        }
     }
 
     /// Checks that the file contains the snapshot that its name and the database refer to.
@@ -120,7 +124,7 @@ impl SnapshotSource for SnapshotReader {
     }
 }
 
-/// Why a part of a file cannot be read.
+/// Why the header, the trailer or a chunk of a snapshot file cannot be read.
 #[derive(Debug)]
 enum ReadError {
     Damage(Damage),

@@ -12,48 +12,49 @@ use super::{
     format,
     reader::SnapshotReader,
 };
-use crate::{StorageError, folder::files::private_file, folder::sync_folder};
+use crate::{StorageError, folder::files::private_file_options, folder::sync_folder};
 
 /// The file is synced whenever this many bytes have been written. If a large file were only synced at the end, a sync
 /// of the log would have to wait for all its data, because file systems preserve the order of these writes.
-const SYNC_BYTES: u64 = 4 << 20;
+const SYNC_EVERY_BYTES: u64 = 4 << 20;
 
 /// A snapshot file that is being written, under a temporary name.
 pub(super) struct SnapshotWriter {
     files: SnapshotFiles,
     info: SnapshotInfo,
     path: PathBuf,
-    /// `None` after the file was renamed or deleted.
+    /// The temporary file, or `None` after it was renamed or deleted.
     file: Option<File>,
-    buffer: Vec<u8>,
+    chunk_buffer: Vec<u8>,
     unsynced_bytes: u64,
     failure: Option<StorageError>,
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(files: SnapshotFiles, info: SnapshotInfo) -> Result<Self, StorageError> {
+    pub(super) fn create(files: SnapshotFiles, info: SnapshotInfo) -> Result<Self, StorageError> {
         let complete = files.file(info.meta.last);
-        // The name is unique, because a closed store or a killed process may have left other files.
+        // Include the snapshot's random id in the temporary name, because a closed store or a killed process may have
+        // left other temporary files.
         let path = complete.with_extension(format!("{}-{:032x}", &PARTIAL_SUFFIX[1..], info.id));
         let file = {
             let state = files.state();
-            if state.closed {
+            if state.is_closed {
                 return Err(StorageError::Closed);
             }
-            let file = private_file().create_new(true).open(&path);
+            let file = private_file_options().create_new(true).open(&path);
             file.map_err(StorageError::io("create", &path))?
         };
         let mut sink = Self {
             files,
             path,
             file: Some(file),
-            buffer: Vec::with_capacity(CHUNK_BYTES),
+            chunk_buffer: Vec::with_capacity(CHUNK_BYTES),
             unsynced_bytes: 0,
             failure: None,
             info,
         };
-        let header = format::header(&sink.info);
-        sink.put(&[&header])?;
+        let header = format::encode_header(&sink.info);
+        sink.write_slices(&[&header])?;
         Ok(sink)
     }
 
@@ -61,15 +62,15 @@ impl SnapshotWriter {
         self.file.as_mut().ok_or(StorageError::Closed)
     }
 
-    /// Writes these bytes, and syncs the file if enough were written.
-    fn put(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
+    /// Writes the byte slices to the file, and syncs the file once enough unsynced bytes have accumulated.
+    fn write_slices(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
         let path = self.path.clone();
         for part in parts {
             let written = self.file()?.write_all(part);
             written.map_err(StorageError::io("write", &path))?;
             self.unsynced_bytes += part.len() as u64;
         }
-        if self.unsynced_bytes >= SYNC_BYTES {
+        if self.unsynced_bytes >= SYNC_EVERY_BYTES {
             self.unsynced_bytes = 0;
             let synced = self.file()?.sync_data();
             synced.map_err(StorageError::io("sync", &path))?;
@@ -77,51 +78,52 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Writes the collected data as the next chunk.
-    fn put_chunk(&mut self) -> Result<(), StorageError> {
-        let data = std::mem::take(&mut self.buffer);
+    /// Writes the buffered data to the file as the next chunk.
+    fn write_chunk(&mut self) -> Result<(), StorageError> {
+        let data = std::mem::take(&mut self.chunk_buffer);
         let header = format::chunk_header(self.info.id, self.info.chunks(), &data);
         let bytes = self.info.bytes + data.len() as u64;
-        self.put(&[&header, &data])?;
+        self.write_slices(&[&header, &data])?;
         self.info.bytes = bytes;
-        self.buffer = data;
-        self.buffer.clear();
+        self.chunk_buffer = data;
+        self.chunk_buffer.clear();
         Ok(())
     }
 
     fn try_write(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         self.files.check_open()?;
         while !bytes.is_empty() {
-            let room = CHUNK_BYTES - self.buffer.len();
+            let room = CHUNK_BYTES - self.chunk_buffer.len();
             let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.buffer.extend_from_slice(now);
+            self.chunk_buffer.extend_from_slice(now);
             bytes = later;
-            if self.buffer.len() == CHUNK_BYTES {
-                self.put_chunk()?;
+            if self.chunk_buffer.len() == CHUNK_BYTES {
+                self.write_chunk()?;
             }
         }
         Ok(())
     }
 
     fn try_finish(&mut self) -> Result<(), StorageError> {
-        if !self.buffer.is_empty() {
-            self.put_chunk()?;
+        if !self.chunk_buffer.is_empty() {
+            self.write_chunk()?;
         }
-        let trailer = format::trailer(&self.info);
-        self.put(&[&trailer])?;
+        let trailer = format::encode_trailer(&self.info);
+        self.write_slices(&[&trailer])?;
         let path = self.path.clone();
         let synced = self.file()?.sync_all();
         synced.map_err(StorageError::io("sync", &path))?;
         // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may
         // belong to another store.
         let state = self.files.state();
-        if state.closed {
+        if state.is_closed {
             return Err(StorageError::Closed);
         }
         let last = self.info.meta.last;
         let complete = self.files.file(last);
         if state.is_needed(last) {
-            // There is already an equivalent file, and the database refers to it. So this one is deleted.
+            // The database already refers to an equivalent snapshot file. Keep that file, and discard the new temporary
+            // file.
             self.info = SnapshotReader::open(&complete)?.info;
             return Ok(());
         }
@@ -129,7 +131,7 @@ impl SnapshotWriter {
         self.file = None;
         let synced = sync_folder(&self.files.dir);
         if synced.is_err() {
-            // The rename may not be durable, so delete the file.
+            // The folder could not be synced, so the rename may not be durable. Delete the renamed file.
             let _ = fs::remove_file(&complete);
         }
         synced
@@ -158,7 +160,7 @@ impl SnapshotSink for SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if self.file.take().is_some() {
-            // If this fails, the file is deleted at the next restart.
+            // If the temporary file cannot be deleted now, it is deleted at the next restart.
             let _ = fs::remove_file(&self.path);
         }
     }

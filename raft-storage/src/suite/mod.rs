@@ -41,37 +41,37 @@ pub fn check(new_disk: impl Fn() -> Disk) {
     }
 }
 
-/// The tests with their names.
+/// All tests of the suite, each with a description of what it checks.
 pub const CASES: &[Case] = &[
     ("a new store is empty", node::new_store_is_empty),
     (
         "written entries survive a restart",
-        log::written_entries_survive,
+        log::entries_survive_a_restart,
     ),
     (
         "term and vote survive, alone and together with entries",
-        node::vote_survives,
+        node::vote_survives_a_restart,
     ),
     ("an empty write succeeds", log::empty_write_succeeds),
     (
         "a truncation within a run keeps its beginning",
-        log::truncation_within_a_run,
+        log::truncation_keeps_earlier_entries_of_a_run,
     ),
     (
         "a truncation at the start of a run removes all of it",
-        log::truncation_at_the_start_of_a_run,
+        log::truncation_removes_a_whole_run,
     ),
     (
         "a truncation after the end has no effect",
-        log::truncation_after_the_end,
+        log::truncation_after_the_end_has_no_effect,
     ),
     (
         "a truncation of all entries leaves an empty log",
-        log::truncation_of_all_entries,
+        log::truncation_can_empty_the_log,
     ),
     (
         "a truncation and entries of a new term are one write",
-        log::truncation_with_append,
+        log::truncation_and_append_are_one_write,
     ),
     (
         "the first entry of each term is recovered",
@@ -87,7 +87,7 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a read respects its range and its limit in bytes",
-        log::reads_are_bounded,
+        log::reads_respect_range_and_size_limit,
     ),
     (
         "a failed read returns the reason",
@@ -95,19 +95,19 @@ pub const CASES: &[Case] = &[
     ),
     (
         "entries keep their kind and their data",
-        log::entries_keep_their_bytes,
+        log::entries_keep_their_kind_and_data,
     ),
     (
         "a gap is refused, and no write follows",
-        log::gap_is_refused,
+        log::gap_in_the_log_is_refused,
     ),
     (
         "the term never decreases, and the vote does not change",
-        node::vote_never_goes_back,
+        node::term_and_vote_cannot_be_reverted,
     ),
     (
         "the cluster and its members survive",
-        node::cluster_survives,
+        node::cluster_survives_a_restart,
     ),
     ("another cluster is refused", node::other_cluster_is_refused),
     (
@@ -116,7 +116,7 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a second store on the disk is refused",
-        node::second_store_is_refused,
+        node::disk_cannot_be_opened_twice,
     ),
     ("another node is refused", node::other_node_is_refused),
     (
@@ -141,27 +141,27 @@ pub const CASES: &[Case] = &[
     ),
     (
         "the position of a named reader is stored, changed and deleted",
-        node::cursors_survive,
+        node::cursors_survive_a_restart,
     ),
     (
         "a snapshot is read as it was written, in chunks",
-        snapshot::is_read_as_written,
+        snapshot::snapshot_is_read_as_written,
     ),
     (
         "an unfinished snapshot does not exist",
-        snapshot::unfinished_does_not_exist,
+        snapshot::unfinished_snapshot_does_not_exist,
     ),
     (
         "a finished snapshot without a write that refers to it is deleted at the next opening",
-        snapshot::unreferenced_is_deleted,
+        snapshot::unreferenced_snapshot_is_deleted,
     ),
     (
         "a snapshot and the log after it survive",
-        snapshot::referenced_survives,
+        snapshot::referenced_snapshot_survives_a_restart,
     ),
     (
         "a compacted log can start within a run and between runs",
-        snapshot::log_begins_anywhere,
+        snapshot::compacted_log_can_start_at_any_index,
     ),
     (
         "the log can keep entries before the end of the snapshot",
@@ -169,11 +169,11 @@ pub const CASES: &[Case] = &[
     ),
     (
         "an empty log continues after the snapshot",
-        snapshot::empty_log_continues,
+        snapshot::empty_log_continues_after_the_snapshot,
     ),
     (
         "compactions can be repeated",
-        snapshot::compactions_follow_each_other,
+        snapshot::compaction_can_be_repeated,
     ),
     (
         "existing readers are told which entries were compacted",
@@ -189,43 +189,43 @@ pub const CASES: &[Case] = &[
     ),
     (
         "a snapshot replaces a shorter log",
-        snapshot::replaces_a_shorter_log,
+        snapshot::snapshot_replaces_a_shorter_log,
     ),
     (
         "a snapshot replaces a longer log that contradicts it",
-        snapshot::replaces_a_longer_log,
+        snapshot::snapshot_replaces_a_longer_log,
     ),
     (
         "a snapshot, a vote and the entries after it are one write",
-        snapshot::is_atomic_with_vote_and_entries,
+        snapshot::snapshot_vote_and_entries_are_one_write,
     ),
     (
         "a log can be replaced repeatedly",
-        snapshot::replaces_the_log_repeatedly,
+        snapshot::snapshots_replace_the_log_repeatedly,
     ),
     (
         "a write that refers to a snapshot deletes the older ones, and no newer one",
-        snapshot::older_ones_are_deleted,
+        snapshot::older_snapshots_are_deleted,
     ),
     (
         "a reader of a snapshot can continue when there is a newer one",
-        snapshot::open_readers_continue,
+        snapshot::open_snapshot_stays_readable,
     ),
     (
         "an unnecessary snapshot can be removed, and the current one cannot",
-        snapshot::unwanted_is_removed,
+        snapshot::unneeded_snapshot_can_be_removed,
     ),
     (
         "a second snapshot that ends at the same entry replaces the first one",
-        snapshot::second_replaces_first,
+        snapshot::snapshot_at_same_entry_replaces_the_first,
     ),
     (
         "a write that refers to a missing snapshot is refused, and no write follows",
-        snapshot::absent_is_refused,
+        snapshot::missing_snapshot_is_refused,
     ),
     (
         "a snapshot that is older or outside of the log is refused",
-        snapshot::misplaced_is_refused,
+        snapshot::older_or_out_of_range_snapshot_is_refused,
     ),
     (
         "a truncation of entries that a snapshot covers is refused",
@@ -257,11 +257,11 @@ fn entry(term: u64, index: u64) -> Entry {
 }
 
 /// Returns an entry with a configuration.
-fn configuration(term: u64, index: u64, data: Bytes) -> Entry {
+fn configuration_entry(term: u64, index: u64, data: Bytes) -> Entry {
     Entry::new(Term(term), LogIndex(index), EntryKind::Configuration, data)
 }
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
@@ -272,13 +272,13 @@ fn hard_state(term: u64, vote: Option<u64>) -> HardState {
     }
 }
 
-fn vote(term: u64, vote: Option<u64>) -> Batch {
+fn vote_batch(term: u64, vote: Option<u64>) -> Batch {
     let mut batch = Batch::new();
     batch.push(Some(hard_state(term, vote)), None, [].into());
     batch
 }
 
-fn truncation(from: u64) -> Batch {
+fn truncation_batch(from: u64) -> Batch {
     let mut batch = Batch::new();
     batch.push(None, Some(LogIndex(from)), [].into());
     batch
@@ -288,11 +288,11 @@ fn open(disk: &Disk) -> OpenedStore {
     disk(Some(NODE)).expect("opens")
 }
 
-fn store(disk: &Disk) -> Box<dyn LogStore> {
+fn open_log_store(disk: &Disk) -> Box<dyn LogStore> {
     open(disk).store
 }
 
-fn write(store: &mut dyn LogStore, batch: &Batch) {
+fn write_batch(store: &mut dyn LogStore, batch: &Batch) {
     store.write(batch).expect("is written");
 }
 

@@ -12,30 +12,30 @@ pub(super) fn new_store_is_empty(disk: &Disk) {
     assert!(!opened.identity.has_departed());
 }
 
-pub(super) fn vote_survives(disk: &Disk) {
+pub(super) fn vote_survives_a_restart(disk: &Disk) {
     let mut opened = open(disk);
     let mut batch = batch_of(1, 1..=3);
     batch.push(Some(hard_state(1, None)), None, [].into());
-    write(&mut *opened.store, &batch);
-    write(&mut *opened.store, &vote(1, Some(2)));
+    write_batch(&mut *opened.store, &batch);
+    write_batch(&mut *opened.store, &vote_batch(1, Some(2)));
     drop(opened);
     let mut opened = open(disk);
     assert_eq!(opened.recovered.hard_state, hard_state(1, Some(2)));
-    write(&mut *opened.store, &vote(5, None));
+    write_batch(&mut *opened.store, &vote_batch(5, None));
     drop(opened);
     let opened = open(disk);
     assert_eq!(opened.recovered.hard_state, hard_state(5, None));
-    assert_eq!(opened.recovered.last, id(1, 3));
+    assert_eq!(opened.recovered.last, log_id(1, 3));
 }
 
-pub(super) fn vote_never_goes_back(disk: &Disk) {
+pub(super) fn term_and_vote_cannot_be_reverted(disk: &Disk) {
     for (batch, what) in [
-        (vote(4, Some(1)), "a lower term"),
-        (vote(5, Some(2)), "another vote"),
-        (vote(5, None), "no vote any more"),
+        (vote_batch(4, Some(1)), "a lower term"),
+        (vote_batch(5, Some(2)), "another vote"),
+        (vote_batch(5, None), "no vote any more"),
     ] {
         let mut opened = open(disk);
-        write(&mut *opened.store, &vote(5, Some(1)));
+        write_batch(&mut *opened.store, &vote_batch(5, Some(1)));
         let error = opened.store.write(&batch).expect_err(what);
         let back = matches!(
             error,
@@ -51,9 +51,9 @@ pub(super) fn vote_never_goes_back(disk: &Disk) {
     }
 }
 
-pub(super) fn cluster_survives(disk: &Disk) {
-    let two = known(&[1, 2]);
-    let mut more = known(&[1, 2, 9]);
+pub(super) fn cluster_survives_a_restart(disk: &Disk) {
+    let two = known_members(&[1, 2]);
+    let mut more = known_members(&[1, 2, 9]);
     let moved = Member {
         address: "10.0.0.9:7001".to_owned(),
         tls_name: "nine".to_owned(),
@@ -62,15 +62,19 @@ pub(super) fn cluster_survives(disk: &Disk) {
     more.about.insert(NodeId(9), moved);
     more.last_id = NodeId(30);
     let mut opened = open(disk);
-    let recorded = opened.store.record(&record(None, Some(two.clone())));
+    let recorded = opened
+        .store
+        .record(&metadata_update(None, Some(two.clone())));
     recorded.expect("is recorded");
     drop(opened);
     let mut opened = open(disk);
     assert_eq!(opened.identity.known, Some(two));
     assert_eq!(opened.identity.cluster, None);
-    let recorded = opened.store.record(&cluster(u128::MAX));
+    let recorded = opened.store.record(&cluster_update(u128::MAX));
     recorded.expect("is recorded");
-    let recorded = opened.store.record(&record(None, Some(more.clone())));
+    let recorded = opened
+        .store
+        .record(&metadata_update(None, Some(more.clone())));
     recorded.expect("is recorded");
     drop(opened);
     let opened = open(disk);
@@ -79,11 +83,11 @@ pub(super) fn cluster_survives(disk: &Disk) {
 }
 
 pub(super) fn other_cluster_is_refused(disk: &Disk) {
-    let mut store = store(disk);
+    let mut store = open_log_store(disk);
     for _ in 0..2 {
-        store.record(&cluster(1)).expect("is recorded");
+        store.record(&cluster_update(1)).expect("is recorded");
     }
-    let error = store.record(&cluster(2)).expect_err("another");
+    let error = store.record(&cluster_update(2)).expect_err("another");
     assert!(
         matches!(error, StorageError::Refused(InvalidWrite::OtherCluster)),
         "{error}"
@@ -101,7 +105,7 @@ pub(super) fn starts_are_counted(disk: &Disk) {
     }
 }
 
-pub(super) fn second_store_is_refused(disk: &Disk) {
+pub(super) fn disk_cannot_be_opened_twice(disk: &Disk) {
     let first = open(disk);
     let error = disk(Some(NODE)).expect_err("a second one");
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
@@ -128,7 +132,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
     assert_eq!(opened.identity.starts, 2);
     let joined = MetadataUpdate {
         cluster: Some(ClusterId(7)),
-        ..record(Some(NODE), Some(known(&[1, 3])))
+        ..metadata_update(Some(NODE), Some(known_members(&[1, 3])))
     };
     for _ in 0..2 {
         opened.store.record(&joined).expect("is recorded");
@@ -142,7 +146,7 @@ pub(super) fn owner_is_assigned_once(disk: &Disk) {
     assert_eq!((identity.starts, identity.cluster), (3, joined.cluster));
     assert_eq!(identity.known, joined.known);
     assert!(!identity.has_departed());
-    let other = record(Some(NodeId(4)), None);
+    let other = metadata_update(Some(NodeId(4)), None);
     let error = opened.store.record(&other).expect_err("another node");
     let refused = InvalidWrite::OtherNode {
         is: NODE,
@@ -169,7 +173,7 @@ pub(super) fn first_opener_becomes_the_owner(disk: &Disk) {
 pub(super) fn removed_node_is_recognised(disk: &Disk) {
     let left = |nodes: &[u64], last_id: u64| Configuration {
         last_id: NodeId(last_id),
-        ..known(nodes)
+        ..known_members(nodes)
     };
     // A removed node's id is at most the highest id ever assigned. A node that was never a member has a higher id.
     for (known, departed) in [
@@ -180,7 +184,9 @@ pub(super) fn removed_node_is_recognised(disk: &Disk) {
         (left(&[1, 4], 0), true),
     ] {
         let mut opened = open(disk);
-        let recorded = opened.store.record(&record(None, Some(known.clone())));
+        let recorded = opened
+            .store
+            .record(&metadata_update(None, Some(known.clone())));
         recorded.expect("is recorded");
         drop(opened);
         let identity = open(disk).identity;
@@ -193,12 +199,15 @@ pub(super) fn invalid_members_are_refused(disk: &Disk) {
         OpenError::Storage(error) => assert_refused(&error, ChangeError::NodeIdZero.into()),
         error => panic!("{error}"),
     }
-    let mut stranger = known(&[1, 2]);
+    let mut stranger = known_members(&[1, 2]);
     stranger.voters.remove(&NodeId(2));
     for (record, cause) in [
-        (record(Some(NodeId(0)), None), ChangeError::NodeIdZero),
         (
-            record(Some(NODE), Some(stranger)),
+            metadata_update(Some(NodeId(0)), None),
+            ChangeError::NodeIdZero,
+        ),
+        (
+            metadata_update(Some(NODE), Some(stranger)),
             ChangeError::NotAMember(NodeId(2)),
         ),
     ] {
@@ -212,8 +221,8 @@ pub(super) fn invalid_members_are_refused(disk: &Disk) {
 }
 
 pub(super) fn closed_store_returns_errors(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=1));
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=1));
     let reader = store.reader();
     store.close().expect("closes");
     let reopened = open(disk);
@@ -233,7 +242,7 @@ pub(super) fn closed_store_returns_errors(disk: &Disk) {
     drop(reopened);
 }
 
-pub(super) fn cursors_survive(disk: &Disk) {
+pub(super) fn cursors_survive_a_restart(disk: &Disk) {
     let moved = |name: &str, at: Option<u64>| MetadataUpdate {
         cursors: [(name.to_owned(), at.map(LogIndex))].into(),
         ..MetadataUpdate::default()
@@ -276,13 +285,13 @@ pub(super) fn cursors_survive(disk: &Disk) {
     );
 }
 
-/// Returns members whose folders are known.
-fn known(nodes: &[u64]) -> Configuration {
+/// Returns a configuration with these members, each with the id of its data folder.
+fn known_members(nodes: &[u64]) -> Configuration {
     let folder = |&node: &u64| (NodeId(node), Incarnation(u128::from(node) << 80));
     Configuration::of_folders(nodes.iter().map(folder))
 }
 
-fn record(node: Option<NodeId>, known: Option<Configuration>) -> MetadataUpdate {
+fn metadata_update(node: Option<NodeId>, known: Option<Configuration>) -> MetadataUpdate {
     MetadataUpdate {
         node,
         known,
@@ -306,7 +315,7 @@ fn assert_refused(error: &StorageError, expected: InvalidWrite) {
     }
 }
 
-fn cluster(id: u128) -> MetadataUpdate {
+fn cluster_update(id: u128) -> MetadataUpdate {
     MetadataUpdate {
         cluster: Some(ClusterId(id)),
         ..MetadataUpdate::default()

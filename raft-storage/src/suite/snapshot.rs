@@ -2,15 +2,15 @@
 
 use super::*;
 
-fn meta(term: u64, index: u64) -> SnapshotMeta {
+fn snapshot_meta(term: u64, index: u64) -> SnapshotMeta {
     SnapshotMeta {
-        last: id(term, index),
+        last: log_id(term, index),
         configuration: Configuration::of([NODE, NodeId(9)]).into(),
     }
 }
 
-/// Returns a state of this length, in which the bytes differ from position to position.
-fn state(len: usize) -> Vec<u8> {
+/// Returns `len` bytes of snapshot data that vary from position to position.
+fn snapshot_data(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251 + at / 9973) as u8).collect()
 }
 
@@ -22,7 +22,7 @@ fn take_snapshot(snapshots: &dyn Snapshots, meta: &SnapshotMeta, state: &[u8]) {
     sink.finish().expect("is finished");
 }
 
-fn read(snapshots: &dyn Snapshots, last: LogId) -> Vec<u8> {
+fn read_snapshot(snapshots: &dyn Snapshots, last: LogId) -> Vec<u8> {
     let source = snapshots.open(last).expect("is there");
     assert_eq!(source.info().meta.last, last);
     let chunks = (0..source.info().chunks()).map(|n| source.read_chunk(n).expect("is whole"));
@@ -37,8 +37,9 @@ fn snapshot_exists(snapshots: &dyn Snapshots, last: LogId) -> bool {
     }
 }
 
-/// Waits until a snapshot was deleted. This can happen after the write that refers to a newer one.
-fn wait_until_gone(snapshots: &dyn Snapshots, last: LogId) {
+/// Waits until the snapshot that ends at `last` was deleted. The deletion can happen some time after the write that
+/// refers to a newer snapshot.
+fn wait_until_deleted(snapshots: &dyn Snapshots, last: LogId) {
     for _ in 0..6_000 {
         if !snapshot_exists(snapshots, last) {
             return;
@@ -52,31 +53,31 @@ fn wait_until_gone(snapshots: &dyn Snapshots, last: LogId) {
 fn snapshot_batch(last: LogId, start: LogId, replaces_log: bool) -> Batch {
     let mut batch = Batch::new();
     batch.push_snapshot(SnapshotWrite {
-        snapshot: meta(last.term.0, last.index.0),
+        snapshot: snapshot_meta(last.term.0, last.index.0),
         log_start: start,
         replaces_log,
     });
     batch
 }
 
-/// Writes a short snapshot, and lets the log start after `start`.
+/// Writes a short snapshot that ends at `last`, and compacts the log up to and including `start`.
 fn compact(store: &mut dyn LogStore, last: LogId, start: LogId) {
     take_snapshot(
         &*store.snapshots(),
-        &meta(last.term.0, last.index.0),
+        &snapshot_meta(last.term.0, last.index.0),
         b"state",
     );
-    write(store, &snapshot_batch(last, start, false));
+    write_batch(store, &snapshot_batch(last, start, false));
 }
 
 /// Installs a short snapshot that replaces the log.
-fn install(store: &mut dyn LogStore, last: LogId) {
+fn install_snapshot(store: &mut dyn LogStore, last: LogId) {
     take_snapshot(
         &*store.snapshots(),
-        &meta(last.term.0, last.index.0),
+        &snapshot_meta(last.term.0, last.index.0),
         b"state",
     );
-    write(store, &snapshot_batch(last, last, true));
+    write_batch(store, &snapshot_batch(last, last, true));
 }
 
 /// Checks that the log is `expected` and starts after `start`, now and after the store was opened again.
@@ -105,14 +106,14 @@ fn assert_log_after(mut store: Box<dyn LogStore>, disk: &Disk, start: LogId, exp
     assert!(expected.ends_with(&recovered.tail));
 }
 
-pub(super) fn is_read_as_written(disk: &Disk) {
+pub(super) fn snapshot_is_read_as_written(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
     for (len, index) in [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 5]
         .into_iter()
         .zip(1..)
     {
-        let (meta, state) = (meta(2, index), state(len));
+        let (meta, state) = (snapshot_meta(2, index), snapshot_data(len));
         let mut sink = snapshots.create(&meta).expect("is begun");
         let (first, rest) = state.split_at(len / 3);
         sink.write(first).expect("is written");
@@ -121,7 +122,7 @@ pub(super) fn is_read_as_written(disk: &Disk) {
         let info = sink.finish().expect("is finished");
         assert_eq!((info.bytes, &info.meta), (len as u64, &meta));
         assert_eq!(info.chunks(), len.div_ceil(CHUNK_BYTES) as u64);
-        assert_eq!(read(&*snapshots, meta.last), state);
+        assert_eq!(read_snapshot(&*snapshots, meta.last), state);
         let source = snapshots.open(meta.last).expect("is there");
         assert_eq!(*source.info(), info);
         for absent in [info.chunks(), u64::MAX] {
@@ -132,105 +133,113 @@ pub(super) fn is_read_as_written(disk: &Disk) {
     }
 }
 
-pub(super) fn unfinished_does_not_exist(disk: &Disk) {
+pub(super) fn unfinished_snapshot_does_not_exist(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
-    let meta = meta(1, 4);
+    let meta = snapshot_meta(1, 4);
     let mut sink = snapshots.create(&meta).expect("is begun");
-    sink.write(&state(2 * CHUNK_BYTES)).expect("is written");
+    sink.write(&snapshot_data(2 * CHUNK_BYTES))
+        .expect("is written");
     assert!(!snapshot_exists(&*snapshots, meta.last));
     drop(sink);
     assert!(!snapshot_exists(&*snapshots, meta.last));
     let mut sink = snapshots.create(&meta).expect("is begun");
-    sink.write(&state(2 * CHUNK_BYTES)).expect("is written");
-    // As after a crash, the sink's destructor does not run.
+    sink.write(&snapshot_data(2 * CHUNK_BYTES))
+        .expect("is written");
+    // Leak the sink to simulate a crash, in which its destructor would not run.
     std::mem::forget(sink);
     drop((opened, snapshots));
     assert!(!snapshot_exists(&*open(disk).store.snapshots(), meta.last));
 }
 
-pub(super) fn unreferenced_is_deleted(disk: &Disk) {
+pub(super) fn unreferenced_snapshot_is_deleted(disk: &Disk) {
     let opened = open(disk);
     let snapshots = opened.store.snapshots();
-    take_snapshot(&*snapshots, &meta(1, 4), b"state");
-    assert!(snapshot_exists(&*snapshots, id(1, 4)));
+    take_snapshot(&*snapshots, &snapshot_meta(1, 4), b"state");
+    assert!(snapshot_exists(&*snapshots, log_id(1, 4)));
     drop((opened, snapshots));
     let opened = open(disk);
-    assert!(!snapshot_exists(&*opened.store.snapshots(), id(1, 4)));
+    assert!(!snapshot_exists(&*opened.store.snapshots(), log_id(1, 4)));
     assert_eq!(opened.recovered.snapshot, None);
 }
 
-pub(super) fn referenced_survives(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
-    let state = state(CHUNK_BYTES + 9);
-    take_snapshot(&*store.snapshots(), &meta(1, 60), &state);
-    write(&mut *store, &snapshot_batch(id(1, 60), id(1, 60), false));
-    write(&mut *store, &batch_of(1, 101..=110));
-    assert_log_after(store, disk, id(1, 60), &entries(1, 61..=110));
+pub(super) fn referenced_snapshot_survives_a_restart(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
+    let state = snapshot_data(CHUNK_BYTES + 9);
+    take_snapshot(&*store.snapshots(), &snapshot_meta(1, 60), &state);
+    write_batch(
+        &mut *store,
+        &snapshot_batch(log_id(1, 60), log_id(1, 60), false),
+    );
+    write_batch(&mut *store, &batch_of(1, 101..=110));
+    assert_log_after(store, disk, log_id(1, 60), &entries(1, 61..=110));
     let opened = open(disk);
-    assert_eq!(opened.recovered.snapshot, Some(meta(1, 60)));
-    assert_eq!(read(&*opened.store.snapshots(), id(1, 60)), state);
+    assert_eq!(opened.recovered.snapshot, Some(snapshot_meta(1, 60)));
+    assert_eq!(
+        read_snapshot(&*opened.store.snapshots(), log_id(1, 60)),
+        state
+    );
 }
 
-pub(super) fn log_begins_anywhere(disk: &Disk) {
-    // The runs are 1..=10, 11..=20 and so on.
-    let mut store = store(disk);
+pub(super) fn compacted_log_can_start_at_any_index(disk: &Disk) {
+    // Write the entries in batches of ten, so that they are stored in the groups 1..=10, 11..=20 and so on.
+    let mut store = open_log_store(disk);
     for first in (1..=91).step_by(10) {
-        write(&mut *store, &batch_of(1, first..=first + 9));
+        write_batch(&mut *store, &batch_of(1, first..=first + 9));
     }
     for start in [1, 9, 10, 11, 20, 57, 90, 99] {
-        compact(&mut *store, id(1, start), id(1, start));
-        assert_log_after(store, disk, id(1, start), &entries(1, start + 1..=100));
-        store = self::store(disk);
+        compact(&mut *store, log_id(1, start), log_id(1, start));
+        assert_log_after(store, disk, log_id(1, start), &entries(1, start + 1..=100));
+        store = self::open_log_store(disk);
     }
 }
 
 pub(super) fn covered_entries_can_be_kept(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
-    compact(&mut *store, id(1, 80), LogId::ZERO);
-    compact(&mut *store, id(1, 90), id(1, 30));
-    compact(&mut *store, id(1, 95), id(1, 30));
-    assert_log_after(store, disk, id(1, 30), &entries(1, 31..=100));
-    assert_eq!(open(disk).recovered.snapshot, Some(meta(1, 95)));
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
+    compact(&mut *store, log_id(1, 80), LogId::ZERO);
+    compact(&mut *store, log_id(1, 90), log_id(1, 30));
+    compact(&mut *store, log_id(1, 95), log_id(1, 30));
+    assert_log_after(store, disk, log_id(1, 30), &entries(1, 31..=100));
+    assert_eq!(open(disk).recovered.snapshot, Some(snapshot_meta(1, 95)));
 }
 
-pub(super) fn empty_log_continues(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=70));
-    compact(&mut *store, id(1, 70), id(1, 70));
-    assert_log_after(store, disk, id(1, 70), &[]);
-    let mut store = self::store(disk);
+pub(super) fn empty_log_continues_after_the_snapshot(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=70));
+    compact(&mut *store, log_id(1, 70), log_id(1, 70));
+    assert_log_after(store, disk, log_id(1, 70), &[]);
+    let mut store = self::open_log_store(disk);
     let read = store.reader().read(LogIndex(71), LogIndex(80), 1);
     assert!(
         matches!(read, Err(StorageError::Missing { last, .. }) if last == LogIndex(70)),
         "{read:?}"
     );
-    write(&mut *store, &batch_of(2, 71..=75));
-    assert_log_after(store, disk, id(1, 70), &entries(2, 71..=75));
+    write_batch(&mut *store, &batch_of(2, 71..=75));
+    assert_log_after(store, disk, log_id(1, 70), &entries(2, 71..=75));
 }
 
-pub(super) fn compactions_follow_each_other(disk: &Disk) {
-    let mut store = store(disk);
+pub(super) fn compaction_can_be_repeated(disk: &Disk) {
+    let mut store = open_log_store(disk);
     for round in 1..=12 {
         let last = round * 50;
-        write(&mut *store, &batch_of(1, last - 49..=last));
-        compact(&mut *store, id(1, last - 10), id(1, last - 20));
+        write_batch(&mut *store, &batch_of(1, last - 49..=last));
+        compact(&mut *store, log_id(1, last - 10), log_id(1, last - 20));
         if round % 4 == 0 {
             let left = entries(1, last - 19..=last);
-            assert_log_after(store, disk, id(1, last - 20), &left);
-            store = self::store(disk);
+            assert_log_after(store, disk, log_id(1, last - 20), &left);
+            store = self::open_log_store(disk);
         }
     }
 }
 
 pub(super) fn readers_see_compaction(disk: &Disk) {
-    let mut store = store(disk);
+    let mut store = open_log_store(disk);
     let reader = store.reader();
-    write(&mut *store, &batch_of(1, 1..=300));
+    write_batch(&mut *store, &batch_of(1, 1..=300));
     assert_eq!(read_all(&*reader).len(), 300);
-    compact(&mut *store, id(1, 250), id(1, 200));
+    compact(&mut *store, log_id(1, 250), log_id(1, 200));
     for from in [0, 1, 199, 200] {
         let read = reader.read(LogIndex(from), LogIndex(300), usize::MAX);
         let told = matches!(read, Err(StorageError::Compacted { first }) if first == LogIndex(201));
@@ -240,196 +249,227 @@ pub(super) fn readers_see_compaction(disk: &Disk) {
 }
 
 pub(super) fn terms_are_recovered(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=20));
-    write(&mut *store, &batch_of(3, 21..=40));
-    write(&mut *store, &batch_of(4, 41..=60));
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=20));
+    write_batch(&mut *store, &batch_of(3, 21..=40));
+    write_batch(&mut *store, &batch_of(4, 41..=60));
     let terms = || open(disk).recovered.terms;
-    compact(&mut *store, id(1, 10), id(1, 10));
+    compact(&mut *store, log_id(1, 10), log_id(1, 10));
     drop(store);
-    assert_eq!(terms(), [id(1, 11), id(3, 21), id(4, 41)]);
-    compact(&mut *self::store(disk), id(1, 20), id(1, 20));
-    assert_eq!(terms(), [id(3, 21), id(4, 41)]);
-    compact(&mut *self::store(disk), id(4, 50), id(3, 21));
-    assert_eq!(terms(), [id(3, 22), id(4, 41)]);
-    compact(&mut *self::store(disk), id(4, 60), id(4, 60));
+    assert_eq!(terms(), [log_id(1, 11), log_id(3, 21), log_id(4, 41)]);
+    compact(
+        &mut *self::open_log_store(disk),
+        log_id(1, 20),
+        log_id(1, 20),
+    );
+    assert_eq!(terms(), [log_id(3, 21), log_id(4, 41)]);
+    compact(
+        &mut *self::open_log_store(disk),
+        log_id(4, 50),
+        log_id(3, 21),
+    );
+    assert_eq!(terms(), [log_id(3, 22), log_id(4, 41)]);
+    compact(
+        &mut *self::open_log_store(disk),
+        log_id(4, 60),
+        log_id(4, 60),
+    );
     assert_eq!(terms(), []);
 }
 
 pub(super) fn configurations_are_recovered(disk: &Disk) {
     let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
     let (two, three) = (of(&[1, 2]), of(&[1, 2, 3]));
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=5));
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=5));
     for (index, configuration) in [(6, &two), (7, &three)] {
         let mut batch = Batch::new();
         let encoded = configuration.encode();
-        batch.push(None, None, [super::configuration(1, index, encoded)].into());
-        write(&mut *store, &batch);
+        batch.push(
+            None,
+            None,
+            [super::configuration_entry(1, index, encoded)].into(),
+        );
+        write_batch(&mut *store, &batch);
     }
-    compact(&mut *store, id(1, 6), id(1, 6));
+    compact(&mut *store, log_id(1, 6), log_id(1, 6));
     drop(store);
     let recovered = open(disk).recovered;
     assert_eq!(recovered.configurations, [(LogIndex(7), three)]);
     let snapshot = recovered.snapshot.expect("is named");
-    assert_eq!(snapshot.configuration, meta(1, 6).configuration);
+    assert_eq!(snapshot.configuration, snapshot_meta(1, 6).configuration);
 }
 
-pub(super) fn replaces_a_shorter_log(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=30));
-    install(&mut *store, id(2, 500));
-    write(&mut *store, &batch_of(2, 501..=510));
-    assert_log_after(store, disk, id(2, 500), &entries(2, 501..=510));
+pub(super) fn snapshot_replaces_a_shorter_log(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=30));
+    install_snapshot(&mut *store, log_id(2, 500));
+    write_batch(&mut *store, &batch_of(2, 501..=510));
+    assert_log_after(store, disk, log_id(2, 500), &entries(2, 501..=510));
 }
 
-pub(super) fn replaces_a_longer_log(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=300));
-    install(&mut *store, id(3, 100));
-    assert_log_after(store, disk, id(3, 100), &[]);
-    let mut store = self::store(disk);
-    write(&mut *store, &batch_of(3, 101..=120));
-    assert_log_after(store, disk, id(3, 100), &entries(3, 101..=120));
+pub(super) fn snapshot_replaces_a_longer_log(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=300));
+    install_snapshot(&mut *store, log_id(3, 100));
+    assert_log_after(store, disk, log_id(3, 100), &[]);
+    let mut store = self::open_log_store(disk);
+    write_batch(&mut *store, &batch_of(3, 101..=120));
+    assert_log_after(store, disk, log_id(3, 100), &entries(3, 101..=120));
 }
 
-pub(super) fn is_atomic_with_vote_and_entries(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=30));
-    take_snapshot(&*store.snapshots(), &meta(4, 200), b"state");
+pub(super) fn snapshot_vote_and_entries_are_one_write(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=30));
+    take_snapshot(&*store.snapshots(), &snapshot_meta(4, 200), b"state");
     let mut batch = Batch::new();
     batch.push(None, Some(LogIndex(20)), entries(2, 20..=40));
     batch.push_snapshot(SnapshotWrite {
-        snapshot: meta(4, 200),
-        log_start: id(4, 200),
+        snapshot: snapshot_meta(4, 200),
+        log_start: log_id(4, 200),
         replaces_log: true,
     });
     batch.push(Some(hard_state(5, Some(2))), None, entries(5, 201..=260));
     batch.push(None, Some(LogIndex(250)), entries(5, 250..=251));
-    write(&mut *store, &batch);
-    assert_log_after(store, disk, id(4, 200), &entries(5, 201..=251));
+    write_batch(&mut *store, &batch);
+    assert_log_after(store, disk, log_id(4, 200), &entries(5, 201..=251));
     let recovered = open(disk).recovered;
     assert_eq!(recovered.hard_state, hard_state(5, Some(2)));
-    assert_eq!(recovered.snapshot, Some(meta(4, 200)));
+    assert_eq!(recovered.snapshot, Some(snapshot_meta(4, 200)));
 }
 
-pub(super) fn replaces_the_log_repeatedly(disk: &Disk) {
-    let mut store = store(disk);
+pub(super) fn snapshots_replace_the_log_repeatedly(disk: &Disk) {
+    let mut store = open_log_store(disk);
     for round in 1..=8 {
-        let last = id(round, round * 100);
-        install(&mut *store, last);
-        write(
+        let last = log_id(round, round * 100);
+        install_snapshot(&mut *store, last);
+        write_batch(
             &mut *store,
             &batch_of(round, last.index.0 + 1..=last.index.0 + 70),
         );
     }
-    compact(&mut *store, id(8, 840), id(8, 820));
-    assert_log_after(store, disk, id(8, 820), &entries(8, 821..=870));
+    compact(&mut *store, log_id(8, 840), log_id(8, 820));
+    assert_log_after(store, disk, log_id(8, 820), &entries(8, 821..=870));
 }
 
-pub(super) fn older_ones_are_deleted(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
+pub(super) fn older_snapshots_are_deleted(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
     for index in [10, 20, 40] {
-        take_snapshot(&*snapshots, &meta(1, index), b"state");
+        take_snapshot(&*snapshots, &snapshot_meta(1, index), b"state");
     }
-    write(&mut *store, &snapshot_batch(id(1, 20), id(1, 20), false));
-    wait_until_gone(&*snapshots, id(1, 10));
-    assert!(snapshot_exists(&*snapshots, id(1, 20)));
+    write_batch(
+        &mut *store,
+        &snapshot_batch(log_id(1, 20), log_id(1, 20), false),
+    );
+    wait_until_deleted(&*snapshots, log_id(1, 10));
+    assert!(snapshot_exists(&*snapshots, log_id(1, 20)));
     assert!(
-        snapshot_exists(&*snapshots, id(1, 40)),
+        snapshot_exists(&*snapshots, log_id(1, 40)),
         "its write may be on its way"
     );
-    write(&mut *store, &snapshot_batch(id(1, 40), id(1, 40), false));
-    wait_until_gone(&*snapshots, id(1, 20));
-    assert!(snapshot_exists(&*snapshots, id(1, 40)));
+    write_batch(
+        &mut *store,
+        &snapshot_batch(log_id(1, 40), log_id(1, 40), false),
+    );
+    wait_until_deleted(&*snapshots, log_id(1, 20));
+    assert!(snapshot_exists(&*snapshots, log_id(1, 40)));
 }
 
-pub(super) fn open_readers_continue(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
+pub(super) fn open_snapshot_stays_readable(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
-    let state = state(3 * CHUNK_BYTES);
-    take_snapshot(&*snapshots, &meta(1, 10), &state);
-    write(&mut *store, &snapshot_batch(id(1, 10), id(1, 10), false));
-    let source = snapshots.open(id(1, 10)).expect("is there");
+    let state = snapshot_data(3 * CHUNK_BYTES);
+    take_snapshot(&*snapshots, &snapshot_meta(1, 10), &state);
+    write_batch(
+        &mut *store,
+        &snapshot_batch(log_id(1, 10), log_id(1, 10), false),
+    );
+    let source = snapshots.open(log_id(1, 10)).expect("is there");
     assert_eq!(
         source.read_chunk(0).expect("is whole"),
         state[..CHUNK_BYTES]
     );
-    compact(&mut *store, id(1, 50), id(1, 50));
-    wait_until_gone(&*snapshots, id(1, 10));
+    compact(&mut *store, log_id(1, 50), log_id(1, 50));
+    wait_until_deleted(&*snapshots, log_id(1, 10));
     assert_eq!(
         source.read_chunk(2).expect("is whole"),
         state[2 * CHUNK_BYTES..]
     );
 }
 
-pub(super) fn unwanted_is_removed(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
-    compact(&mut *store, id(1, 50), id(1, 50));
+pub(super) fn unneeded_snapshot_can_be_removed(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
+    compact(&mut *store, log_id(1, 50), log_id(1, 50));
     let snapshots = store.snapshots();
-    take_snapshot(&*snapshots, &meta(1, 90), b"state");
-    for last in [id(1, 90), id(1, 50), id(1, 77)] {
+    take_snapshot(&*snapshots, &snapshot_meta(1, 90), b"state");
+    for last in [log_id(1, 90), log_id(1, 50), log_id(1, 77)] {
         snapshots.remove(last).expect("is removed, or left");
     }
-    assert!(!snapshot_exists(&*snapshots, id(1, 90)));
+    assert!(!snapshot_exists(&*snapshots, log_id(1, 90)));
     assert!(
-        snapshot_exists(&*snapshots, id(1, 50)),
+        snapshot_exists(&*snapshots, log_id(1, 50)),
         "the log begins behind it"
     );
 }
 
-pub(super) fn second_replaces_first(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
+pub(super) fn snapshot_at_same_entry_replaces_the_first(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
     let snapshots = store.snapshots();
-    take_snapshot(&*snapshots, &meta(1, 50), b"one");
-    let first = snapshots.open(id(1, 50)).expect("is there").info().id;
-    take_snapshot(&*snapshots, &meta(1, 50), b"another");
-    let second = snapshots.open(id(1, 50)).expect("is there").info().id;
+    take_snapshot(&*snapshots, &snapshot_meta(1, 50), b"one");
+    let first = snapshots.open(log_id(1, 50)).expect("is there").info().id;
+    take_snapshot(&*snapshots, &snapshot_meta(1, 50), b"another");
+    let second = snapshots.open(log_id(1, 50)).expect("is there").info().id;
     assert_ne!(
         first, second,
         "what was fetched of one does not go on with the other"
     );
-    write(&mut *store, &snapshot_batch(id(1, 50), id(1, 50), false));
+    write_batch(
+        &mut *store,
+        &snapshot_batch(log_id(1, 50), log_id(1, 50), false),
+    );
     drop((store, snapshots));
-    assert_eq!(read(&*self::store(disk).snapshots(), id(1, 50)), b"another");
+    assert_eq!(
+        read_snapshot(&*self::open_log_store(disk).snapshots(), log_id(1, 50)),
+        b"another"
+    );
 }
 
-pub(super) fn absent_is_refused(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
+pub(super) fn missing_snapshot_is_refused(disk: &Disk) {
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
     for _ in 0..2 {
-        let error = store.write(&snapshot_batch(id(1, 50), id(1, 50), false));
+        let error = store.write(&snapshot_batch(log_id(1, 50), log_id(1, 50), false));
         let error = error.expect_err("absent, and then poisoned");
-        let absent = matches!(error, StorageError::Refused(InvalidWrite::SnapshotAbsent { last }) if last == id(1, 50));
+        let absent = matches!(error, StorageError::Refused(InvalidWrite::SnapshotAbsent { last }) if last == log_id(1, 50));
         assert!(absent, "{error}");
     }
     drop(store);
-    assert_log(self::store(disk), disk, &entries(1, 1..=100));
+    assert_log(self::open_log_store(disk), disk, &entries(1, 1..=100));
 }
 
-pub(super) fn misplaced_is_refused(disk: &Disk) {
-    let mut first = store(disk);
-    write(&mut *first, &batch_of(1, 1..=100));
-    compact(&mut *first, id(1, 50), id(1, 40));
+pub(super) fn older_or_out_of_range_snapshot_is_refused(disk: &Disk) {
+    let mut first = open_log_store(disk);
+    write_batch(&mut *first, &batch_of(1, 1..=100));
+    compact(&mut *first, log_id(1, 50), log_id(1, 40));
     drop(first);
     for (last, start) in [
-        (id(1, 49), id(1, 45)),
-        (id(1, 50), id(1, 50)),
-        (id(1, 101), id(1, 60)),
-        (id(2, 60), id(1, 50)),
-        (id(1, 60), id(1, 61)),
-        (id(1, 60), id(1, 39)),
-        (id(1, 60), id(2, 50)),
+        (log_id(1, 49), log_id(1, 45)),
+        (log_id(1, 50), log_id(1, 50)),
+        (log_id(1, 101), log_id(1, 60)),
+        (log_id(2, 60), log_id(1, 50)),
+        (log_id(1, 60), log_id(1, 61)),
+        (log_id(1, 60), log_id(1, 39)),
+        (log_id(1, 60), log_id(2, 50)),
     ] {
-        let mut store = self::store(disk);
+        let mut store = self::open_log_store(disk);
         take_snapshot(
             &*store.snapshots(),
-            &meta(last.term.0, last.index.0),
+            &snapshot_meta(last.term.0, last.index.0),
             b"state",
         );
         let error = store
@@ -443,18 +483,23 @@ pub(super) fn misplaced_is_refused(disk: &Disk) {
         );
         assert!(misplaced, "{last} with {start}: {error}");
     }
-    assert_log_after(store(disk), disk, id(1, 40), &entries(1, 41..=100));
-    assert_eq!(open(disk).recovered.snapshot, Some(meta(1, 50)));
+    assert_log_after(
+        open_log_store(disk),
+        disk,
+        log_id(1, 40),
+        &entries(1, 41..=100),
+    );
+    assert_eq!(open(disk).recovered.snapshot, Some(snapshot_meta(1, 50)));
 }
 
 pub(super) fn covered_entries_are_not_truncated(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
-    compact(&mut *store, id(1, 50), id(1, 40));
-    let mut kept = truncation(51);
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
+    compact(&mut *store, log_id(1, 50), log_id(1, 40));
+    let mut kept = truncation_batch(51);
     kept.push(None, None, entries(2, 51..=52));
-    write(&mut *store, &kept);
-    let error = store.write(&truncation(50)).expect_err("covered");
+    write_batch(&mut *store, &kept);
+    let error = store.write(&truncation_batch(50)).expect_err("covered");
     assert!(
         matches!(
             error,
@@ -465,22 +510,25 @@ pub(super) fn covered_entries_are_not_truncated(disk: &Disk) {
     drop(store);
     let mut expected = entries(1, 41..=50).to_vec();
     expected.extend_from_slice(&entries(2, 51..=52));
-    assert_log_after(self::store(disk), disk, id(1, 40), &expected);
+    assert_log_after(self::open_log_store(disk), disk, log_id(1, 40), &expected);
 }
 
 pub(super) fn closed_store_returns_errors(disk: &Disk) {
-    let mut store = store(disk);
-    write(&mut *store, &batch_of(1, 1..=100));
-    compact(&mut *store, id(1, 50), id(1, 40));
+    let mut store = open_log_store(disk);
+    write_batch(&mut *store, &batch_of(1, 1..=100));
+    compact(&mut *store, log_id(1, 50), log_id(1, 40));
     let snapshots = store.snapshots();
-    let mut begun = snapshots.create(&meta(1, 60)).expect("is begun");
+    let mut begun = snapshots.create(&snapshot_meta(1, 60)).expect("is begun");
     begun.write(b"half").expect("is written");
     store.close().expect("closes");
     assert!(matches!(begun.finish(), Err(StorageError::Closed)));
-    let refused = snapshots.create(&meta(1, 60)).map(drop);
+    let refused = snapshots.create(&snapshot_meta(1, 60)).map(drop);
     assert!(matches!(refused, Err(StorageError::Closed)));
-    let refused = snapshots.open(id(1, 50)).map(drop);
+    let refused = snapshots.open(log_id(1, 50)).map(drop);
     assert!(matches!(refused, Err(StorageError::Closed)));
     drop(store);
-    assert!(!snapshot_exists(&*self::store(disk).snapshots(), id(1, 60)));
+    assert!(!snapshot_exists(
+        &*self::open_log_store(disk).snapshots(),
+        log_id(1, 60)
+    ));
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use processes::{Ended, command};
+use processes::{ProcessOutput, command};
 
 /// Runs it behind a line of the shell, which may be empty.
 #[allow(dead_code, reason = "not every test program needs the line")]
-pub(crate) fn run(line: &str, args: &[&str]) -> Ended {
+pub(crate) fn run(line: &str, args: &[&str]) -> ProcessOutput {
     let mut shell = command("sh");
     shell
         .args(["-c", &format!("{line}\nexec \"$0\" \"$@\"")])
@@ -18,5 +18,5 @@ pub(crate) fn run(line: &str, args: &[&str]) -> Ended {
 /// Runs it: its exit code, and what it wrote on the standard output and on the standard error.
 pub(crate) fn told(args: &[&str]) -> (i32, String, String) {
     let ended = run("", args);
-    (ended.status.code().unwrap(), ended.output, ended.errors)
+    (ended.status.code().unwrap(), ended.stdout, ended.stderr)
 }

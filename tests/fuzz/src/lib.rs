@@ -3,7 +3,7 @@
 #![allow(missing_docs)]
 
 /// Runs `target` on `input`, and panics if its peak memory use exceeds `floor + factor * input.len()` bytes.
-pub fn run(target: fn(&[u8]), input: &[u8], floor: u64, factor: u64) {
+pub fn run_with_memory_limit(target: fn(&[u8]), input: &[u8], floor: u64, factor: u64) {
     let used = allocation_counter::measure(|| target(input)).bytes_max;
     let max = floor + factor * input.len() as u64;
     assert!(
@@ -17,7 +17,7 @@ pub fn run(target: fn(&[u8]), input: &[u8], floor: u64, factor: u64) {
 macro_rules! target {
     ($target:path, floor: $floor:expr, factor: $factor:expr) => {
         libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-            $crate::run($target, input, $floor, $factor);
+            $crate::run_with_memory_limit($target, input, $floor, $factor);
         });
     };
 }

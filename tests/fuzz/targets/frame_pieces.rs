@@ -1,4 +1,4 @@
-//! See `raft_net::fuzz::frame_pieces`.
+//! The fuzz target that runs `raft_net::fuzz::frame_pieces`.
 #![no_main]
 
 raft_actor_fuzz::target!(raft_net::fuzz::frame_pieces, floor: 512 << 10, factor: 64);

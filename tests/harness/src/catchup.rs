@@ -13,18 +13,18 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::replicas::client::propose;
 use crate::replicas::cluster::{Network, Replicas};
-use crate::replicas::load::{Load, LoadStats, Workload};
+use crate::replicas::load::{BackgroundLoad, LoadStats, Workload};
 use crate::replicas::machine::Command;
 use crate::replicas::memory;
-use crate::replicas::protocol::{ProposalName, Request};
+use crate::replicas::protocol::{ProposalKey, Request};
 use crate::report::{self, Report, RunOptions};
 
-/// The node that is offline. Any id would do.
+/// The id of the node that is offline and later receives the snapshot. The choice is arbitrary.
 const OFFLINE_NODE: u64 = 3;
 /// The number of entries that the log keeps before a snapshot.
 const RETAINED_ENTRIES: u64 = 100;
 const WORKLOAD: Workload = Workload::new(8, Duration::ZERO);
-const INTERRUPTIONS: u64 = 3;
+const INTERRUPTION_COUNT: u64 = 3;
 /// The timeout of steps whose duration depends on the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(600);
 /// The limit both on a node's extra memory use and on the amount of snapshot data that is sent twice.
@@ -35,16 +35,20 @@ const MAX_P99_PERCENT: (u64, u64) = (200, 400);
 /// How often the byte counts of the connections are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) fn run(mib: Option<u64>, mib_per_s: Option<u64>, options: RunOptions) -> Result<bool> {
+pub(crate) fn run_catchup_test(
+    mib: Option<u64>,
+    mib_per_s: Option<u64>,
+    options: RunOptions,
+) -> Result<bool> {
     report::run("wire catchup", options, |report| {
         let mib = mib.unwrap_or(report.full_or_quick(2048, 128));
-        measure(report, mib, mib_per_s.map(|mib| mib << 20))
+        measure_catchup(report, mib, mib_per_s.map(|mib| mib << 20))
     })
 }
 
-fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
-    if let Err(why) = connections(1) {
-        report.skip(&format!("the interrupted snapshot: {why:#}"));
+fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
+    if let Err(why) = bytes_sent_by_connection(1) {
+        report.record_skip(&format!("the interrupted snapshot: {why:#}"));
         return Ok(());
     }
     let (margin, rate) = (
@@ -57,44 +61,54 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
     }
     let folder = report.dir().join("nodes");
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
-    let port = replicas.slot(OFFLINE_NODE).address.port();
+    let port = replicas.replica(OFFLINE_NODE).address.port();
     replicas.start_all()?;
-    replicas.slot(OFFLINE_NODE).kill()?;
+    replicas.replica(OFFLINE_NODE).kill()?;
     let leader = replicas.wait_leader()?.number;
-    fill(&replicas, leader, mib)?;
-    report.print(&format!("a state of {mib} MiB on two nodes"));
+    fill_state(&replicas, leader, mib)?;
+    report.print_progress(&format!("a state of {mib} MiB on two nodes"));
 
-    let load = Load::start(&replicas, &[1, 2], &WORKLOAD);
+    let load = BackgroundLoad::start(&replicas, &[1, 2], &WORKLOAD);
     // Warm up until the caches are filled and the log is longer than `RETAINED_ENTRIES`.
     thread::sleep(Duration::from_secs(report.full_or_quick(5, 2)));
-    snapshot(&replicas, leader)?;
+    take_snapshot(&replicas, leader)?;
     let quiet = measure_baseline(report, &replicas, &load, leader)?;
     let taken = measure_transfer(report, &replicas, &load, leader, mib, port)?;
-    // Measure the baseline again, because the speed of the machine may have changed.
+    // Measure the latency without a transfer again, because the speed of the machine may have changed.
     let after = measure_baseline(report, &replicas, &load, leader)?;
-    let quiet_p99 = quiet.p99.max(after.p99);
+    let quiet_p99 = quiet.p99_latency.max(after.p99_latency);
     drop(load);
-    let hash = |id| replicas.link(id).value(Request::BulkHash, DISK_TIMEOUT);
+    let hash = |id| {
+        replicas
+            .client(id)
+            .call_u64(Request::BulkHash, DISK_TIMEOUT)
+    };
     if hash(leader)? != hash(OFFLINE_NODE)? {
-        report.fault("the node that was offline has the wrong state");
+        report.record_fault("the node that was offline has the wrong state");
     }
 
-    let sender = taken.sender_kib.saturating_sub(quiet.sender_kib) >> 10;
-    let receiver = taken.receiver_kib.saturating_sub(taken.bystander_kib) >> 10;
-    let percent = 100 * taken.p99.as_micros() / quiet_p99.as_micros().max(1);
-    let again = taken.sent.saturating_sub(mib << 20) >> 20;
+    let sender = taken
+        .sender_peak_rss_kib
+        .saturating_sub(quiet.sender_peak_rss_kib)
+        >> 10;
+    let receiver = taken
+        .receiver_peak_rss_kib
+        .saturating_sub(taken.third_node_peak_rss_kib)
+        >> 10;
+    let percent = 100 * taken.p99_latency.as_micros() / quiet_p99.as_micros().max(1);
+    let again = taken.sent_bytes.saturating_sub(mib << 20) >> 20;
     let (long, short) = MAX_P99_PERCENT;
     let percent_max = report.full_or_quick(long, short);
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_exactly("catchup_state", mib, "MiB", mib);
     figures.add_exactly(
         "catchup_breaks",
-        taken.interruptions,
+        taken.interruption_count,
         "count",
-        INTERRUPTIONS,
+        INTERRUPTION_COUNT,
     );
     figures.add_at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
-    figures.add_exactly("catchup_elections", taken.elections, "elections", 0);
+    figures.add_exactly("catchup_elections", taken.election_count, "elections", 0);
     figures.add_at_most(
         "catchup_p99_of_quiet",
         percent as u64,
@@ -107,136 +121,147 @@ fn measure(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<()> {
 }
 
 /// Commits a state of `mib` MiB, and waits until both running nodes have applied it.
-fn fill(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
+fn fill_state(replicas: &Replicas, leader: u64, mib: u64) -> Result<()> {
     let chunks = u32::try_from(mib).context("a size in MiB")?;
     let fill = Command::Fill { chunks, seed: 6 };
     propose(
-        &replicas.link(leader),
+        &replicas.client(leader),
         &fill,
-        ProposalName::Node,
+        ProposalKey::Node,
         DISK_TIMEOUT,
     )
     .context("fill")?;
-    let applied = |id| replicas.link(id).status().ok().map(|status| status.applied);
+    let applied = |id| {
+        replicas
+            .client(id)
+            .status()
+            .ok()
+            .map(|status| status.applied)
+    };
     replicas.wait_within(DISK_TIMEOUT, "two nodes with the state", || {
         (applied(1)? == applied(2)?).then_some(())
     })
 }
 
-fn snapshot(replicas: &Replicas, id: u64) -> Result<()> {
-    let taken = replicas.link(id).value(Request::Snapshot, DISK_TIMEOUT);
+fn take_snapshot(replicas: &Replicas, id: u64) -> Result<()> {
+    let taken = replicas
+        .client(id)
+        .call_u64(Request::Snapshot, DISK_TIMEOUT);
     taken.with_context(|| format!("a snapshot of node {id}"))?;
     Ok(())
 }
 
-/// Measurements under load, without a transfer.
-struct Baseline {
-    p99: Duration,
+/// The latency and memory use under load while no snapshot is being transferred.
+struct BaselineStats {
+    p99_latency: Duration,
     /// The leader's peak resident memory.
-    sender_kib: u64,
+    sender_peak_rss_kib: u64,
 }
 
 fn measure_baseline(
     report: &Report,
     replicas: &Replicas,
-    load: &Load,
+    load: &BackgroundLoad,
     leader: u64,
-) -> Result<Baseline> {
-    let pid = replicas.slot(leader).pid()?;
-    memory::reset_peak(pid)?;
-    drop(load.take());
+) -> Result<BaselineStats> {
+    let pid = replicas.replica(leader).pid()?;
+    memory::reset_peak_memory(pid)?;
+    drop(load.take_stats());
     let started = Instant::now();
     thread::sleep(Duration::from_secs(report.full_or_quick(30, 8)));
-    let p99 = print_latencies(report, "quiet", load.take(), started);
-    let sender_kib = memory::read_usage(pid)?.peak;
-    Ok(Baseline { p99, sender_kib })
+    let p99_latency = print_latencies(report, "quiet", load.take_stats(), started);
+    let sender_peak_rss_kib = memory::read_usage(pid)?.peak;
+    Ok(BaselineStats {
+        p99_latency,
+        sender_peak_rss_kib,
+    })
 }
 
-/// Measurements under load while the snapshot is sent.
-struct Transfer {
-    p99: Duration,
-    elections: u64,
-    interruptions: u64,
+/// The measurements taken under load while the snapshot is being transferred.
+struct TransferStats {
+    p99_latency: Duration,
+    election_count: u64,
+    interruption_count: u64,
     /// Bytes that were sent to the receiver.
-    sent: u64,
-    sender_kib: u64,
-    receiver_kib: u64,
-    bystander_kib: u64,
+    sent_bytes: u64,
+    sender_peak_rss_kib: u64,
+    receiver_peak_rss_kib: u64,
+    third_node_peak_rss_kib: u64,
 }
 
 fn measure_transfer(
     report: &Report,
     replicas: &Replicas,
-    load: &Load,
+    load: &BackgroundLoad,
     leader: u64,
     mib: u64,
     port: u16,
-) -> Result<Transfer> {
+) -> Result<TransferStats> {
     let bystander = 3 - leader;
     let (sender_pid, bystander_pid) = (
-        replicas.slot(leader).pid()?,
-        replicas.slot(bystander).pid()?,
+        replicas.replica(leader).pid()?,
+        replicas.replica(bystander).pid()?,
     );
-    memory::reset_peak(sender_pid)?;
-    memory::reset_peak(bystander_pid)?;
-    let before = replicas.slot(leader).status()?;
-    drop(load.take());
+    memory::reset_peak_memory(sender_pid)?;
+    memory::reset_peak_memory(bystander_pid)?;
+    let before = replicas.replica(leader).status()?;
+    drop(load.take_stats());
     let started = Instant::now();
     replicas.start_node(OFFLINE_NODE)?;
-    // The map keeps the last byte count of connections that have been closed.
-    let mut sent = BTreeMap::new();
-    let mut interruptions = 0;
-    let sent = loop {
-        sent.extend(connections(port)?);
-        let sent: u64 = sent.values().sum();
-        let part = (mib << 20) * (interruptions + 1) / (INTERRUPTIONS + 1);
-        if interruptions < INTERRUPTIONS && sent >= part {
-            interruptions += 1;
+    // This map holds the bytes sent on each connection. It keeps the last count of a connection that has been closed.
+    let mut sent_bytes = BTreeMap::new();
+    let mut interruption_count = 0;
+    let sent_bytes = loop {
+        sent_bytes.extend(bytes_sent_by_connection(port)?);
+        let sent_bytes: u64 = sent_bytes.values().sum();
+        let part = (mib << 20) * (interruption_count + 1) / (INTERRUPTION_COUNT + 1);
+        if interruption_count < INTERRUPTION_COUNT && sent_bytes >= part {
+            interruption_count += 1;
             reset_connections(port)?;
-            report.print(&format!("interrupted after {} MiB", sent >> 20));
+            report.print_progress(&format!("interrupted after {} MiB", sent_bytes >> 20));
         }
-        let status = replicas.link(OFFLINE_NODE).status().ok();
+        let status = replicas.client(OFFLINE_NODE).status().ok();
         if status.is_some_and(|status| status.is_running && status.applied >= before.commit) {
-            break sent;
+            break sent_bytes;
         }
         ensure!(
             started.elapsed() < DISK_TIMEOUT,
             "node {OFFLINE_NODE} has not caught up within {DISK_TIMEOUT:?}, with {} MiB sent\n{}",
-            sent >> 20,
-            replicas.slot(OFFLINE_NODE).tail()
+            sent_bytes >> 20,
+            replicas.replica(OFFLINE_NODE).log_tail()
         );
         thread::sleep(POLL_INTERVAL);
     };
-    let p99 = print_latencies(report, "with the snapshot", load.take(), started);
-    let after = replicas.slot(leader).status()?;
-    report.print(&format!("{} MiB were sent", sent >> 20));
-    Ok(Transfer {
-        p99,
-        elections: after.term - before.term,
-        interruptions,
-        sent,
-        sender_kib: memory::read_usage(sender_pid)?.peak,
-        receiver_kib: memory::read_usage(replicas.slot(OFFLINE_NODE).pid()?)?.peak,
-        bystander_kib: memory::read_usage(bystander_pid)?.peak,
+    let p99_latency = print_latencies(report, "with the snapshot", load.take_stats(), started);
+    let after = replicas.replica(leader).status()?;
+    report.print_progress(&format!("{} MiB were sent", sent_bytes >> 20));
+    Ok(TransferStats {
+        p99_latency,
+        election_count: after.term - before.term,
+        interruption_count,
+        sent_bytes,
+        sender_peak_rss_kib: memory::read_usage(sender_pid)?.peak,
+        receiver_peak_rss_kib: memory::read_usage(replicas.replica(OFFLINE_NODE).pid()?)?.peak,
+        third_node_peak_rss_kib: memory::read_usage(bystander_pid)?.peak,
     })
 }
 
 /// Prints the throughput and the latencies since `started`, and returns the p99 latency.
 fn print_latencies(report: &Report, when: &str, stats: LoadStats, started: Instant) -> Duration {
     let (seconds, count) = (started.elapsed().as_secs_f64(), stats.committed.len());
-    report.print(&format!(
+    report.print_progress(&format!(
         "{when}: {seconds:.1} s, {:.0} commits/s, median {:.1?}, p99 {:.1?}, worst {:.1?}",
         count as f64 / seconds,
-        stats.latency(500),
-        stats.latency(990),
-        stats.latency(1000),
+        stats.latency_quantile(500),
+        stats.latency_quantile(990),
+        stats.latency_quantile(1000),
     ));
-    stats.latency(990)
+    stats.latency_quantile(990)
 }
 
 /// Returns the bytes sent on each of this host's connections to `port`, by the connection's local address.
-fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
-    let output = ss(&["-tinOH"], port)?;
+fn bytes_sent_by_connection(port: u16) -> Result<BTreeMap<String, u64>> {
+    let output = run_ss_command(&["-tinOH"], port)?;
     let mut found = BTreeMap::new();
     for line in output.lines() {
         let own = line.split_whitespace().nth(2);
@@ -255,12 +280,12 @@ fn connections(port: u16) -> Result<BTreeMap<String, u64>> {
 
 /// Resets all connections to `port`.
 fn reset_connections(port: u16) -> Result<()> {
-    let broken = ss(&["-tnHK"], port)?;
+    let broken = run_ss_command(&["-tnHK"], port)?;
     ensure!(!broken.trim().is_empty(), "ss did not reset any connection");
     Ok(())
 }
 
-fn ss(flags: &[&str], port: u16) -> Result<String> {
+fn run_ss_command(flags: &[&str], port: u16) -> Result<String> {
     let filter = format!("( dport = :{port} )");
     let mut ss = Process::new("ss");
     ss.args(flags).args(["state", "established", &filter]);

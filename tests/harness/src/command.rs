@@ -52,7 +52,7 @@ enum Command {
     /// Checks that no acknowledged data is lost after kills, power losses, file corruption and disk failures.
     Crash {
         /// Runs only this part [default: all].
-        part: Option<crash::Part>,
+        part: Option<crash::CrashScenario>,
         /// Tests only this store, `rocksdb` or `segments` [default: both].
         #[arg(long)]
         store: Option<StoreKind>,
@@ -68,14 +68,14 @@ enum Command {
     /// Tests proposals, reads, subscriptions and snapshots under kills, pauses and partitions.
     Api {
         /// Runs only this part [default: all].
-        part: Option<api::Part>,
+        part: Option<api::ApiScenario>,
         #[command(flatten)]
         options: RunOptions,
     },
     /// Adds, removes and replaces members under load.
     Cluster {
         /// Runs only this part [default: all].
-        part: Option<membership::Part>,
+        part: Option<membership::Scenario>,
         /// The number of clusters that `run` tests, with consecutive seeds [default: 3, with --quick: 1].
         #[arg(long)]
         runs: Option<u64>,
@@ -134,9 +134,9 @@ enum Command {
     },
     /// Runs one node of a small replicated application.
     #[command(hide = true)]
-    Replica(Box<replicas::program::Arguments>),
+    Replica(Box<replicas::program::ReplicaArgs>),
     #[command(flatten)]
-    Crashed(crash::Process),
+    Crashed(crash::HelperCommand),
     /// Stands in for `make` or `cargo` in the shells that run the documentation's commands.
     #[command(hide = true)]
     StandIn {
@@ -149,7 +149,7 @@ enum Command {
 /// Parses the command-line arguments, and runs the subcommand.
 #[must_use]
 pub fn main() -> ExitCode {
-    match run(Arguments::parse().command) {
+    match run_subcommand(Arguments::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -160,53 +160,55 @@ pub fn main() -> ExitCode {
 }
 
 /// Returns the chosen store, or all stores in this build if none was chosen.
-fn stores(chosen: Option<StoreKind>) -> Vec<StoreKind> {
+fn stores_to_test(chosen: Option<StoreKind>) -> Vec<StoreKind> {
     let mut all = vec![StoreKind::default(), StoreKind::Segments];
     all.dedup();
     chosen.map_or(all, |store| vec![store])
 }
 
-/// Returns whether all checks passed.
-fn run(command: Command) -> Result<bool> {
+/// Runs the subcommand, and returns whether all of its checks passed.
+fn run_subcommand(command: Command) -> Result<bool> {
     match command {
-        Command::Demo { port, data } => chat::demo::run(port, data),
-        Command::Order { messages, options } => chat::order::run(messages, options),
+        Command::Demo { port, data } => chat::demo::run_demo(port, data),
+        Command::Order { messages, options } => chat::order::run_order_test(messages, options),
         Command::Kill {
             store,
             rounds,
             options,
-        } => chat::kill::run(&stores(store), rounds, options),
+        } => chat::kill::run_kill_test(&stores_to_test(store), rounds, options),
         Command::Crash {
             part,
             store,
             lie,
             rounds,
             options,
-        } => crash::run(part, &stores(store), lie, rounds, options),
-        Command::Api { part, options } => api::run(part, options),
+        } => crash::run_crash_tests(part, &stores_to_test(store), lie, rounds, options),
+        Command::Api { part, options } => api::run_api_tests(part, options),
         Command::Cluster {
             part,
             runs,
             options,
-        } => membership::run(part, runs, options),
+        } => membership::run_membership_tests(part, runs, options),
         Command::Upgrade {
             released,
             commit,
             options,
         } => upgrade::run(&released, commit, options),
-        Command::Failover { rounds, options } => failover::run(rounds, options),
+        Command::Failover { rounds, options } => failover::run_failover_test(rounds, options),
         Command::Catchup {
             mib,
             mib_per_s,
             options,
-        } => catchup::run(mib, mib_per_s, options),
-        Command::Hostile { options } => hostile::run(options),
-        Command::Docs { documents, options } => docs::run(&documents, options),
+        } => catchup::run_catchup_test(mib, mib_per_s, options),
+        Command::Hostile { options } => hostile::run_hostile_tests(options),
+        Command::Docs { documents, options } => docs::run_doc_checks(&documents, options),
         Command::First { program, folder } => {
             api::first::test_example(&program, &folder).map(|()| true)
         }
-        Command::Replica(arguments) => std::process::exit(replicas::program::run(&arguments)),
-        Command::Crashed(process) => crash::process(process),
-        Command::StandIn { name, arguments } => docs::stand_in(&name, &arguments),
+        Command::Replica(arguments) => {
+            std::process::exit(replicas::program::run_replica(&arguments))
+        }
+        Command::Crashed(process) => crash::run_helper_command(process),
+        Command::StandIn { name, arguments } => docs::run_stub(&name, &arguments),
     }
 }

@@ -41,29 +41,29 @@ pub mod workers;
 #[cfg(doctest)]
 mod documents {
     #[doc = include_str!("../../../README.md")]
-    struct Readme;
+    struct ReadmeDoctests;
     #[doc = include_str!("../../../raft-actor/README.md")]
-    struct Package;
+    struct CrateReadmeDoctests;
     #[doc = include_str!("../../../docs/guide.md")]
-    struct Guide;
+    struct GuideDoctests;
     #[doc = include_str!("../../../docs/durability.md")]
-    struct Durability;
+    struct DurabilityDoctests;
     #[doc = include_str!("../../../docs/migrating.md")]
-    struct Migrating;
+    struct MigratingDoctests;
 }
 
 #[cfg(test)]
 mod tests {
     const README: &str = include_str!("../../../README.md");
-    const EXAMPLE: &str = include_str!("../../../raft-actor/examples/first.rs");
+    const FIRST_EXAMPLE_SOURCE: &str = include_str!("../../../raft-actor/examples/first.rs");
 
     #[test]
     fn the_readme_shows_the_first_program_in_at_most_40_lines() {
-        let quoted = format!("```rust,no_run\n{EXAMPLE}```\n");
+        let quoted = format!("```rust,no_run\n{FIRST_EXAMPLE_SOURCE}```\n");
         assert!(
             README.contains(&quoted),
             "the README's first program is not raft-actor/examples/first.rs"
         );
-        assert!(EXAMPLE.lines().count() <= 40);
+        assert!(FIRST_EXAMPLE_SOURCE.lines().count() <= 40);
     }
 }

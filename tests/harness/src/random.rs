@@ -12,7 +12,7 @@ impl Random {
     }
 
     /// Returns the next random number.
-    pub fn number(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -22,7 +22,7 @@ impl Random {
 
     /// Returns a number below `bound`, which must not be 0. The modulo bias is too small to matter for tests.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.number() % bound
+        self.next_u64() % bound
     }
 
     /// Returns the numbers from 1 to `count`. If `count` exceeds `max`, splits them into `max` equal ranges and returns
@@ -40,6 +40,6 @@ impl Random {
 pub fn fresh_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let nanos = now.map_or(0, |d| d.subsec_nanos() as u64 ^ (d.as_secs() << 30));
-    // At most nine digits, so that it is easy to type.
-    Random::new(nanos ^ u64::from(std::process::id())).number() % 1_000_000_000
+    // Limit the seed to nine digits, so that it is easy to type.
+    Random::new(nanos ^ u64::from(std::process::id())).next_u64() % 1_000_000_000
 }

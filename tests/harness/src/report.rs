@@ -1,4 +1,4 @@
-//! The report of a subcommand: its progress lines, faults, skipped parts and figures.
+//! The report of a subcommand: its progress lines, faults, skipped scenarios and measurements.
 //!
 //! Each run has its own folder under the target folder. After a failure, the folder is kept until the same subcommand
 //! runs again.
@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use processes::{Figures, Verdict, write_figures};
+use processes::{Metrics, Outcome, write_measurements};
 
-use crate::crash::{harm, mounts};
+use crate::crash::{corruption, mounts};
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
@@ -30,32 +30,33 @@ pub(crate) struct RunOptions {
     seed: Option<u64>,
 }
 
-/// Collects the faults and figures of one run of a subcommand.
+/// Collects the faults and measurements of one run of a subcommand.
 #[derive(Debug)]
 pub(crate) struct Report {
     /// Whether `--quick` was given.
-    pub(crate) quick: bool,
+    pub(crate) is_quick: bool,
     pub(crate) seed: u64,
     /// The value of `--rounds`, if it was given.
-    pub(crate) rounds: Option<u64>,
-    pub(crate) figures: Figures,
-    /// How many bytes of the figures' text have been printed.
-    printed: usize,
+    pub(crate) rounds_override: Option<u64>,
+    pub(crate) metrics: Metrics,
+    /// How many bytes of the measurements' text have already been printed.
+    printed_bytes: usize,
     /// The prefix of each progress line.
     title: String,
-    /// The prefix of the figures that count faults and skipped parts.
-    prefix: String,
+    /// The name prefix of the measurements that count faults and skipped scenarios.
+    measurement_prefix: String,
     dir: PathBuf,
     /// The number of faults of each kind. The run fails unless all are 0.
-    faults: BTreeMap<&'static str, u64>,
-    kept: u64,
-    skipped: u64,
-    started: Instant,
+    fault_counts: BTreeMap<&'static str, u64>,
+    kept_folder_count: u64,
+    skipped_count: u64,
+    started_at: Instant,
 }
 
 /// Runs a subcommand, and returns whether all checks passed. A `--quick` run is retried if it only missed time limits.
 ///
-/// The first word of `name` is the prefix of the figures. Subcommands that share a prefix add a second word.
+/// The first word of `name` is the prefix of the measurements' names. Subcommands that share a prefix add a second
+/// word.
 pub(crate) fn run(
     name: &str,
     options: RunOptions,
@@ -69,50 +70,50 @@ pub(crate) fn run(
             let dir = report.dir.display();
             format!("{}, seed {seed}; logs and data are in {dir}", report.title)
         })?;
-        report.end()
+        report.finish()
     })
 }
 
 impl Report {
-    fn new(name: &str, quick: bool, seed: u64) -> Result<Self> {
+    fn new(name: &str, is_quick: bool, seed: u64) -> Result<Self> {
         let (area, part) = name.split_once(' ').unwrap_or((name, ""));
-        let folder = programs::target()?.join("harness");
+        let folder = programs::cargo_target_dir()?.join("harness");
         let own = format!("{}-", name.replace(' ', "-"));
         for old in fs::read_dir(&folder).into_iter().flatten().flatten() {
             let old_name = old.file_name().into_string().unwrap_or_default();
             let pid = old_name.strip_prefix(&own).map(str::parse::<u32>);
             if matches!(pid, Some(Ok(pid)) if !Path::new(&format!("/proc/{pid}")).exists()) {
-                mounts::sweep(&old.path());
-                // A leftover folder does not affect this run.
+                mounts::unmount_all_below(&old.path());
+                // Ignore errors, because a folder that is left over from an earlier run does not affect this run.
                 let _ = fs::remove_dir_all(old.path());
             }
         }
         let dir = folder.join(format!("{own}{}", std::process::id()));
         create_empty_folder(&dir)?;
-        let form = if quick { "short form, " } else { "" };
+        let form = if is_quick { "short form, " } else { "" };
         println!("{name}: {form}seed {seed}");
         Ok(Self {
-            quick,
+            is_quick,
             seed,
-            rounds: None,
-            figures: Figures::of(area),
-            printed: 0,
+            rounds_override: None,
+            metrics: Metrics::new(area),
+            printed_bytes: 0,
             title: name.to_owned(),
-            prefix: if part.is_empty() {
+            measurement_prefix: if part.is_empty() {
                 String::new()
             } else {
                 format!("{part}_")
             },
             dir,
-            faults: BTreeMap::from([("faults", 0)]),
-            kept: 0,
-            skipped: 0,
-            started: Instant::now(),
+            fault_counts: BTreeMap::from([("faults", 0)]),
+            kept_folder_count: 0,
+            skipped_count: 0,
+            started_at: Instant::now(),
         })
     }
 
-    /// Runs the parts in order, each with its own folder and random number generator.
-    pub(crate) fn parts<P: ValueEnum>(
+    /// Runs the test scenarios in order, each with its own folder and random number generator.
+    pub(crate) fn run_scenarios<P: ValueEnum>(
         &mut self,
         parts: &[P],
         run: impl Fn(&P, &mut Self, Random) -> Result<()>,
@@ -122,15 +123,15 @@ impl Report {
             let name = part.to_possible_value().context("a part has a name")?;
             let name = name.get_name();
             let started = Instant::now();
-            let before = (self.faults.clone(), self.figures.verdict());
+            let before = (self.fault_counts.clone(), self.metrics.overall_result());
             self.title = format!("{title} {name}");
             self.dir = dir.join(name);
             create_empty_folder(&self.dir)?;
             let letters = name.bytes().fold(0, |n, byte| n << 8 | u64::from(byte));
             run(part, self, Random::new(self.seed ^ letters))?;
-            self.print_figures();
-            self.print(&format!("{:.0} s", started.elapsed().as_secs_f64()));
-            if (self.faults.clone(), self.figures.verdict()) == before {
+            self.print_new_measurements();
+            self.print_progress(&format!("{:.0} s", started.elapsed().as_secs_f64()));
+            if (self.fault_counts.clone(), self.metrics.overall_result()) == before {
                 let _ = fs::remove_dir_all(&self.dir);
             }
         }
@@ -138,93 +139,97 @@ impl Report {
         Ok(())
     }
 
-    fn print_figures(&mut self) {
-        print!("{}", &self.figures.text()[self.printed..]);
-        self.printed = self.figures.text().len();
+    fn print_new_measurements(&mut self) {
+        print!("{}", &self.metrics.text()[self.printed_bytes..]);
+        self.printed_bytes = self.metrics.text().len();
     }
 
-    /// The folder for the data and logs of the current part.
+    /// The folder for the data and logs of the current test scenario.
     pub(crate) fn dir(&self) -> PathBuf {
         self.dir.clone()
     }
 
     /// Returns `short` with `--quick`, and `long` otherwise.
     pub(crate) fn full_or_quick<T>(&self, long: T, short: T) -> T {
-        if self.quick { short } else { long }
+        if self.is_quick { short } else { long }
     }
 
     /// The number of rounds: the value of `--rounds` if given, otherwise `short` with `--quick` and `long` without.
-    pub(crate) fn rounds(&self, long: u64, short: u64) -> u64 {
-        self.rounds.unwrap_or(self.full_or_quick(long, short))
+    pub(crate) fn round_count(&self, long: u64, short: u64) -> u64 {
+        self.rounds_override
+            .unwrap_or(self.full_or_quick(long, short))
     }
 
     /// Prints a progress line, prefixed with the title.
-    pub(crate) fn print(&self, words: &str) {
+    pub(crate) fn print_progress(&self, words: &str) {
         println!("{}: {words}", self.title);
     }
 
-    /// Records a part that this machine cannot run. This fails a full run, but not a `--quick` run.
-    pub(crate) fn skip(&mut self, what: &str) {
-        self.print(&format!("SKIPPED: {what}"));
-        self.skipped += 1;
+    /// Records a test scenario that this machine cannot run. Skipping fails a full run, but not a `--quick` run.
+    pub(crate) fn record_skip(&mut self, what: &str) {
+        self.print_progress(&format!("SKIPPED: {what}"));
+        self.skipped_count += 1;
     }
 
     /// Records a fault. The run then fails and keeps its folder.
-    pub(crate) fn fault(&mut self, what: &str) {
-        self.fault_of_kind("faults", what, None);
+    pub(crate) fn record_fault(&mut self, what: &str) {
+        self.record_fault_of_kind("faults", what, None);
     }
 
     /// Adds to the count of one kind of fault. The count is reported even if it is 0.
-    pub(crate) fn count(&mut self, kind: &'static str, faults: u64) {
-        *self.faults.entry(kind).or_default() += faults;
+    pub(crate) fn add_fault_count(&mut self, kind: &'static str, faults: u64) {
+        *self.fault_counts.entry(kind).or_default() += faults;
     }
 
-    /// Records a fault of one kind. `evidence`, a folder that the next round would overwrite, is moved aside.
-    pub(crate) fn fault_of_kind(
+    /// Records a fault of the given kind. If `evidence` names a folder, the folder is moved aside so that the next
+    /// round does not overwrite it.
+    pub(crate) fn record_fault_of_kind(
         &mut self,
         kind: &'static str,
         what: &str,
         evidence: Option<&Path>,
     ) {
-        self.count(kind, 1);
-        let kept = evidence.and_then(|dir| self.keep(dir));
+        self.add_fault_count(kind, 1);
+        let kept = evidence.and_then(|dir| self.preserve_folder(dir));
         let kept = kept.unwrap_or_else(|| self.dir());
         let (seed, kept) = (self.seed, kept.display());
-        self.print(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));
+        self.print_progress(&format!("FAULT {kind}, seed {seed}: {what}; kept: {kept}"));
     }
 
-    fn keep(&mut self, dir: &Path) -> Option<PathBuf> {
-        self.kept += 1;
-        // Twenty folders are enough for debugging.
-        if self.kept > 20 {
+    fn preserve_folder(&mut self, dir: &Path) -> Option<PathBuf> {
+        self.kept_folder_count += 1;
+        // Keep at most twenty folders of failed rounds, which is enough for debugging.
+        if self.kept_folder_count > 20 {
             return None;
         }
-        let kept = self.dir.join(format!("kept-{}", self.kept));
-        let moved = fs::rename(dir, &kept).is_ok() || harm::copy(dir, &kept).is_ok();
+        let kept = self.dir.join(format!("kept-{}", self.kept_folder_count));
+        let moved =
+            fs::rename(dir, &kept).is_ok() || corruption::copy_data_folder(dir, &kept).is_ok();
         moved.then_some(kept)
     }
 
-    /// Prints the last figures and the verdict.
-    fn end(mut self) -> Result<Verdict> {
-        for (kind, count) in &self.faults {
-            let name = format!("{}{kind}", self.prefix);
-            self.figures.add_exactly(&name, *count, "count", 0);
+    /// Prints the remaining measurements and the overall result of the run.
+    fn finish(mut self) -> Result<Outcome> {
+        for (kind, count) in &self.fault_counts {
+            let name = format!("{}{kind}", self.measurement_prefix);
+            self.metrics.add_exactly(&name, *count, "count", 0);
         }
-        if !self.quick {
-            let name = format!("{}skipped_parts", self.prefix);
-            self.figures.add_exactly(&name, self.skipped, "count", 0);
+        if !self.is_quick {
+            let name = format!("{}skipped_parts", self.measurement_prefix);
+            self.metrics
+                .add_exactly(&name, self.skipped_count, "count", 0);
         }
-        self.print_figures();
+        self.print_new_measurements();
         let file = format!("{}.txt", self.title.replace(' ', "-"));
-        write_figures(&file, self.figures.text(), &programs::target()?)?;
-        let verdict = self.figures.verdict();
-        if verdict == Verdict::Ok {
+        write_measurements(&file, self.metrics.text(), &programs::cargo_target_dir()?)?;
+        let verdict = self.metrics.overall_result();
+        if verdict == Outcome::Ok {
             let _ = fs::remove_dir_all(&self.dir);
         } else {
-            self.print(&format!("logs and data are in {}", self.dir.display()));
+            self.print_progress(&format!("logs and data are in {}", self.dir.display()));
         }
-        let seconds = self.started.elapsed().as_secs_f64();
-        self.print(&format!("{verdict}, {seconds:.0} s, seed {}", self.seed));
+        let seconds = self.started_at.elapsed().as_secs_f64();
+        self.print_progress(&format!("{verdict}, {seconds:.0} s, seed {}", self.seed));
         Ok(verdict)
     }
 }
@@ -239,16 +244,16 @@ pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
 
 /// Calls `run`, and returns whether all checks passed. A `--quick` run that is only too slow gets up to
 /// [`MAX_ATTEMPTS`] attempts: a busy machine is slow temporarily, but a regression is slow every time.
-fn retry_if_slow(quick: bool, mut run: impl FnMut() -> Result<Verdict>) -> Result<bool> {
+fn retry_if_slow(quick: bool, mut run: impl FnMut() -> Result<Outcome>) -> Result<bool> {
     for _ in 1..MAX_ATTEMPTS {
         match run()? {
-            Verdict::Slow if quick => {
+            Outcome::TooSlow if quick => {
                 println!("too slow: retrying, the machine may be busy")
             }
-            verdict => return Ok(verdict == Verdict::Ok),
+            verdict => return Ok(verdict == Outcome::Ok),
         }
     }
-    Ok(run()? == Verdict::Ok)
+    Ok(run()? == Outcome::Ok)
 }
 
 #[cfg(test)]
@@ -257,16 +262,16 @@ mod tests {
 
     #[test]
     fn a_quick_run_that_is_only_slow_is_retried() {
-        let run = |quick, verdicts: [Verdict; 3]| {
+        let run = |quick, verdicts: [Outcome; 3]| {
             let mut left = verdicts.into_iter();
             let ok = retry_if_slow(quick, || left.next().context("a fourth time")).unwrap();
             (ok, 3 - left.count())
         };
-        use Verdict::{Missed, Ok, Slow};
-        assert_eq!(run(true, [Ok, Slow, Slow]), (true, 1));
-        assert_eq!(run(true, [Slow, Ok, Slow]), (true, 2));
-        assert_eq!(run(true, [Slow, Slow, Slow]), (false, 3));
-        assert_eq!(run(true, [Slow, Missed, Ok]), (false, 2));
-        assert_eq!(run(false, [Slow, Ok, Ok]), (false, 1));
+        use Outcome::{Failed, Ok, TooSlow};
+        assert_eq!(run(true, [Ok, TooSlow, TooSlow]), (true, 1));
+        assert_eq!(run(true, [TooSlow, Ok, TooSlow]), (true, 2));
+        assert_eq!(run(true, [TooSlow, TooSlow, TooSlow]), (false, 3));
+        assert_eq!(run(true, [TooSlow, Failed, Ok]), (false, 2));
+        assert_eq!(run(false, [TooSlow, Ok, Ok]), (false, 1));
     }
 }

@@ -1,4 +1,4 @@
-//! Clusters of one, three and five nodes through restarts, pauses and the loss of a majority.
+//! Tests clusters of one, three and five nodes with restarts, paused nodes and the loss of a majority.
 
 use std::sync::Arc;
 
@@ -6,65 +6,65 @@ use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
 
-use crate::{WAIT, check_cluster, start_cluster, texts, wait_delivery};
+use crate::{TIMEOUT, assert_all_deliver, delivered_texts, start_cluster, wait_delivery};
 
 #[test]
-fn a_single_node_is_a_cluster() {
+fn a_single_node_commits_before_and_after_a_restart() {
     let (mut cluster, leader) = start_cluster("single", 1);
     assert_eq!(leader, 1);
-    check_cluster(&cluster, "alone");
+    assert_all_deliver(&cluster, "alone");
     cluster.kill(&[1]).unwrap();
     cluster.start_all().unwrap();
-    check_cluster(&cluster, "again");
+    assert_all_deliver(&cluster, "again");
 }
 
 #[test]
 fn five_nodes_tolerate_two_failures() {
     let (mut cluster, leader) = start_cluster("five", 5);
-    check_cluster(&cluster, "all");
+    assert_all_deliver(&cluster, "all");
     let other = leader % 5 + 1;
     cluster.kill(&[leader, other]).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "three");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "three");
     cluster.start(leader).unwrap();
     cluster.start(other).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "five");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "five");
 }
 
 #[test]
 fn a_restart_replays_the_history() {
     let (mut cluster, _) = start_cluster("restart", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     let history = |node: &Arc<Node>| node.output.lock().deliveries.clone();
-    let before: Vec<_> = cluster.running().iter().map(history).collect();
-    cluster.terminate().unwrap();
+    let before: Vec<_> = cluster.running_nodes().iter().map(history).collect();
+    cluster.stop_all().unwrap();
     // A restarted node delivers its history only when a leader has confirmed what is committed, so start all nodes.
     cluster.start_all().unwrap();
-    for (node, before) in cluster.running().iter().zip(before) {
+    for (node, before) in cluster.running_nodes().iter().zip(before) {
         let count = before.len();
-        let after = node.wait(WAIT, "its history", |printed| {
+        let after = node.wait(TIMEOUT, "its history", |printed| {
             (printed.deliveries.len() >= count).then(|| printed.deliveries.clone())
         });
         assert_eq!(after.unwrap(), before);
     }
-    check_cluster(&cluster, "after");
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn a_paused_leader_is_replaced_and_resumes_as_a_follower() {
     let (cluster, leader) = start_cluster("paused", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     let paused = cluster.node(leader).unwrap();
     paused.signal(Signal::STOP);
     let other = cluster.node(leader % 3 + 1).unwrap();
     // A message that was forwarded to the paused leader may be lost. Retry until one is acknowledged.
-    let deadline = std::time::Instant::now() + WAIT;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     let mut number = 0;
     let index = loop {
         number += 1;
         match other
-            .outcome(other.send(&format!("without it {number}")), WAIT)
+            .wait_for_outcome(other.send(&format!("without it {number}")), TIMEOUT)
             .unwrap()
         {
             Outcome::Ack(index) => break index,
@@ -73,14 +73,14 @@ fn a_paused_leader_is_replaced_and_resumes_as_a_follower() {
     };
     paused.signal(Signal::CONT);
     wait_delivery(&paused, |delivery| delivery.index == index);
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "after");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn a_minority_acknowledges_nothing_and_recovers() {
     let (mut cluster, leader) = start_cluster("minority", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     let others: Vec<_> = cluster
         .ids()
         .into_iter()
@@ -88,14 +88,16 @@ fn a_minority_acknowledges_nothing_and_recovers() {
         .collect();
     cluster.kill(&others).unwrap();
     let node = cluster.node(leader).unwrap();
-    let outcome = node.outcome(node.send("too few to hear it"), WAIT).unwrap();
+    let outcome = node
+        .wait_for_outcome(node.send("too few to hear it"), TIMEOUT)
+        .unwrap();
     assert!(!matches!(outcome, Outcome::Ack(_)), "{outcome:?}");
     for id in others {
         cluster.start(id).unwrap();
     }
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "after");
-    let copies = texts(&node)
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "after");
+    let copies = delivered_texts(&node)
         .iter()
         .filter(|text| *text == "too few to hear it")
         .count();

@@ -5,19 +5,19 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use harness::programs::target;
+use harness::programs::cargo_target_dir;
 use processes::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::demo_chat;
+use crate::demo_chat_path;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The processes whose parent is `parent`.
-fn children(parent: u32) -> Vec<u32> {
+/// Returns the ids of the child processes of process `parent`.
+fn child_pids(parent: u32) -> Vec<u32> {
     let processes = fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let pid: u32 = entry.ok()?.file_name().to_str()?.parse().ok()?;
-        // pid (name) state ppid ...
+        // The file has the format `pid (name) state ppid ...`.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (_, rest) = stat.rsplit_once(") ")?;
         let ppid: u32 = rest.split(' ').nth(1)?.parse().ok()?;
@@ -29,7 +29,7 @@ fn children(parent: u32) -> Vec<u32> {
 fn assert_nodes_exit_after(signal: Signal) {
     let mut harness = Command::new(env!("CARGO_BIN_EXE_harness"))
         .args(["kill", "--rounds", "1000"])
-        .env("DEMO_CHAT", demo_chat())
+        .env("DEMO_CHAT", demo_chat_path())
         .env("FIGURES_DIR", std::env::temp_dir())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -38,7 +38,7 @@ fn assert_nodes_exit_after(signal: Signal) {
     let mut lines = BufReader::new(harness.stdout.take().unwrap()).lines();
     let first = lines.next().unwrap().unwrap();
     assert!(first.contains("seed"), "{first}");
-    let started = || Some(children(harness.id())).filter(|nodes| nodes.len() == 3);
+    let started = || Some(child_pids(harness.id())).filter(|nodes| nodes.len() == 3);
     let nodes = wait_for(TIMEOUT, started).expect("the harness starts three nodes");
     kill_process(
         Pid::from_raw(i32::try_from(harness.id()).unwrap()).unwrap(),
@@ -55,7 +55,7 @@ fn assert_nodes_exit_after(signal: Signal) {
         let exited = wait_for(TIMEOUT, || (!runs()).then_some(()));
         assert!(exited.is_some(), "node process {node} outlived the harness");
     }
-    let folder = target().unwrap().join("harness");
+    let folder = cargo_target_dir().unwrap().join("harness");
     fs::remove_dir_all(folder.join(format!("kill-{}", harness.id()))).unwrap();
 }
 

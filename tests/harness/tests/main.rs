@@ -32,35 +32,35 @@ use harness::chat::node::Node;
 use harness::chat::output::Delivery;
 
 /// The path of `demo-chat`: the value of `DEMO_CHAT`, or else a fresh build.
-fn demo_chat() -> PathBuf {
+fn demo_chat_path() -> PathBuf {
     harness::programs::built_demo_chat().unwrap()
 }
 
 /// Creates a cluster of `count` nodes without starting them.
-fn cluster(name: &str, count: usize) -> Cluster {
-    Cluster::temporary(&demo_chat(), name, count).unwrap()
+fn new_cluster(name: &str, count: usize) -> Cluster {
+    Cluster::temporary(&demo_chat_path(), name, count).unwrap()
 }
 
 /// Starts a cluster, and returns it with the id of its leader.
 fn start_cluster(name: &str, count: usize) -> (Cluster, u64) {
-    let mut cluster = cluster(name, count);
+    let mut cluster = new_cluster(name, count);
     let leader = cluster.start_all().unwrap();
     (cluster, leader)
 }
 
 /// Sends a message from each running node, and asserts that all deliver the same history. `mark` makes the texts
 /// unique, so it must differ between calls.
-fn check_cluster(cluster: &Cluster, mark: &str) {
-    let nodes = cluster.running();
-    let message = |node: &Node| format!("{mark} {}", node.spec.id);
+fn assert_all_deliver(cluster: &Cluster, mark: &str) {
+    let nodes = cluster.running_nodes();
+    let message = |node: &Node| format!("{mark} {}", node.args.id);
     let all: BTreeSet<_> = nodes.iter().map(|node| message(node)).collect();
     for node in &nodes {
-        node.send_and_wait(&message(node), WAIT).unwrap();
+        node.send_and_wait(&message(node), TIMEOUT).unwrap();
     }
     let mut histories = Vec::new();
     for node in &nodes {
         let what = format!("the messages {all:?}");
-        let history = node.wait(WAIT, &what, |printed| {
+        let history = node.wait(TIMEOUT, &what, |printed| {
             let count = printed
                 .deliveries
                 .iter()
@@ -78,14 +78,14 @@ fn check_cluster(cluster: &Cluster, mark: &str) {
 
 /// Waits until the node has delivered a message that `is_wanted` accepts.
 fn wait_delivery(node: &Node, is_wanted: impl Fn(&Delivery) -> bool) {
-    let delivered = node.wait(WAIT, "a delivery", |printed| {
+    let delivered = node.wait(TIMEOUT, "a delivery", |printed| {
         printed.deliveries.iter().any(&is_wanted).then_some(())
     });
     delivered.unwrap();
 }
 
 /// The texts that a node has delivered so far.
-fn texts(node: &Node) -> Vec<String> {
+fn delivered_texts(node: &Node) -> Vec<String> {
     node.output
         .lock()
         .deliveries
@@ -94,4 +94,4 @@ fn texts(node: &Node) -> Vec<String> {
         .collect()
 }
 
-const WAIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);

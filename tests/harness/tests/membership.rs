@@ -1,28 +1,31 @@
-//! Founding, joining and leaving a cluster with `demo-chat`.
+//! Tests founding, joining and leaving a cluster of `demo-chat` processes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use harness::chat::node::{Node, Spec, run_to_end};
+use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use harness::chat::output::Members;
 use harness::programs;
 use processes::{Signal, free_ports};
 
-use crate::{WAIT, demo_chat};
+use crate::{TIMEOUT, demo_chat_path};
 
-/// Addresses and data folders for nodes that start without a list of peers. Slots are numbered from 0, and the cluster
-/// assigns the node ids.
-struct Slots {
+/// An address and a data folder for each test node that starts without a list of peers. The parameter `slot` selects
+/// one of these nodes, counting from 0. The cluster assigns the node ids.
+struct NodeLocations {
     folder: PathBuf,
     ports: Vec<u16>,
 }
 
-impl Slots {
+impl NodeLocations {
     fn new(name: &str, count: usize) -> Self {
         let name = format!("{name}-{}", std::process::id());
-        let folder = programs::target().unwrap().join("harness").join(name);
+        let folder = programs::cargo_target_dir()
+            .unwrap()
+            .join("harness")
+            .join(name);
         std::fs::create_dir_all(&folder).unwrap();
         let ports = free_ports(count).unwrap();
         Self { folder, ports }
@@ -32,35 +35,37 @@ impl Slots {
         format!("127.0.0.1:{}", self.ports[slot])
     }
 
-    /// The settings for the node in `slot`. It joins through slot `joins`, or founds a cluster if `joins` is `None`.
-    fn spec(&self, slot: usize, joins: Option<usize>) -> Spec {
+    /// Returns the settings for node number `slot`. The node joins through node number `joins`, or founds a cluster if
+    /// `joins` is `None`.
+    fn node_spec(&self, slot: usize, joins: Option<usize>) -> NodeArgs {
         let members = joins.map(|member| self.address(member));
-        Spec {
-            demo_chat: demo_chat(),
+        NodeArgs {
+            program_path: demo_chat_path(),
             id: slot as u64,
-            name: format!("seat{slot}"),
+            sender_name: format!("seat{slot}"),
             peers: String::new(),
-            at: Some((self.address(slot), members)),
-            data: self.folder.join(slot.to_string()),
-            args: Vec::new(),
-            log: self.folder.join(format!("{slot}.log")),
+            address_and_join_list: Some((self.address(slot), members)),
+            data_folder: self.folder.join(slot.to_string()),
+            extra_args: Vec::new(),
+            log_path: self.folder.join(format!("{slot}.log")),
         }
     }
 
-    fn start(&self, slot: usize, joins: Option<usize>) -> Arc<Node> {
-        let spec = self.spec(slot, joins);
+    fn start_node(&self, slot: usize, joins: Option<usize>) -> Arc<Node> {
+        let spec = self.node_spec(slot, joins);
         Arc::new(Node::start(spec).unwrap())
     }
 
-    /// Removes all data. Call it only at the end of a test, so that a failure leaves the data for debugging.
-    fn end(self) {
+    /// Removes the data of all nodes. Call this method only at the end of a test, so that a failed test leaves its data
+    /// for debugging.
+    fn remove_data(self) {
         std::fs::remove_dir_all(self.folder).unwrap();
     }
 }
 
 /// Enters a slash command, and asserts that it succeeds with a result that starts with `result`.
-fn assert_done(node: &Node, command: &str, result: &str) {
-    let output = node.run_command(command, WAIT).unwrap();
+fn assert_command_succeeds(node: &Node, command: &str, result: &str) {
+    let output = node.run_command(command, TIMEOUT).unwrap();
     assert!(
         output.starts_with(&format!("done {command}: {result}")),
         "{output}"
@@ -68,10 +73,10 @@ fn assert_done(node: &Node, command: &str, result: &str) {
 }
 
 /// Waits until the node's member list satisfies `is_expected`, and returns it.
-fn members(node: &Node, what: &str, is_expected: impl Fn(&Members) -> bool) -> Members {
-    let deadline = Instant::now() + WAIT;
+fn wait_for_members(node: &Node, what: &str, is_expected: impl Fn(&Members) -> bool) -> Members {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let members = node.members(WAIT).unwrap();
+        let members = node.query_members(TIMEOUT).unwrap();
         if is_expected(&members) {
             return members;
         }
@@ -80,31 +85,31 @@ fn members(node: &Node, what: &str, is_expected: impl Fn(&Members) -> bool) -> M
     }
 }
 
-fn voters(members: &Members) -> Vec<u64> {
+fn voter_ids(members: &Members) -> Vec<u64> {
     let voters = members.members.iter();
     let voters = voters.filter(|member| member.role.as_deref() == Some("voter"));
     voters.map(|member| member.id).collect()
 }
 
 /// Waits until node `id` is a learner that has caught up.
-fn wait_learner(node: &Node, id: u64) {
-    members(node, &format!("node {id} is a learner"), |members| {
+fn wait_for_learner(node: &Node, id: u64) {
+    wait_for_members(node, &format!("node {id} is a learner"), |members| {
         let mut members = members.members.iter();
         members.any(|member| member.id == id && member.role.as_deref() == Some("learner"))
     });
 }
 
-fn wait_voters(node: &Node, ids: &[u64], tolerance: usize) -> Members {
+fn wait_for_voters(node: &Node, ids: &[u64], tolerance: usize) -> Members {
     let what = format!("{ids:?} vote and {tolerance} may fail");
-    members(node, &what, |members| {
+    wait_for_members(node, &what, |members| {
         let now = members.tolerance.as_ref().map(|known| known.now);
-        voters(members) == ids && now == Some(tolerance)
+        voter_ids(members) == ids && now == Some(tolerance)
     })
 }
 
-/// Waits until the node has delivered exactly these texts.
-fn wait_texts(node: &Node, output: &[&str]) {
-    node.wait(WAIT, &format!("the messages {output:?}"), |printed| {
+/// Waits until the chat messages that the node has delivered are exactly those in `output`.
+fn wait_for_messages(node: &Node, output: &[&str]) {
+    node.wait(TIMEOUT, &format!("the messages {output:?}"), |printed| {
         let texts: Vec<_> = printed.deliveries.iter().map(|d| d.text.as_str()).collect();
         (texts == output).then_some(())
     })
@@ -113,239 +118,241 @@ fn wait_texts(node: &Node, output: &[&str]) {
 
 #[test]
 fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
-    let slots = Slots::new("grow", 4);
-    let first = slots.start(0, None);
-    first.send_and_wait("alone", WAIT).unwrap();
-    let second = slots.start(1, Some(0));
+    let slots = NodeLocations::new("grow", 4);
+    let first = slots.start_node(0, None);
+    first.send_and_wait("alone", TIMEOUT).unwrap();
+    let second = slots.start_node(1, Some(0));
     // Two voters tolerate no failure, so the second node stays a learner until the third joins. Both are then promoted.
-    wait_learner(&second, 2);
-    wait_voters(&first, &[1], 0);
-    let third = slots.start(2, Some(1));
-    wait_voters(&third, &[1, 2, 3], 1);
-    third.send_and_wait("three", WAIT).unwrap();
+    wait_for_learner(&second, 2);
+    wait_for_voters(&first, &[1], 0);
+    let third = slots.start_node(2, Some(1));
+    wait_for_voters(&third, &[1, 2, 3], 1);
+    third.send_and_wait("three", TIMEOUT).unwrap();
     for (node, id) in [(&first, 1), (&second, 2), (&third, 3)] {
-        assert_eq!(node.status(WAIT).unwrap().id, id);
-        wait_texts(node, &["alone", "three"]);
+        assert_eq!(node.status(TIMEOUT).unwrap().id, id);
+        wait_for_messages(node, &["alone", "three"]);
     }
 
-    // Changes can be requested on any node. A repeated request changes nothing.
-    let leads = members(&first, "led", |members| members.tolerance.is_some()).leader;
+    // Membership changes can be requested on any node. A repeated request changes nothing.
+    let leads = wait_for_members(&first, "led", |members| members.tolerance.is_some()).leader;
     let next = leads % 3 + 1;
     let output = third
-        .run_command(&format!("/transfer {next}"), WAIT)
+        .run_command(&format!("/transfer {next}"), TIMEOUT)
         .unwrap();
     assert!(
         output.contains(&format!("node {next} is the new leader")),
         "{output}"
     );
-    wait_voters(&first, &[1, 2, 3], 1);
-    assert_done(&second, "/priority 2 7", "since entry");
-    assert_done(&first, "/priority 2 7", "nothing to change");
-    let output = first.run_command("/remove 9", WAIT).unwrap();
+    wait_for_voters(&first, &[1, 2, 3], 1);
+    assert_command_succeeds(&second, "/priority 2 7", "since entry");
+    assert_command_succeeds(&first, "/priority 2 7", "nothing to change");
+    let output = first.run_command("/remove 9", TIMEOUT).unwrap();
     assert!(
         output.starts_with("failed /remove 9: node 9 is not a member"),
         "{output}"
     );
-    assert_done(&first, "/demote 3", "");
-    wait_voters(&first, &[1, 2], 0);
-    assert_done(&first, "/promote 3", "");
-    wait_voters(&first, &[1, 2, 3], 1);
+    assert_command_succeeds(&first, "/demote 3", "");
+    wait_for_voters(&first, &[1, 2], 0);
+    assert_command_succeeds(&first, "/promote 3", "");
+    wait_for_voters(&first, &[1, 2, 3], 1);
 
     // A removed node exits with code 3, and does so again after a restart.
-    assert_done(&first, "/remove 3", "");
-    assert_eq!(third.wait_exit(WAIT).unwrap().code(), Some(3));
-    let again = slots.start(2, Some(0));
-    assert_eq!(again.wait_exit(WAIT).unwrap().code(), Some(3));
+    assert_command_succeeds(&first, "/remove 3", "");
+    assert_eq!(third.wait_exit(TIMEOUT).unwrap().code(), Some(3));
+    let again = slots.start_node(2, Some(0));
+    assert_eq!(again.wait_exit(TIMEOUT).unwrap().code(), Some(3));
 
     // Ids are never reused, so the next node gets id 4.
-    let fourth = slots.start(3, Some(0));
-    wait_voters(&fourth, &[1, 2, 4], 1);
+    let fourth = slots.start_node(3, Some(0));
+    wait_for_voters(&fourth, &[1, 2, 4], 1);
 
     // The leader transfers its leadership before it leaves.
-    let leader = members(&fourth, "led", |_| true).leader;
+    let leader = wait_for_members(&fourth, "led", |_| true).leader;
     let nodes = [(1, &first), (2, &second), (4, &fourth)];
     let (_, leaves) = nodes.iter().find(|(id, _)| *id == leader).unwrap();
-    assert_done(leaves, "/leave", "");
-    assert_eq!(leaves.wait_exit(WAIT).unwrap().code(), Some(0));
+    assert_command_succeeds(leaves, "/leave", "");
+    assert_eq!(leaves.wait_exit(TIMEOUT).unwrap().code(), Some(0));
     let left: Vec<u64> = [1, 2, 4].into_iter().filter(|id| *id != leader).collect();
     let rest: Vec<_> = nodes.iter().filter(|(id, _)| *id != leader).collect();
-    wait_voters(rest[0].1, &left, 0);
-    rest[1].1.send_and_wait("two", WAIT).unwrap();
-    wait_texts(rest[1].1, &["alone", "three", "two"]);
+    wait_for_voters(rest[0].1, &left, 0);
+    rest[1].1.send_and_wait("two", TIMEOUT).unwrap();
+    wait_for_messages(rest[1].1, &["alone", "three", "two"]);
 
     // One of two voters can leave, but the last one cannot.
-    assert_done(rest[0].1, "/leave", "");
-    let output = rest[1].1.run_command("/leave", WAIT).unwrap();
+    assert_command_succeeds(rest[0].1, "/leave", "");
+    let output = rest[1].1.run_command("/leave", TIMEOUT).unwrap();
     assert!(
         output.starts_with("failed /leave: no voter would be left"),
         "{output}"
     );
-    rest[1].1.send_and_wait("alone again", WAIT).unwrap();
-    slots.end();
+    rest[1].1.send_and_wait("alone again", TIMEOUT).unwrap();
+    slots.remove_data();
 }
 
 #[test]
 fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
-    let slots = Slots::new("lost", 3);
-    let first = slots.start(0, None);
-    let second = slots.start(1, Some(0));
-    wait_learner(&first, 2);
-    let third = slots.start(2, Some(0));
-    wait_voters(&first, &[1, 2, 3], 1);
-    first.send_and_wait("before", WAIT).unwrap();
+    let slots = NodeLocations::new("lost", 3);
+    let first = slots.start_node(0, None);
+    let second = slots.start_node(1, Some(0));
+    wait_for_learner(&first, 2);
+    let third = slots.start_node(2, Some(0));
+    wait_for_voters(&first, &[1, 2, 3], 1);
+    first.send_and_wait("before", TIMEOUT).unwrap();
     third.kill();
-    third.wait_exit(WAIT).unwrap();
-    std::fs::remove_dir_all(&third.spec.data).unwrap();
-    let third = slots.start(2, Some(1));
-    wait_voters(&second, &[1, 2, 4], 1);
-    third.send_and_wait("after", WAIT).unwrap();
-    wait_texts(&third, &["before", "after"]);
+    third.wait_exit(TIMEOUT).unwrap();
+    std::fs::remove_dir_all(&third.args.data_folder).unwrap();
+    let third = slots.start_node(2, Some(1));
+    wait_for_voters(&second, &[1, 2, 4], 1);
+    third.send_and_wait("after", TIMEOUT).unwrap();
+    wait_for_messages(&third, &["before", "after"]);
 
     // A removal that would leave too few reachable voters is refused with an explanation.
     second.kill();
-    second.wait_exit(WAIT).unwrap();
-    wait_voters(&first, &[1, 2, 4], 0);
-    let output = first.run_command("/remove 4", WAIT).unwrap();
+    second.wait_exit(TIMEOUT).unwrap();
+    wait_for_voters(&first, &[1, 2, 4], 0);
+    let output = first.run_command("/remove 4", TIMEOUT).unwrap();
     assert!(
         output.starts_with("failed /remove 4: ") && output.contains("--force"),
         "{output}"
     );
-    wait_voters(&third, &[1, 2, 4], 0);
-    assert_done(&first, "/remove 2", "");
-    wait_voters(&third, &[1, 4], 0);
-    slots.end();
+    wait_for_voters(&third, &[1, 2, 4], 0);
+    assert_command_succeeds(&first, "/remove 2", "");
+    wait_for_voters(&third, &[1, 4], 0);
+    slots.remove_data();
 }
 
 #[test]
 fn a_member_can_add_a_waiting_node() {
-    let slots = Slots::new("added", 2);
-    let first = slots.start(0, None);
-    first.send_and_wait("here", WAIT).unwrap();
-    let mut spec = slots.spec(1, None);
-    // This is equivalent to `join` without an address.
-    spec.at = Some((slots.address(1), Some(String::new())));
+    let slots = NodeLocations::new("added", 2);
+    let first = slots.start_node(0, None);
+    first.send_and_wait("here", TIMEOUT).unwrap();
+    let mut spec = slots.node_spec(1, None);
+    // An empty member address is equivalent to running `join` without an address.
+    spec.address_and_join_list = Some((slots.address(1), Some(String::new())));
     let second = Node::start(spec).unwrap();
     // Wait until the new node listens.
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + TIMEOUT;
     while std::net::TcpStream::connect(slots.address(1)).is_err() {
-        assert!(Instant::now() < deadline, "{}", second.tail(15));
+        assert!(Instant::now() < deadline, "{}", second.log_tail(15));
         thread::sleep(Duration::from_millis(20));
     }
     let output = first
-        .run_command(&format!("/add {}", slots.address(1)), WAIT)
+        .run_command(&format!("/add {}", slots.address(1)), TIMEOUT)
         .unwrap();
     assert!(output.ends_with("the new node has the id 2"), "{output}");
-    wait_learner(&first, 2);
-    second.send_and_wait("and here", WAIT).unwrap();
-    slots.end();
+    wait_for_learner(&first, 2);
+    second.send_and_wait("and here", TIMEOUT).unwrap();
+    slots.remove_data();
 }
 
 #[test]
-fn a_failed_join_and_a_refused_lead_report_the_reason() {
-    let slots = Slots::new("told", 3);
-    // No node runs at the address to join.
-    let mut spec = slots.spec(1, Some(0));
-    spec.args = vec!["--join-timeout".into(), "1s".into()];
-    let (code, output) = run_to_end(spec, WAIT).unwrap();
+fn failing_to_join_or_found_a_cluster_reports_the_reason() {
+    let slots = NodeLocations::new("told", 3);
+    // Joining fails, because no node runs at the given address.
+    let mut spec = slots.node_spec(1, Some(0));
+    spec.extra_args = vec!["--join-timeout".into(), "1s".into()];
+    let (code, output) = run_until_exit(spec, TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{output}");
     assert!(
         output.contains("could not join a cluster within"),
         "{output}"
     );
 
-    // A founder that has lost its folder must not start a second cluster.
-    let first = slots.start(0, None);
-    let second = slots.start(1, Some(0));
-    wait_learner(&first, 2);
-    let third = slots.start(2, Some(0));
-    wait_voters(&first, &[1, 2, 3], 1);
-    first.send_and_wait("before", WAIT).unwrap();
+    // The node that founded the cluster must not start a second cluster after losing its data folder.
+    let first = slots.start_node(0, None);
+    let second = slots.start_node(1, Some(0));
+    wait_for_learner(&first, 2);
+    let third = slots.start_node(2, Some(0));
+    wait_for_voters(&first, &[1, 2, 3], 1);
+    first.send_and_wait("before", TIMEOUT).unwrap();
     first.kill();
-    first.wait_exit(WAIT).unwrap();
-    std::fs::remove_dir_all(&first.spec.data).unwrap();
-    let (code, output) = run_to_end(slots.spec(0, None), WAIT).unwrap();
+    first.wait_exit(TIMEOUT).unwrap();
+    std::fs::remove_dir_all(&first.args.data_folder).unwrap();
+    let (code, output) = run_until_exit(slots.node_spec(0, None), TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{output}");
     assert!(
         output.contains("expects node 1 at this address"),
         "{output}"
     );
-    let first = slots.start(0, Some(2));
-    wait_voters(&second, &[2, 3, 4], 1);
-    first.send_and_wait("after", WAIT).unwrap();
-    wait_texts(&first, &["before", "after"]);
+    let first = slots.start_node(0, Some(2));
+    wait_for_voters(&second, &[2, 3, 4], 1);
+    first.send_and_wait("after", TIMEOUT).unwrap();
+    wait_for_messages(&first, &["before", "after"]);
 
     // A malformed command prints its usage, and has no effect.
-    third.command("/remove");
+    third.send_command("/remove");
     third
-        .logged(&["usage: /remove ID [--force]"], WAIT)
+        .wait_log(&["usage: /remove ID [--force]"], TIMEOUT)
         .unwrap();
-    wait_voters(&third, &[2, 3, 4], 1);
-    slots.end();
+    wait_for_voters(&third, &[2, 3, 4], 1);
+    slots.remove_data();
 }
 
 #[test]
 fn a_single_voter_stays_available_when_joiners_crash() {
-    let slots = Slots::new("spares", 2);
-    let first = slots.start(0, None);
+    let slots = NodeLocations::new("spares", 2);
+    let first = slots.start_node(0, None);
     for (id, text) in [(2, "one"), (3, "two"), (4, "three")] {
-        let second = slots.start(1, Some(0));
-        wait_learner(&first, id);
-        second.send_and_wait(text, WAIT).unwrap();
+        let second = slots.start_node(1, Some(0));
+        wait_for_learner(&first, id);
+        second.send_and_wait(text, TIMEOUT).unwrap();
         second.kill();
-        second.wait_exit(WAIT).unwrap();
-        first.send_and_wait("still here", WAIT).unwrap();
-        std::fs::remove_dir_all(&second.spec.data).unwrap();
+        second.wait_exit(TIMEOUT).unwrap();
+        first.send_and_wait("still here", TIMEOUT).unwrap();
+        std::fs::remove_dir_all(&second.args.data_folder).unwrap();
     }
-    slots.end();
+    slots.remove_data();
 }
 
 #[test]
 fn three_voters_stay_available_when_joiners_crash_at_changing_addresses() {
-    let slots = Slots::new("pods", 6);
-    let first = slots.start(0, None);
-    let others = [slots.start(1, Some(0)), slots.start(2, Some(0))];
-    wait_voters(&first, &[1, 2, 3], 1);
+    let slots = NodeLocations::new("pods", 6);
+    let first = slots.start_node(0, None);
+    let others = [slots.start_node(1, Some(0)), slots.start_node(2, Some(0))];
+    wait_for_voters(&first, &[1, 2, 3], 1);
     for (slot, id) in [(3, 4), (4, 5), (5, 6)] {
-        let fourth = slots.start(slot, Some(0));
-        wait_learner(&first, id);
+        let fourth = slots.start_node(slot, Some(0));
+        wait_for_learner(&first, id);
         fourth.kill();
-        fourth.wait_exit(WAIT).unwrap();
-        wait_voters(&first, &[1, 2, 3], 1);
+        fourth.wait_exit(TIMEOUT).unwrap();
+        wait_for_voters(&first, &[1, 2, 3], 1);
     }
-    others[0].send_and_wait("as before", WAIT).unwrap();
-    slots.end();
+    others[0].send_and_wait("as before", TIMEOUT).unwrap();
+    slots.remove_data();
 }
 
 #[test]
 fn a_learner_takes_over_when_the_only_voter_leaves() {
-    let slots = Slots::new("heir", 2);
-    let first = slots.start(0, None);
-    first.send_and_wait("before", WAIT).unwrap();
-    let second = slots.start(1, Some(0));
-    wait_learner(&first, 2);
-    assert_done(&first, "/leave", "");
-    assert_eq!(first.wait_exit(WAIT).unwrap().code(), Some(0));
-    wait_voters(&second, &[2], 0);
-    second.send_and_wait("after", WAIT).unwrap();
-    wait_texts(&second, &["before", "after"]);
-    slots.end();
+    let slots = NodeLocations::new("heir", 2);
+    let first = slots.start_node(0, None);
+    first.send_and_wait("before", TIMEOUT).unwrap();
+    let second = slots.start_node(1, Some(0));
+    wait_for_learner(&first, 2);
+    assert_command_succeeds(&first, "/leave", "");
+    assert_eq!(first.wait_exit(TIMEOUT).unwrap().code(), Some(0));
+    wait_for_voters(&second, &[2], 0);
+    second.send_and_wait("after", TIMEOUT).unwrap();
+    wait_for_messages(&second, &["before", "after"]);
+    slots.remove_data();
 }
 
 #[test]
 fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
-    let slots = Slots::new("alone", 3);
-    let first = slots.start(0, None);
-    let others = [slots.start(1, Some(0)), slots.start(2, Some(0))];
-    wait_voters(&first, &[1, 2, 3], 1);
-    first.send_and_wait("before", WAIT).unwrap();
-    wait_texts(&first, &["before"]);
+    let slots = NodeLocations::new("alone", 3);
+    let first = slots.start_node(0, None);
+    let others = [slots.start_node(1, Some(0)), slots.start_node(2, Some(0))];
+    wait_for_voters(&first, &[1, 2, 3], 1);
+    first.send_and_wait("before", TIMEOUT).unwrap();
+    wait_for_messages(&first, &["before"]);
     for other in &others {
         other.kill();
-        other.wait_exit(WAIT).unwrap();
+        other.wait_exit(TIMEOUT).unwrap();
     }
-    let output = first.logged(&["no leader has been known"], WAIT).unwrap();
+    let output = first
+        .wait_log(&["no leader has been known"], TIMEOUT)
+        .unwrap();
     for other in [1, 2] {
-        // Match the addresses, because the ids depend on the order of joining.
+        // Look for the addresses in the log line, because the node ids depend on the order of joining.
         let named = format!(" at {} for ", slots.address(other));
         assert!(output.contains(&named), "{output}");
     }
@@ -354,10 +361,10 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
         .unwrap();
     let (command, _) = command.split_once('`').unwrap();
     first.kill();
-    first.wait_exit(WAIT).unwrap();
+    first.wait_exit(TIMEOUT).unwrap();
 
-    // Run the command exactly as logged. Without `--yes`, it only explains the consequences.
-    let programs = programs::folder().unwrap();
+    // Run the recovery command exactly as logged. Without `--yes`, the command only explains the consequences.
+    let programs = programs::programs_dir().unwrap();
     let path =
         std::env::join_paths([programs.as_path(), "/usr/bin".as_ref(), "/bin".as_ref()]).unwrap();
     for (more, code) in [("", 2), (" --yes", 0)] {
@@ -366,59 +373,62 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
         let done = shell.env("PATH", &path).output().unwrap();
         assert_eq!(done.status.code(), Some(code), "{command}{more}: {done:?}");
     }
-    let first = slots.start(0, None);
-    wait_voters(&first, &[1], 0);
-    first.send_and_wait("after", WAIT).unwrap();
-    wait_texts(&first, &["before", "after"]);
-    slots.end();
+    let first = slots.start_node(0, None);
+    wait_for_voters(&first, &[1], 0);
+    first.send_and_wait("after", TIMEOUT).unwrap();
+    wait_for_messages(&first, &["before", "after"]);
+    slots.remove_data();
 }
 
 #[test]
 fn if_all_nodes_join_the_error_advises_starting_one_with_lead() {
-    let slots = Slots::new("nobody", 2);
-    let second = slots.start(1, Some(0));
-    let mut spec = slots.spec(0, Some(1));
-    spec.args = vec!["--join-timeout".into(), "2s".into()];
-    let (code, output) = run_to_end(spec, WAIT).unwrap();
+    let slots = NodeLocations::new("nobody", 2);
+    let second = slots.start_node(1, Some(0));
+    let mut spec = slots.node_spec(0, Some(1));
+    spec.extra_args = vec!["--join-timeout".into(), "2s".into()];
+    let (code, output) = run_until_exit(spec, TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{output}");
     assert!(
         output.contains("start one of them with `lead` instead of `join`"),
         "{output}"
     );
-    // The folder of the failed join can be used to found the cluster.
-    let first = slots.start(0, None);
-    wait_learner(&first, 2);
-    second.send_and_wait("led", WAIT).unwrap();
-    slots.end();
+    // The data folder that the failed join left behind can be used to found the cluster.
+    let first = slots.start_node(0, None);
+    wait_for_learner(&first, 2);
+    second.send_and_wait("led", TIMEOUT).unwrap();
+    slots.remove_data();
 }
 
 #[test]
-fn lead_warns_of_settings_that_apply_only_to_join() {
-    let slots = Slots::new("ignored", 1);
-    let mut spec = slots.spec(0, None);
-    spec.args = ["--learner", "--replacing", "3"].map(Into::into).into();
+fn the_lead_subcommand_warns_about_join_only_settings() {
+    let slots = NodeLocations::new("ignored", 1);
+    let mut spec = slots.node_spec(0, None);
+    spec.extra_args = ["--learner", "--replacing", "3"].map(Into::into).into();
     let node = Node::start(spec).unwrap();
     for setting in ["`learner`", "`replacing`"] {
-        node.logged(&["WARN", "ignoring", setting], WAIT).unwrap();
+        node.wait_log(&["WARN", "ignoring", setting], TIMEOUT)
+            .unwrap();
     }
     drop(node);
-    slots.end();
+    slots.remove_data();
 }
 
 #[test]
 fn hung_voters_are_reported_while_still_connected() {
-    let slots = Slots::new("hanging", 3);
-    let first = slots.start(0, None);
-    let others = [slots.start(1, Some(0)), slots.start(2, Some(0))];
-    wait_voters(&first, &[1, 2, 3], 1);
+    let slots = NodeLocations::new("hanging", 3);
+    let first = slots.start_node(0, None);
+    let others = [slots.start_node(1, Some(0)), slots.start_node(2, Some(0))];
+    wait_for_voters(&first, &[1, 2, 3], 1);
     for other in &others {
         other.signal(Signal::STOP);
     }
-    let line = first.logged(&["no leader has been known"], WAIT).unwrap();
+    let line = first
+        .wait_log(&["no leader has been known"], TIMEOUT)
+        .unwrap();
     assert_eq!(line.matches("does not answer pings").count(), 2, "{line}");
     for other in &others {
         other.signal(Signal::CONT);
     }
-    first.send_and_wait("after", WAIT).unwrap();
-    slots.end();
+    first.send_and_wait("after", TIMEOUT).unwrap();
+    slots.remove_data();
 }

@@ -1,4 +1,4 @@
-//! The input and output of `demo-chat --plain`, on which scripts rely. [`terminal`] tests the interactive screen.
+//! Tests the input and output of `demo-chat --plain`, on which scripts rely. [`terminal`] tests the interactive screen.
 
 mod terminal;
 
@@ -9,14 +9,16 @@ use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
 
-use crate::{WAIT, check_cluster, cluster, start_cluster, texts, wait_delivery};
+use crate::{
+    TIMEOUT, assert_all_deliver, delivered_texts, new_cluster, start_cluster, wait_delivery,
+};
 
 #[test]
 fn sigterm_and_quit_exit_with_code_0() {
     let (cluster, _) = start_cluster("end", 3);
-    let nodes = cluster.running();
+    let nodes = cluster.running_nodes();
     nodes[0].signal(Signal::TERM);
-    nodes[1].command("/quit");
+    nodes[1].send_command("/quit");
     nodes[2].signal(Signal::INT);
     for node in nodes {
         let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
@@ -24,8 +26,8 @@ fn sigterm_and_quit_exit_with_code_0() {
             status.code(),
             Some(0),
             "node {}: {}",
-            node.spec.id,
-            node.tail(10)
+            node.args.id,
+            node.log_tail(10)
         );
     }
 }
@@ -33,19 +35,20 @@ fn sigterm_and_quit_exit_with_code_0() {
 #[test]
 fn repeated_signals_do_not_interrupt_the_shutdown() {
     let (mut cluster, leader) = start_cluster("twice", 3);
-    check_cluster(&cluster, "said");
+    assert_all_deliver(&cluster, "said");
     let node = cluster.node(leader).unwrap();
-    // `timeout` signals the program and then its process group; a terminal and a wrapper may send one each.
+    // Repeated signals are common: the `timeout` command signals the program and then its process group, and a terminal
+    // and a wrapper script may each send a signal.
     for signal in [Signal::TERM, Signal::INT, Signal::TERM] {
         node.signal(signal);
     }
     let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
-    assert_eq!(status.code(), Some(0), "{}", node.tail(10));
-    cluster.terminate().unwrap();
+    assert_eq!(status.code(), Some(0), "{}", node.log_tail(10));
+    cluster.stop_all().unwrap();
 }
 
 #[test]
-fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
+fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
     let (mut cluster, leader) = start_cluster("no-quorum", 3);
     let node = cluster.node(leader).unwrap();
     let others: Vec<_> = cluster
@@ -55,10 +58,10 @@ fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
         .collect();
     cluster.kill(&others).unwrap();
     let remove = format!("/remove {}", others[0]);
-    node.command(&remove);
+    node.send_command(&remove);
     let failed = format!("failed {remove}: ");
-    let why = node.wait(WAIT, "the outcome of the change", |printed| {
-        let mut lines = printed.log.iter();
+    let why = node.wait(TIMEOUT, "the outcome of the change", |printed| {
+        let mut lines = printed.log_lines.iter();
         lines.find_map(|line| line.strip_prefix(&failed).map(str::to_owned))
     });
     let why = why.unwrap();
@@ -76,24 +79,24 @@ fn a_change_without_a_quorum_fails_and_says_who_is_missing() {
 fn first_index(node: &Node) -> u64 {
     node.status(SHORT_TIMEOUT).unwrap();
     let printed = node.output.lock();
-    let (_, line) = printed.statuses.back().unwrap();
+    let (_, line) = printed.recent_statuses.back().unwrap();
     let status: serde_json::Value = serde_json::from_str(line).unwrap();
     status["first"].as_u64().unwrap()
 }
 
 #[test]
 fn a_restart_replays_the_log_and_reports_compacted_messages() {
-    let mut cluster = cluster("retention", 1);
+    let mut cluster = new_cluster("retention", 1);
     let args = [
         "--retention-entries",
         "10",
         "--snapshot-every-entries",
         "100",
     ];
-    cluster.spec(1).unwrap().args = args.map(str::to_owned).into();
+    cluster.node_args_mut(1).unwrap().extra_args = args.map(str::to_owned).into();
     cluster.start_all().unwrap();
     let node = cluster.node(1).unwrap();
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + TIMEOUT;
     let mut sent = 0;
     while first_index(&node) == 1 {
         assert!(Instant::now() < deadline, "the log keeps everything");
@@ -101,17 +104,17 @@ fn a_restart_replays_the_log_and_reports_compacted_messages() {
             sent += 1;
             node.send(&format!("before {sent}"));
         }
-        node.outcome(sent, WAIT).unwrap();
+        node.wait_for_outcome(sent, TIMEOUT).unwrap();
     }
-    cluster.terminate().unwrap();
+    cluster.stop_all().unwrap();
 
     cluster.start_all().unwrap();
     let node = cluster.node(1).unwrap();
     let last = format!("before {sent}");
     wait_delivery(&node, |delivery| delivery.text == last);
     let first = node.output.lock().deliveries[0].index;
-    let missing = node.wait(WAIT, "what is missing", |printed| {
-        let mut log = printed.log.iter();
+    let missing = node.wait(TIMEOUT, "what is missing", |printed| {
+        let mut log = printed.log_lines.iter();
         log.find_map(|line| {
             line.strip_prefix("demo-chat: entries 1 to ")?
                 .split(' ')
@@ -122,17 +125,17 @@ fn a_restart_replays_the_log_and_reports_compacted_messages() {
     });
     let missing: u64 = missing.unwrap();
     assert!(1 < missing && missing < first, "{missing}, {first}");
-    assert!(!texts(&node).contains(&"before 1".to_owned()));
-    check_cluster(&cluster, "after");
+    assert!(!delivered_texts(&node).contains(&"before 1".to_owned()));
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn status_is_one_line_of_json() {
     let (cluster, leader) = start_cluster("status", 3);
-    check_cluster(&cluster, "said");
-    for node in cluster.running() {
+    assert_all_deliver(&cluster, "said");
+    for node in cluster.running_nodes() {
         let status = node.status(SHORT_TIMEOUT).unwrap();
-        assert_eq!(status.id, node.spec.id);
+        assert_eq!(status.id, node.args.id);
         assert_eq!(status.role == "leader", status.id == leader, "{status:?}");
         assert_eq!(status.leader, Some(leader));
         assert!(
@@ -145,7 +148,7 @@ fn status_is_one_line_of_json() {
             .iter()
             .map(|member| format!("{}={}", member.id, member.address))
             .collect();
-        assert_eq!(members.join(","), node.spec.peers);
+        assert_eq!(members.join(","), node.args.peers);
         assert!(
             status.members.iter().all(|member| member.connected),
             "{status:?}"
@@ -156,7 +159,7 @@ fn status_is_one_line_of_json() {
 #[test]
 fn the_end_of_input_leaves_the_node_running() {
     let (cluster, _) = start_cluster("eof", 3);
-    let nodes = cluster.running();
+    let nodes = cluster.running_nodes();
     nodes[0]
         .send_and_wait("the last from here", SHORT_TIMEOUT)
         .unwrap();
@@ -174,7 +177,7 @@ fn the_end_of_input_leaves_the_node_running() {
 #[test]
 fn control_characters_are_escaped_and_text_is_not() {
     let (cluster, _) = start_cluster("escape", 3);
-    let nodes = cluster.running();
+    let nodes = cluster.running_nodes();
     nodes[0]
         .send_and_wait("a\tb\u{1b}[31mc\u{7}d\re", SHORT_TIMEOUT)
         .unwrap();
@@ -189,7 +192,7 @@ fn control_characters_are_escaped_and_text_is_not() {
             (printed.deliveries.len() == 3).then_some(())
         })
         .unwrap();
-        let texts = texts(node);
+        let texts = delivered_texts(node);
         assert!(!texts[0].chars().any(char::is_control), "{:?}", texts[0]);
         for visible in ["a", "b", "[31mc", "d", "e"] {
             assert!(texts[0].contains(visible), "{:?}", texts[0]);
@@ -198,22 +201,22 @@ fn control_characters_are_escaped_and_text_is_not() {
         assert!(node.output.lock().malformed_lines.is_empty());
     }
     let from = nodes[2].output.lock().deliveries[0].from.clone();
-    assert_eq!(from, nodes[0].spec.name);
+    assert_eq!(from, nodes[0].args.sender_name);
 }
 
 #[test]
-fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
+fn an_oversized_message_is_refused_and_the_next_is_accepted() {
     let (cluster, leader) = start_cluster("large", 3);
     for id in [leader, leader % 3 + 1] {
         let node = cluster.node(id).unwrap();
         let large = node.send(&"x".repeat((1 << 20) + 1));
         let next = node.send("after the large one");
-        match node.outcome(large, SHORT_TIMEOUT).unwrap() {
+        match node.wait_for_outcome(large, SHORT_TIMEOUT).unwrap() {
             Outcome::Err(reason) => assert!(reason.contains("bytes"), "{reason}"),
             other => panic!("{other:?}"),
         }
         assert!(matches!(
-            node.outcome(next, SHORT_TIMEOUT).unwrap(),
+            node.wait_for_outcome(next, SHORT_TIMEOUT).unwrap(),
             Outcome::Ack(_)
         ));
         // A message just below the limit is accepted.
@@ -223,9 +226,9 @@ fn a_message_over_the_limit_is_refused_and_the_next_is_not() {
         )
         .unwrap();
     }
-    check_cluster(&cluster, "after");
+    assert_all_deliver(&cluster, "after");
     assert!(
-        !texts(&cluster.running()[0])
+        !delivered_texts(&cluster.running_nodes()[0])
             .iter()
             .any(|text| text.starts_with('x'))
     );
@@ -238,12 +241,12 @@ fn every_line_of_a_burst_is_answered() {
     for number in 1..=2000 {
         node.send(&format!("burst {number}"));
     }
-    node.wait(WAIT, "2000 outcomes", |printed| {
+    node.wait(TIMEOUT, "2000 outcomes", |printed| {
         (printed.outcomes.len() == 2000).then_some(())
     })
     .unwrap();
     let printed = node.output.lock();
-    assert!(printed.answered_twice.is_empty());
+    assert!(printed.duplicate_outcomes.is_empty());
     assert!(
         printed
             .outcomes

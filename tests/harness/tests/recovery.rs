@@ -1,15 +1,16 @@
-//! After the permanent loss of a majority, `raftctl recover` lets the remaining nodes continue. Also tests backups.
+//! Tests backups, and tests that `raftctl recover` lets the remaining nodes continue after the permanent loss of a
+//! majority.
 
 use std::path::Path;
 use std::process::Command;
 
 use harness::chat::cluster::Cluster;
 
-use crate::{WAIT, check_cluster, demo_chat, start_cluster, texts};
+use crate::{TIMEOUT, assert_all_deliver, delivered_texts, demo_chat_path, start_cluster};
 
-/// Runs raftctl from the folder of demo-chat. Returns its exit code and its combined output.
-fn raftctl(args: &[&str]) -> (Option<i32>, String) {
-    let program = demo_chat().with_file_name("raftctl");
+/// Runs the `raftctl` binary that is next to the `demo-chat` binary. Returns its exit code and its combined output.
+fn run_raftctl(args: &[&str]) -> (Option<i32>, String) {
+    let program = demo_chat_path().with_file_name("raftctl");
     let output = Command::new(&program).args(args).output();
     let output = output.unwrap_or_else(|error| panic!("{}: {error}", program.display()));
     let text = [output.stdout, output.stderr].concat();
@@ -19,12 +20,12 @@ fn raftctl(args: &[&str]) -> (Option<i32>, String) {
     )
 }
 
-fn recover(folder: &Path, voters: &str) -> String {
+fn run_raftctl_recover(folder: &Path, voters: &str) -> String {
     let folder = folder.to_str().unwrap();
-    let (code, output) = raftctl(&["recover", folder, "--voters", voters]);
+    let (code, output) = run_raftctl(&["recover", folder, "--voters", voters]);
     assert_eq!(code, Some(2), "{output}");
     assert!(output.contains("must never be started again"), "{output}");
-    let (code, output) = raftctl(&["--json", "recover", folder, "--voters", voters, "--yes"]);
+    let (code, output) = run_raftctl(&["--json", "recover", folder, "--voters", voters, "--yes"]);
     assert_eq!(code, Some(0), "{output}");
     let output: serde_json::Value = serde_json::from_str(&output).unwrap();
     output["cluster"].as_str().unwrap().to_owned()
@@ -32,59 +33,61 @@ fn recover(folder: &Path, voters: &str) -> String {
 
 /// Recovers `survivors` as a new cluster. Checks that they keep their history and refuse the other nodes.
 fn check_recovery(mut cluster: Cluster, survivors: &[u64]) {
-    check_cluster(&cluster, "before");
-    let before = texts(&cluster.node(survivors[0]).unwrap());
+    assert_all_deliver(&cluster, "before");
+    let before = delivered_texts(&cluster.node(survivors[0]).unwrap());
     assert_eq!(before.len(), cluster.ids().len());
     cluster.kill(&cluster.ids()).unwrap();
 
     let voters: Vec<_> = survivors.iter().map(u64::to_string).collect();
     let mut clusters = Vec::new();
     let lost = survivors.len() as u64 + 1;
-    let old = cluster.spec(lost).unwrap().clone();
+    let old = cluster.node_args_mut(lost).unwrap().clone();
     let peers: Vec<_> = old.peers.split(',').map(str::to_owned).collect();
     let peers = peers[..survivors.len()].join(",");
     for id in survivors {
-        let spec = cluster.spec(*id).unwrap();
-        clusters.push(recover(&spec.data, &voters.join(",")));
+        let spec = cluster.node_args_mut(*id).unwrap();
+        clusters.push(run_raftctl_recover(&spec.data_folder, &voters.join(",")));
         spec.peers = peers.clone();
         cluster.start(*id).unwrap();
     }
     assert!(clusters.iter().all(|id| *id == clusters[0]), "{clusters:?}");
-    let leader = cluster.wait_leader(WAIT).unwrap();
+    let leader = cluster.wait_leader(TIMEOUT).unwrap();
     assert!(survivors.contains(&leader));
-    check_cluster(&cluster, "after");
-    for node in cluster.running() {
-        let now = texts(&node);
+    assert_all_deliver(&cluster, "after");
+    for node in cluster.running_nodes() {
+        let now = delivered_texts(&node);
         assert_eq!(now[..before.len()], before, "all that it had is there");
     }
 
-    // A lost node returns with its old folder and list of peers.
+    // A node that was excluded by the recovery restarts with its old data folder and list of peers.
     let returned = cluster.start(lost).unwrap();
-    returned.logged(&["belongs to", "cluster"], WAIT).unwrap();
+    returned
+        .wait_log(&["belongs to", "cluster"], TIMEOUT)
+        .unwrap();
     for id in survivors {
         let node = cluster.node(*id).unwrap();
-        node.logged(&["belongs to", "cluster"], WAIT).unwrap();
+        node.wait_log(&["belongs to", "cluster"], TIMEOUT).unwrap();
     }
-    // It may deliver its own history, but nothing from after the recovery.
-    let delivered = texts(&returned);
+    // The excluded node may deliver its own old messages, but none from after the recovery.
+    let delivered = delivered_texts(&returned);
     assert!(
         delivered.iter().all(|text| text.starts_with("before")),
         "{delivered:?}"
     );
     cluster.kill(&[lost]).unwrap();
-    check_cluster(&cluster, "without the dead");
+    assert_all_deliver(&cluster, "without the dead");
 
     // The recovered cluster can be restarted like any other.
-    cluster.terminate().unwrap();
+    cluster.stop_all().unwrap();
     for id in survivors {
         cluster.start(*id).unwrap();
     }
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "again");
-    cluster.terminate().unwrap();
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "again");
+    cluster.stop_all().unwrap();
     for id in survivors {
-        let data = cluster.spec(*id).unwrap().data.clone();
-        let (code, output) = raftctl(&["log", "verify", data.to_str().unwrap()]);
+        let data = cluster.node_args_mut(*id).unwrap().data_folder.clone();
+        let (code, output) = run_raftctl(&["log", "verify", data.to_str().unwrap()]);
         assert_eq!(code, Some(0), "{output}");
     }
 }
@@ -104,36 +107,36 @@ fn two_of_five_nodes_continue_after_recovery() {
 #[test]
 fn a_backup_of_a_running_node_holds_what_was_acknowledged() {
     let (mut cluster, leader) = start_cluster("backup", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     let index = cluster
         .node(leader)
         .unwrap()
-        .send_and_wait("the last", WAIT)
+        .send_and_wait("the last", TIMEOUT)
         .unwrap();
-    let data = cluster.spec(leader).unwrap().data.clone();
+    let data = cluster.node_args_mut(leader).unwrap().data_folder.clone();
     let to = cluster.folder.join("copy");
     let (data, to) = (data.to_str().unwrap(), to.to_str().unwrap());
-    let (code, output) = raftctl(&["log", "status", data]);
+    let (code, output) = run_raftctl(&["log", "status", data]);
     assert_eq!(code, Some(0), "{output}");
     let pid = cluster.node(leader).unwrap().pid();
     assert!(
         output.contains(&format!("by process {pid}")) || output.contains("in use         yes"),
         "{output}"
     );
-    let (code, output) = raftctl(&["backup", data, to]);
+    let (code, output) = run_raftctl(&["backup", data, to]);
     assert_eq!(code, Some(0), "{output}");
     let at = index.to_string();
-    let (_, entries) = raftctl(&["log", "entries", to, "--from", &at]);
+    let (_, entries) = run_raftctl(&["log", "entries", to, "--from", &at]);
     assert!(entries.contains("the last"), "{entries}");
-    let (code, output) = raftctl(&["log", "verify", to]);
+    let (code, output) = run_raftctl(&["log", "verify", to]);
     assert_eq!(code, Some(0), "{output}");
     // The cluster refuses a node that starts on the backup.
     cluster.kill(&[leader]).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    cluster.spec(leader).unwrap().data = to.into();
+    cluster.wait_leader(TIMEOUT).unwrap();
+    cluster.node_args_mut(leader).unwrap().data_folder = to.into();
     let copy = cluster.start(leader).unwrap();
-    let refused = copy.wait(WAIT, "that it is refused", |printed| {
-        let log = printed.log.iter();
+    let refused = copy.wait(TIMEOUT, "that it is refused", |printed| {
+        let log = printed.log_lines.iter();
         let mut reasons = log.filter(|line| {
             line.contains("another process runs as node") || line.contains("old copy")
         });

@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use harness::chat::cluster::{Cluster, SHORT_TIMEOUT};
-use harness::chat::node::{Node, Spec, run_to_end};
+use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use processes::Signal;
 use processes::free_ports;
 
-use crate::{WAIT, check_cluster, cluster, demo_chat, start_cluster};
+use crate::{TIMEOUT, assert_all_deliver, demo_chat_path, new_cluster, start_cluster};
 
 /// Starts a node, and asserts that it exits with code 2 and that its log contains all of `words`.
-fn assert_refused(spec: Spec, words: &[&str]) {
-    let (code, log) = run_to_end(spec, SHORT_TIMEOUT).unwrap();
+fn assert_refused(spec: NodeArgs, words: &[&str]) {
+    let (code, log) = run_until_exit(spec, SHORT_TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{log}");
     let lower = log.to_lowercase();
     for word in words {
@@ -29,22 +29,22 @@ fn assert_refused(spec: Spec, words: &[&str]) {
     assert!(!lower.contains("panicked"), "{log}");
 }
 
-fn spec(cluster: &mut Cluster, id: u64) -> Spec {
-    cluster.spec(id).unwrap().clone()
+fn node_spec(cluster: &mut Cluster, id: u64) -> NodeArgs {
+    cluster.node_args_mut(id).unwrap().clone()
 }
 
 #[test]
-fn a_first_start_waits_for_the_missing_node_and_says_so() {
-    let mut cluster = cluster("missing", 3);
+fn a_new_cluster_waits_for_a_missing_node_and_logs_it() {
+    let mut cluster = new_cluster("missing", 3);
     for id in [1, 2] {
         cluster.start(id).unwrap();
     }
-    for node in cluster.running() {
-        node.logged(&["wait", "3"], WAIT).unwrap();
+    for node in cluster.running_nodes() {
+        node.wait_log(&["wait", "3"], TIMEOUT).unwrap();
         let status = node
-            .wait(WAIT, "a status that waits for node 3 alone", |printed| {
-                node.command("/status");
-                let (status, _) = printed.statuses.back()?;
+            .wait(TIMEOUT, "a status that waits for node 3 alone", |printed| {
+                node.send_command("/status");
+                let (status, _) = printed.recent_statuses.back()?;
                 let others = status.members.iter().filter(|m| m.connected).count();
                 (others == 2).then(|| status.clone())
             })
@@ -59,24 +59,24 @@ fn a_first_start_waits_for_the_missing_node_and_says_so() {
     let number = early.send("said early");
     std::thread::sleep(Duration::from_millis(300));
     cluster.start(3).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    early.outcome(number, WAIT).unwrap();
-    check_cluster(&cluster, "complete");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    early.wait_for_outcome(number, TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "complete");
 }
 
 #[test]
 fn an_invalid_list_of_peers_is_refused() {
-    let mut cluster = cluster("lists", 3);
-    let mut twice = spec(&mut cluster, 1);
+    let mut cluster = new_cluster("lists", 3);
+    let mut twice = node_spec(&mut cluster, 1);
     twice.peers = "1=127.0.0.1:7001,2=127.0.0.1:7002,2=127.0.0.1:7003".into();
     assert_refused(twice, &["2", "twice"]);
-    let mut same_address = spec(&mut cluster, 1);
+    let mut same_address = node_spec(&mut cluster, 1);
     same_address.peers = "1=127.0.0.1:7001,2=127.0.0.1:7001".into();
     assert_refused(same_address, &["same address", "127.0.0.1:7001"]);
-    let mut not_listed = spec(&mut cluster, 1);
+    let mut not_listed = node_spec(&mut cluster, 1);
     not_listed.id = 4;
     assert_refused(not_listed, &["4", "not in"]);
-    let mut zero = spec(&mut cluster, 1);
+    let mut zero = node_spec(&mut cluster, 1);
     zero.peers = "0=127.0.0.1:7001,1=127.0.0.1:7002".into();
     assert_refused(zero, &["0"]);
     for nonsense in [
@@ -86,7 +86,7 @@ fn an_invalid_list_of_peers_is_refused() {
         "",
         "1=127.0.0.1:70001",
     ] {
-        let mut spec = spec(&mut cluster, 1);
+        let mut spec = node_spec(&mut cluster, 1);
         spec.peers = nonsense.into();
         assert_refused(spec, &[]);
     }
@@ -96,47 +96,47 @@ fn an_invalid_list_of_peers_is_refused() {
 
 #[test]
 fn an_address_in_use_is_refused() {
-    let mut cluster = cluster("address", 3);
+    let mut cluster = new_cluster("address", 3);
     let listener = TcpListener::bind(("127.0.0.1", free_ports(1).unwrap()[0])).unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let mut spec = spec(&mut cluster, 1);
-    spec.args = vec!["--listen".into(), address.clone()];
+    let mut spec = node_spec(&mut cluster, 1);
+    spec.extra_args = vec!["--listen".into(), address.clone()];
     assert_refused(spec, &[&address, "in use"]);
 }
 
 #[test]
 fn a_second_process_on_a_folder_is_refused() {
     let (mut cluster, _) = start_cluster("locked", 3);
-    let mut second = spec(&mut cluster, 2);
-    second.args = vec![
+    let mut second = node_spec(&mut cluster, 2);
+    second.extra_args = vec![
         "--listen".into(),
         format!("127.0.0.1:{}", free_ports(1).unwrap()[0]),
     ];
-    second.log = cluster.folder.join("second.log");
+    second.log_path = cluster.folder.join("second.log");
     assert_refused(second, &["in use by another process"]);
-    check_cluster(&cluster, "after");
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn a_folder_of_another_node_is_refused() {
     let (mut cluster, _) = start_cluster("other-node", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     cluster.kill(&[3]).unwrap();
-    let mut wrong = spec(&mut cluster, 2);
-    wrong.data = cluster.folder.join("node3");
-    wrong.log = cluster.folder.join("wrong.log");
+    let mut wrong = node_spec(&mut cluster, 2);
+    wrong.data_folder = cluster.folder.join("node3");
+    wrong.log_path = cluster.folder.join("wrong.log");
     assert_refused(wrong, &["belongs to node 3", "node 2"]);
     cluster.start(3).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "after");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn an_unrelated_folder_is_refused_and_left_unchanged() {
-    let mut cluster = cluster("not-empty", 3);
-    let spec = spec(&mut cluster, 1);
-    fs::create_dir_all(&spec.data).unwrap();
-    let letter = spec.data.join("letter.txt");
+    let mut cluster = new_cluster("not-empty", 3);
+    let spec = node_spec(&mut cluster, 1);
+    fs::create_dir_all(&spec.data_folder).unwrap();
+    let letter = spec.data_folder.join("letter.txt");
     fs::write(&letter, "dear diary").unwrap();
     assert_refused(spec, &["letter.txt"]);
     assert_eq!(fs::read_to_string(letter).unwrap(), "dear diary");
@@ -145,23 +145,23 @@ fn an_unrelated_folder_is_refused_and_left_unchanged() {
 #[test]
 fn a_changed_list_of_peers_is_refused() {
     let (mut cluster, _) = start_cluster("other-list", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     cluster.kill(&[1]).unwrap();
-    let mut longer = spec(&mut cluster, 1);
+    let mut longer = node_spec(&mut cluster, 1);
     longer.peers = format!("{},4=127.0.0.1:{}", longer.peers, free_ports(1).unwrap()[0]);
     assert_refused(longer, &["4"]);
     cluster.start(1).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "after");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "after");
 }
 
 #[test]
 fn an_incomplete_folder_is_refused_and_the_others_continue() {
     let (mut cluster, _) = start_cluster("torn", 3);
-    check_cluster(&cluster, "before");
+    assert_all_deliver(&cluster, "before");
     cluster.kill(&[1, 2]).unwrap();
     let mut parts = 0;
-    // The node needs everything in its folder except the lock.
+    // The node must refuse to start if anything other than the lock file is missing from its data folder.
     let folder = cluster.folder.join("node1");
     for entry in fs::read_dir(&folder).unwrap() {
         let path = entry.unwrap().path();
@@ -171,7 +171,7 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
         }
         let aside = cluster.folder.join("aside");
         fs::rename(&path, &aside).unwrap();
-        assert_refused(spec(&mut cluster, 1), &["node1"]);
+        assert_refused(node_spec(&mut cluster, 1), &["node1"]);
         if path.exists() {
             let remove = if path.is_dir() {
                 fs::remove_dir_all(&path)
@@ -189,20 +189,20 @@ fn an_incomplete_folder_is_refused_and_the_others_continue() {
         folder.display()
     );
     cluster.start(2).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "without it");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "without it");
     cluster.start(1).unwrap();
-    cluster.wait_leader(WAIT).unwrap();
-    check_cluster(&cluster, "with it");
+    cluster.wait_leader(TIMEOUT).unwrap();
+    assert_all_deliver(&cluster, "with it");
 }
 
 /// A folder that all users can access, with a copy of demo-chat. It is removed on drop.
-struct Volume {
+struct SharedFolder {
     folder: PathBuf,
     demo_chat: PathBuf,
 }
 
-impl Volume {
+impl SharedFolder {
     fn new(name: &str) -> Self {
         let folder = std::env::temp_dir().join(format!("raft-{name}-{}", std::process::id()));
         fs::create_dir(&folder).unwrap();
@@ -211,14 +211,14 @@ impl Volume {
         // Copy in a child process. If this process wrote the file, a concurrent fork could inherit the open handle,
         // and running the file would fail with ETXTBSY.
         let copied = Command::new("cp")
-            .args([&crate::demo_chat(), &demo_chat])
+            .args([&crate::demo_chat_path(), &demo_chat])
             .status();
         assert!(copied.unwrap().success());
         Self { folder, demo_chat }
     }
 
     /// Creates a subfolder that root owns, with this group and mode.
-    fn owned_by_root(&self, group: u32, mode: u32) -> PathBuf {
+    fn create_root_owned_folder(&self, group: u32, mode: u32) -> PathBuf {
         let dir = self.folder.join(format!("{mode:o}"));
         fs::create_dir(&dir).unwrap();
         chown(&dir, Some(0), Some(group)).unwrap();
@@ -227,23 +227,24 @@ impl Volume {
     }
 }
 
-impl Drop for Volume {
+impl Drop for SharedFolder {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-fn mode(path: &Path) -> u32 {
+fn permission_bits(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
-/// Runs a single-node cluster on `data`, through a shell script that puts `prepare` before the command. If the node
-/// starts, it is shut down cleanly. Returns the exit code and the log.
+/// Runs a single-node cluster in the folder `data`, through a shell script in which the text `prepare` precedes the
+/// `demo-chat` command. If the node starts, it is shut down cleanly. Returns the exit code and the log.
 fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>, String) {
-    static NUMBER: AtomicU32 = AtomicU32::new(0);
-    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+    static NEXT_SCRIPT_NUMBER: AtomicU32 = AtomicU32::new(0);
+    let number = NEXT_SCRIPT_NUMBER.fetch_add(1, Ordering::Relaxed);
     let script = data.with_extension(format!("{number}.sh"));
-    // Write the script in a child process, for the reason given in `Volume::new`.
+    // Write the script in a child process. Otherwise a concurrent fork could inherit the open handle, and running the
+    // script would fail with ETXTBSY.
     let text = format!("#!/bin/sh\n{prepare} {} \"$@\"", demo_chat.display());
     let written = Command::new("sh")
         .args([
@@ -255,61 +256,62 @@ fn run_single_node(prepare: &str, demo_chat: &Path, data: &Path) -> (Option<i32>
         .arg(&script)
         .status();
     assert!(written.unwrap().success());
-    let spec = Spec {
-        demo_chat: script.clone(),
+    let spec = NodeArgs {
+        program_path: script.clone(),
         id: 1,
-        name: "alone".into(),
+        sender_name: "alone".into(),
         peers: String::new(),
-        at: Some((format!("127.0.0.1:{}", free_ports(1).unwrap()[0]), None)),
-        data: data.to_owned(),
-        args: Vec::new(),
-        log: script.with_extension("log"),
+        address_and_join_list: Some((format!("127.0.0.1:{}", free_ports(1).unwrap()[0]), None)),
+        data_folder: data.to_owned(),
+        extra_args: Vec::new(),
+        log_path: script.with_extension("log"),
     };
     let node = Node::start(spec).unwrap();
-    if node.status(WAIT).is_ok() {
+    if node.status(TIMEOUT).is_ok() {
         node.signal(Signal::TERM);
     }
-    let code = node.wait_exit(WAIT).unwrap().code();
+    let code = node.wait_exit(TIMEOUT).unwrap().code();
     let log = node.output.lock().log_text();
     (code, log)
 }
 
-/// As in a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to it.
+/// Imitates a Kubernetes volume: root owns the folder, and a group (`fsGroup`) or all users (`emptyDir`) can write to
+/// it.
 #[test]
 fn a_writable_folder_of_another_user_is_accepted() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("not tested: only root can start a node as another user");
         return;
     }
-    let volume = Volume::new("volume");
+    let volume = SharedFolder::new("volume");
     let other = "exec setpriv --reuid=54321 --regid=54321 --groups=2000";
     for bits in [0o2775, 0o2777] {
-        let data = volume.owned_by_root(2000, bits);
+        let data = volume.create_root_owned_folder(2000, bits);
         let (code, log) = run_single_node(other, &volume.demo_chat, &data);
         assert_eq!(code, Some(0), "{log}");
         let warning = format!("its mode stays {bits:o}");
         assert_eq!(log.matches(&warning).count(), 1, "{log}");
-        assert_eq!(mode(&data), bits);
+        assert_eq!(permission_bits(&data), bits);
         // Other users cannot access the files in the folder.
         for file in fs::read_dir(&data).unwrap() {
             let path = file.unwrap().path();
-            assert_eq!(mode(&path) & 0o077, 0, "{}", path.display());
+            assert_eq!(permission_bits(&path) & 0o077, 0, "{}", path.display());
         }
         let (code, log) = run_single_node(other, &volume.demo_chat, &data);
         assert_eq!(code, Some(0), "{log}");
         assert!(!log.contains(&warning), "said once: {log}");
     }
-    let data = volume.owned_by_root(2000, 0o2755);
+    let data = volume.create_root_owned_folder(2000, 0o2755);
     let (code, log) = run_single_node(other, &volume.demo_chat, &data);
     assert_eq!(code, Some(2), "{log}");
     assert!(log.contains("give this user write access"), "{log}");
 }
 
 #[test]
-fn a_low_file_limit_is_an_error_that_says_how_to_raise_it() {
-    let mut cluster = cluster("files", 1);
-    let data = spec(&mut cluster, 1).data;
-    let demo_chat = demo_chat();
+fn the_error_for_a_low_open_file_limit_explains_how_to_raise_it() {
+    let mut cluster = new_cluster("files", 1);
+    let data = node_spec(&mut cluster, 1).data_folder;
+    let demo_chat = demo_chat_path();
     let remedy = "ulimit -n 1024";
     let mut refused = 0;
     for limit in [24, 40, 64, 80, 128] {
@@ -331,13 +333,13 @@ fn a_low_file_limit_is_an_error_that_says_how_to_raise_it() {
 }
 
 #[test]
-fn too_few_threads_are_an_error_that_says_which_limit_to_raise() {
+fn the_error_for_a_low_thread_limit_names_the_limit_to_raise() {
     if !rustix::process::geteuid().is_root() {
         eprintln!("not tested: only root can start a node as another user");
         return;
     }
-    let volume = Volume::new("threads");
-    let data = volume.owned_by_root(54322, 0o2770);
+    let volume = SharedFolder::new("threads");
+    let data = volume.create_root_owned_folder(54322, 0o2770);
     let limited = |threads: u32| {
         let user = "setpriv --reuid=54322 --regid=54322 --clear-groups";
         run_single_node(

@@ -26,10 +26,11 @@ pub enum Action {
     /// A command is proposed to a leader.
     Propose(NodeId),
     /// A node's oldest pending read of its own log completes.
-    AnswerRead(NodeId),
+    CompleteLogRead(NodeId),
     /// A node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot(NodeId),
-    /// A leader receives the membership change with this index in `Scenario::changes`.
+    /// A leader receives a membership change request. The second field is the position of that change in
+    /// `Scenario::membership_changes`.
     Change(NodeId, usize),
     /// The first node is asked to transfer its leadership to the second.
     Transfer(NodeId, NodeId),
@@ -54,7 +55,7 @@ impl fmt::Debug for Action {
             Self::Campaign(node) => write!(f, "node {node} campaigns"),
             Self::Tick(node) => write!(f, "a heartbeat of node {node} is due"),
             Self::Propose(node) => write!(f, "a command is proposed to node {node}"),
-            Self::AnswerRead(node) => write!(f, "node {node} reads its log"),
+            Self::CompleteLogRead(node) => write!(f, "node {node} reads its log"),
             Self::TakeSnapshot(node) => write!(f, "node {node} takes a snapshot"),
             Self::Change(node, which) => write!(f, "node {node} is asked for change {which}"),
             Self::Transfer(node, to) => {

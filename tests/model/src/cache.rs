@@ -12,12 +12,12 @@ use crate::packet::digest;
 /// The node states and steps computed so far, keyed by their digests.
 #[derive(Debug, Default)]
 pub(crate) struct StepCache {
-    nodes: HashMap<u64, Arc<Node>>,
-    outcomes: HashMap<(u64, u64), Arc<Outcome>>,
+    nodes_by_digest: HashMap<u64, Arc<Node>>,
+    step_outcomes: HashMap<(u64, u64), Arc<Outcome>>,
 }
 
 impl StepCache {
-    /// Returns the outcome of `node_input` on `node`, and computes it only the first time.
+    /// Returns the outcome of passing `node_input` to `node`. Each outcome is computed once and then cached.
     pub(crate) fn step(
         &mut self,
         node: &Node,
@@ -25,9 +25,9 @@ impl StepCache {
         options: &NodeOptions,
     ) -> Arc<Outcome> {
         let key = (node.digest(), digest(node_input));
-        let outcome = self.outcomes.entry(key).or_insert_with(|| {
+        let outcome = self.step_outcomes.entry(key).or_insert_with(|| {
             let mut outcome = node.step(node_input, options);
-            let shared = self.nodes.entry(outcome.node.digest());
+            let shared = self.nodes_by_digest.entry(outcome.node.digest());
             outcome.node = Arc::clone(shared.or_insert(outcome.node));
             Arc::new(outcome)
         });
@@ -35,7 +35,7 @@ impl StepCache {
     }
 
     /// Returns the numbers of distinct node states and of distinct steps.
-    pub(crate) fn len(&self) -> (usize, usize) {
-        (self.nodes.len(), self.outcomes.len())
+    pub(crate) fn node_and_step_counts(&self) -> (usize, usize) {
+        (self.nodes_by_digest.len(), self.step_outcomes.len())
     }
 }

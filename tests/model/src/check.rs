@@ -13,25 +13,25 @@ use crate::action::Action;
 use crate::cluster::{Cluster, State};
 use crate::figures;
 use crate::invariant::Violation;
-use crate::scene::Scenario;
+use crate::scenario::Scenario;
 
 /// The result of checking one scenario.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The name of the model.
-    pub model: &'static str,
+    pub model_name: &'static str,
     /// The name of the scenario.
-    pub scenario: &'static str,
-    /// Whether the scenario ran with the small bounds of `--quick`.
-    pub quick: bool,
+    pub scenario_name: &'static str,
+    /// Whether the scenario ran with the reduced search bounds that `--quick` selects.
+    pub is_quick_run: bool,
     /// The number of distinct states.
-    pub states: u64,
+    pub unique_state_count: u64,
     /// The number of states generated, including duplicates.
-    pub visits: u64,
+    pub generated_state_count: u64,
     /// The maximum depth of the breadth-first search.
-    pub depth: u64,
+    pub max_search_depth: u64,
     /// The duration of the search.
-    pub time: Duration,
+    pub search_duration: Duration,
     /// The result for each invariant and each expected event.
     pub properties: Vec<PropertyResult>,
     /// The counterexample, if an invariant was violated.
@@ -46,7 +46,7 @@ pub struct PropertyResult {
     /// The name of the property in reports.
     pub name: &'static str,
     /// `true` for an invariant, `false` for an event that must occur at least once.
-    pub always: bool,
+    pub is_invariant: bool,
     /// Whether the invariant held, or the event occurred.
     pub passed: bool,
 }
@@ -55,11 +55,11 @@ pub struct PropertyResult {
 #[derive(Debug)]
 pub struct Counterexample {
     /// The name of the invariant.
-    pub property: &'static str,
+    pub invariant_name: &'static str,
     /// A description of the violation.
     pub detail: String,
     /// Lines to print: the initial state, each action, and the final state.
-    pub path: Vec<String>,
+    pub trace_lines: Vec<String>,
 }
 
 impl Report {
@@ -71,12 +71,12 @@ impl Report {
 
     fn print(&self) {
         let Self {
-            model,
-            scenario,
-            states,
-            visits,
-            depth,
-            time,
+            model_name: model,
+            scenario_name: scenario,
+            unique_state_count: states,
+            generated_state_count: visits,
+            max_search_depth: depth,
+            search_duration: time,
             cache_sizes,
             ..
         } = self;
@@ -92,8 +92,11 @@ impl Report {
             println!("  {verdict}");
         }
         if let Some(violation) = &self.violation {
-            println!("{} is violated: {}", violation.property, violation.detail);
-            for line in &violation.path {
+            println!(
+                "{} is violated: {}",
+                violation.invariant_name, violation.detail
+            );
+            for line in &violation.trace_lines {
                 println!("{line}");
             }
         }
@@ -102,7 +105,7 @@ impl Report {
 
 impl std::fmt::Display for PropertyResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (what, result) = match (self.always, self.passed) {
+        let (what, result) = match (self.is_invariant, self.passed) {
             (true, true) => ("always   ", "holds"),
             (true, false) => ("always   ", "BROKEN"),
             (false, true) => ("sometimes", "reached"),
@@ -115,16 +118,16 @@ impl std::fmt::Display for PropertyResult {
 /// Checks every state of `scenario`. The search uses one thread, so that a counterexample is as short as possible and
 /// the same in every run.
 #[must_use]
-pub fn run(scenario: Scenario) -> Report {
-    let (model, name, quick, begin) = (
-        scenario.model,
+pub fn check_scenario(scenario: Scenario) -> Report {
+    let (model_name, name, is_quick_run, begin) = (
+        scenario.model_name,
         scenario.name,
-        scenario.quick,
+        scenario.is_quick_run,
         Instant::now(),
     );
     let cluster = match Cluster::new(scenario) {
         Ok(cluster) => cluster,
-        Err(violation) => return prologue_failed(model, name, violation),
+        Err(violation) => return setup_failure(model_name, name, violation),
     };
     let checker = cluster
         .checker()
@@ -132,40 +135,44 @@ pub fn run(scenario: Scenario) -> Report {
         .spawn_bfs()
         .join();
     let found = checker.discoveries();
-    let properties = checker.model().properties().into_iter().map(|property| {
-        let always = matches!(property.expectation, Expectation::Always);
-        let name = property.name;
-        PropertyResult {
-            name,
-            always,
-            passed: found.contains_key(name) != always,
-        }
-    });
+    let properties = checker
+        .model()
+        .properties()
+        .into_iter()
+        .map(|invariant_name| {
+            let is_invariant = matches!(invariant_name.expectation, Expectation::Always);
+            let name = invariant_name.name;
+            PropertyResult {
+                name,
+                is_invariant,
+                passed: found.contains_key(name) != is_invariant,
+            }
+        });
     let properties: Vec<PropertyResult> = properties.collect();
     let violation = properties
         .iter()
-        .find(|verdict| verdict.always && !verdict.passed);
+        .find(|verdict| verdict.is_invariant && !verdict.passed);
     let violation = violation.map(|verdict| {
         let path = found[verdict.name].clone();
         let detail = path
             .last_state()
             .violation()
             .map(|violation| violation.detail.clone());
-        let (property, detail) = (verdict.name, detail.unwrap_or_default());
+        let (invariant_name, detail) = (verdict.name, detail.unwrap_or_default());
         Counterexample {
-            property,
+            invariant_name,
             detail,
-            path: format_path(&path.into_vec()),
+            trace_lines: format_counterexample(&path.into_vec()),
         }
     });
     Report {
-        model,
-        scenario: name,
-        quick,
-        states: checker.unique_state_count() as u64,
-        visits: checker.state_count() as u64,
-        depth: checker.max_depth() as u64,
-        time: begin.elapsed(),
+        model_name,
+        scenario_name: name,
+        is_quick_run,
+        unique_state_count: checker.unique_state_count() as u64,
+        generated_state_count: checker.state_count() as u64,
+        max_search_depth: checker.max_depth() as u64,
+        search_duration: begin.elapsed(),
         properties,
         violation,
         cache_sizes: checker.model().cache_sizes(),
@@ -173,22 +180,26 @@ pub fn run(scenario: Scenario) -> Report {
 }
 
 /// Returns the report for a scenario whose setup actions already violate an invariant.
-fn prologue_failed(model: &'static str, scenario: &'static str, violation: Violation) -> Report {
+fn setup_failure(
+    model_name: &'static str,
+    scenario_name: &'static str,
+    violation: Violation,
+) -> Report {
     let violation = Counterexample {
-        property: violation.invariant.name(),
+        invariant_name: violation.invariant.name(),
         detail: violation.detail,
-        path: vec!["in the prologue, before the scene begins".to_owned()],
+        trace_lines: vec!["in the prologue, before the scene begins".to_owned()],
     };
     Report {
-        model,
-        scenario,
+        model_name,
+        scenario_name,
         violation: Some(violation),
         ..Report::default()
     }
 }
 
 /// Formats a counterexample: the initial state, one line per action, and the final state.
-fn format_path(path: &[(State, Option<Action>)]) -> Vec<String> {
+fn format_counterexample(path: &[(State, Option<Action>)]) -> Vec<String> {
     let whole = |state: Option<&(State, Option<Action>)>| -> Vec<String> {
         let state = state
             .map(|(state, _)| format!("{state:?}"))
@@ -209,9 +220,9 @@ fn format_path(path: &[(State, Option<Action>)]) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if the file with the measurements cannot be written.
-pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
+pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
     let begin = Instant::now();
-    // Do not print panics of the core: they are reported as violations of `no-panic`.
+    // Do not print panics of the Raft core, because they are reported as violations of the `no-panic` invariant.
     std::panic::set_hook(Box::new(|_| {}));
     let queue = Mutex::new(VecDeque::from(scenarios));
     let (done, reports) = mpsc::channel();
@@ -227,7 +238,7 @@ pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
                         .pop_front()
                 };
                 while let Some(scenario) = next() {
-                    if done.send(run(scenario)).is_err() {
+                    if done.send(check_scenario(scenario)).is_err() {
                         return;
                     }
                 }
@@ -237,7 +248,7 @@ pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
         for report in reports {
             report.print();
             if let Some(violation) = &report.violation {
-                let (model, property) = (report.model, violation.property);
+                let (model, property) = (report.model_name, violation.invariant_name);
                 figures::print_violation();
                 println!("VIOLATION model={model} property={property}");
                 std::process::exit(1);
@@ -245,7 +256,7 @@ pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
             all.push(report);
         }
     });
-    let complete = figures::write(&all, begin.elapsed())?;
+    let complete = figures::report_measurements(&all, begin.elapsed())?;
     let missed = all
         .iter()
         .flat_map(|report| report.properties.iter().map(move |v| (report, v)));
@@ -259,7 +270,7 @@ pub fn run_all(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
     };
     println!(
         "MISSED model={} scene={} property={}",
-        report.model, report.scenario, verdict.name
+        report.model_name, report.scenario_name, verdict.name
     );
     Ok(ExitCode::FAILURE)
 }

@@ -15,7 +15,7 @@ use crate::history::History;
 use crate::invariant::{Event, Events, Invariant, Violation};
 use crate::node::{Node, NodeInput};
 use crate::packet::{Network, Packet, PacketBody};
-use crate::scene::Scenario;
+use crate::scenario::Scenario;
 
 /// The model that the checker explores: a scenario and a cache of node steps.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl Cluster {
         let initial_state = State {
             nodes: nodes?,
             network: Network::default(),
-            history: Arc::new(History::new(scenario.initial())),
+            history: Arc::new(History::new(scenario.initial_configuration())),
             budget: scenario.budget,
             events: Events::default(),
             violation: None,
@@ -96,14 +96,14 @@ impl Cluster {
             cache: Mutex::default(),
             initial_state,
         };
-        cluster.run_prologue()?;
+        cluster.run_setup_actions()?;
         Ok(cluster)
     }
 
     /// Returns the numbers of distinct node states and of distinct node steps so far.
     #[must_use]
     pub fn cache_sizes(&self) -> (usize, usize) {
-        self.cache().len()
+        self.cache().node_and_step_counts()
     }
 
     fn cache(&self) -> MutexGuard<'_, StepCache> {
@@ -111,9 +111,9 @@ impl Cluster {
     }
 
     /// Runs the setup actions in order. After each action, all pending syncs, reads and deliveries complete.
-    fn run_prologue(&mut self) -> Result<(), Violation> {
+    fn run_setup_actions(&mut self) -> Result<(), Violation> {
         let drop_filter = self.scenario.drop_filter;
-        for (action, setup_filter) in self.scenario.prologue.clone() {
+        for (action, setup_filter) in self.scenario.setup_actions.clone() {
             self.scenario.drop_filter = setup_filter;
             self.run_to_completion(Some(action))?;
         }
@@ -130,7 +130,7 @@ impl Cluster {
             if let Some(state) = self.next_state(&self.initial_state, action.clone()) {
                 self.initial_state = state;
             } else if let Action::Deliver(packet) = &action {
-                self.initial_state.network.take(packet);
+                self.initial_state.network.remove(packet);
             }
             if let Some(violation) = self.initial_state.violation() {
                 return Err(violation.clone());
@@ -140,13 +140,13 @@ impl Cluster {
         Ok(())
     }
 
-    fn node_input(&self, state: &State, action: &Action) -> (NodeId, NodeInput) {
+    fn input_for_action(&self, state: &State, action: &Action) -> (NodeId, NodeInput) {
         let (node, input) = match action {
             Action::Deliver(packet) | Action::Duplicate(packet) => {
-                return (packet.to(), NodeInput::Receive(packet.clone()));
+                return (packet.receiver(), NodeInput::Receive(packet.clone()));
             }
             Action::LoseSnapshot(packet) => {
-                let (to, peer) = (packet.from(), packet.to());
+                let (to, peer) = (packet.sender(), packet.receiver());
                 let sent = PacketBody::SnapshotResult {
                     to,
                     peer,
@@ -156,30 +156,31 @@ impl Cluster {
             }
             Action::Sync(node, count) => return (*node, NodeInput::Sync(*count)),
             Action::Crash(node, keep) => return (*node, NodeInput::Crash(*keep)),
-            Action::AnswerRead(node) => return (*node, NodeInput::AnswerRead),
+            Action::CompleteLogRead(node) => return (*node, NodeInput::CompleteLogRead),
             Action::TakeSnapshot(node) => return (*node, NodeInput::TakeSnapshot),
             Action::Campaign(node) => (*node, Input::Campaign),
             Action::Tick(node) => (*node, Input::Tick),
             Action::Propose(node) => {
-                let data = vec![b'a' + state.budget.proposals];
+                let data = vec![b'a' + state.budget.proposals_left];
                 (*node, Input::Propose(vec![Bytes::from(data)]))
             }
             Action::Change(node, which) => (
                 *node,
-                Input::ChangeMembership(self.scenario.changes[*which].clone()),
+                Input::ChangeMembership(self.scenario.membership_changes[*which].clone()),
             ),
             Action::Transfer(node, to) => (*node, Input::TransferLeadership { to: Some(*to) }),
-            Action::Read(node) => (*node, Input::ReadIndex(read_id(state))),
+            Action::Read(node) => (*node, Input::ReadIndex(next_read_id(state))),
         };
-        (node, NodeInput::Step(input))
+        (node, NodeInput::CoreInput(input))
     }
 
-    /// Applies `action` to the network, the budget and the history. Returns `false` if its budget is used up.
-    fn charge_action(&self, next: &mut State, action: &Action) -> bool {
+    /// Updates the network, the history and the remaining action budget in `next` for `action`. Returns `false` if the
+    /// budget allows no more actions of that kind.
+    fn try_record_action(&self, next: &mut State, action: &Action) -> bool {
         let budget = &mut next.budget;
         match action {
             Action::Deliver(packet) => {
-                next.network.take(packet);
+                next.network.remove(packet);
                 if let PacketBody::Snapshot { from, to, .. } = packet.body() {
                     let sent = PacketBody::SnapshotResult {
                         to: *from,
@@ -190,10 +191,10 @@ impl Cluster {
                 }
                 true
             }
-            Action::Duplicate(_) => Budget::try_consume(&mut budget.duplicates),
+            Action::Duplicate(_) => Budget::try_consume(&mut budget.duplicates_left),
             Action::LoseSnapshot(packet) => {
-                next.network.take(packet);
-                Budget::try_consume(&mut budget.lost_snapshots)
+                next.network.remove(packet);
+                Budget::try_consume(&mut budget.snapshot_losses_left)
             }
             Action::Crash(node, _) => {
                 let reads = next.history.reads.iter().any(|(_, asked, _)| asked == node);
@@ -202,31 +203,31 @@ impl Cluster {
                         .reads
                         .retain(|(_, asked, _)| asked != node);
                 }
-                Budget::try_consume(&mut budget.crashes)
+                Budget::try_consume(&mut budget.crashes_left)
             }
-            Action::Campaign(_) => Budget::try_consume(&mut budget.campaigns),
-            Action::Tick(_) => Budget::try_consume(&mut budget.heartbeats),
-            Action::Propose(_) => Budget::try_consume(&mut budget.proposals),
-            Action::TakeSnapshot(_) => Budget::try_consume(&mut budget.snapshots),
-            Action::Change(..) => Budget::try_consume(&mut budget.changes),
-            Action::Transfer(..) => Budget::try_consume(&mut budget.transfers),
+            Action::Campaign(_) => Budget::try_consume(&mut budget.campaigns_left),
+            Action::Tick(_) => Budget::try_consume(&mut budget.heartbeats_left),
+            Action::Propose(_) => Budget::try_consume(&mut budget.proposals_left),
+            Action::TakeSnapshot(_) => Budget::try_consume(&mut budget.snapshots_left),
+            Action::Change(..) => Budget::try_consume(&mut budget.member_changes_left),
+            Action::Transfer(..) => Budget::try_consume(&mut budget.leader_transfers_left),
             Action::Read(node) => {
-                let read = (read_id(next), *node, next.history.last());
+                let read = (next_read_id(next), *node, next.history.last_index());
                 Arc::make_mut(&mut next.history).reads.push(read);
-                Budget::try_consume(&mut next.budget.reads)
+                Budget::try_consume(&mut next.budget.reads_left)
             }
-            Action::Sync(..) | Action::AnswerRead(_) => true,
+            Action::Sync(..) | Action::CompleteLogRead(_) => true,
         }
     }
 
     fn apply_action(&self, state: &State, action: &Action) -> Option<State> {
-        let (node, node_input) = self.node_input(state, action);
+        let (node, node_input) = self.input_for_action(state, action);
         let at = node.0 as usize - 1;
         let outcome = self
             .cache()
             .step(&state.nodes[at], &node_input, &self.scenario.options);
         let mut next = state.clone();
-        if !self.charge_action(&mut next, action) {
+        if !self.try_record_action(&mut next, action) {
             return None;
         }
         next.nodes[at] = Arc::clone(&outcome.node);
@@ -238,7 +239,7 @@ impl Cluster {
         {
             news |= next.network.send(packet.clone());
         }
-        let told = !outcome.answered.is_empty() || !outcome.failed.is_empty();
+        let told = !outcome.answered_reads.is_empty() || !outcome.failed_reads.is_empty();
         let idle = !news && !told && outcome.violation.is_none() && outcome.node == state.nodes[at];
         let file =
             matches!(action, Action::Deliver(p) if matches!(p.body(), PacketBody::Snapshot { .. }));
@@ -254,7 +255,7 @@ impl Cluster {
                     self.scenario.options.skips_durability_check,
                 );
                 next.history
-                    .record(before, &next.nodes, at, &outcome, skip_durability_check)
+                    .record_step(before, &next.nodes, at, &outcome, skip_durability_check)
             }
         };
         match result {
@@ -272,9 +273,10 @@ impl Cluster {
             Action::Duplicate(_) => events.add(Event::Duplicated),
             Action::LoseSnapshot(_) => events.add(Event::SnapshotLost),
             Action::Deliver(packet) => {
-                let node = &before.nodes[packet.to().0 as usize - 1];
+                let node = &before.nodes[packet.receiver().0 as usize - 1];
                 let file = matches!(packet.body(), PacketBody::Snapshot { .. });
-                let unwanted = node.digest() == next.nodes[packet.to().0 as usize - 1].digest();
+                let unwanted =
+                    node.digest() == next.nodes[packet.receiver().0 as usize - 1].digest();
                 events.add_if(file && unwanted, Event::SnapshotRefused);
             }
             Action::Read(asked) => {
@@ -293,17 +295,17 @@ impl Cluster {
 
     fn drop_stale_packets(&self, next: &mut State) {
         let State { nodes, network, .. } = next;
-        let drop_stale = self.scenario.drop_stale;
+        let drop_stale = self.scenario.stale_message_policy;
         network.remove_if(|packet| {
-            let receiver = &nodes[packet.to().0 as usize - 1];
+            let receiver = &nodes[packet.receiver().0 as usize - 1];
             packet.is_stale(receiver.disk.hard_state.term, drop_stale)
         });
     }
 }
 
 /// Returns an unused id for the next read.
-fn read_id(state: &State) -> ReadId {
-    ReadId(u64::from(state.budget.reads))
+fn next_read_id(state: &State) -> ReadId {
+    ReadId(u64::from(state.budget.reads_left))
 }
 
 impl Model for Cluster {
@@ -316,7 +318,7 @@ impl Model for Cluster {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.violation.is_none() {
-            self.scenario.actions(state, actions);
+            self.scenario.add_possible_actions(state, actions);
         }
     }
 
@@ -351,7 +353,7 @@ impl fmt::Debug for State {
             write!(
                 f,
                 ", applied {}, log after {}:",
-                node.applied, view.log.start
+                node.applied_index, view.log.start
             )?;
             for entry in &view.log.entries {
                 let durable = if disk.log.get(entry.id.index) == Some(entry) {
@@ -366,10 +368,10 @@ impl fmt::Debug for State {
                 f,
                 "; on disk {:?}, {} writes pending",
                 disk.hard_state,
-                disk.pending.len()
+                disk.pending_writes.len()
             )?;
-            if !view.matched.is_empty() {
-                writeln!(f, "  progress of its peers {:?}", view.matched)?;
+            if !view.match_indexes.is_empty() {
+                writeln!(f, "  progress of its peers {:?}", view.match_indexes)?;
             }
         }
         for packet in self.network.iter() {
@@ -377,7 +379,7 @@ impl fmt::Debug for State {
         }
         let committed: Vec<_> = self
             .history
-            .committed
+            .committed_entries
             .iter()
             .map(|e| e.id.to_string())
             .collect();

@@ -61,8 +61,8 @@ pub(crate) fn check_message_is_durable(
     }
 }
 
-/// Whether `has` is true for more than half of `voters`. An empty set counts as a majority.
-pub(crate) fn majority(voters: &BTreeSet<NodeId>, has: impl Fn(&NodeId) -> bool) -> bool {
+/// Whether the predicate `has` is true for more than half of `voters`. Also returns `true` if `voters` is empty.
+pub(crate) fn holds_for_majority(voters: &BTreeSet<NodeId>, has: impl Fn(&NodeId) -> bool) -> bool {
     voters.is_empty() || voters.iter().filter(|id| has(id)).count() * 2 > voters.len()
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn check_log_matching(nodes: &[Arc<Node>], at: usize) -> Result<(), V
 /// Checks that the match index of each leader for each peer agrees with that peer's disk.
 pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), Violation> {
     for leader in nodes.iter().filter(|node| node.view.role == Role::Leader) {
-        for (id, matched) in &leader.view.matched {
+        for (id, matched) in &leader.view.match_indexes {
             let Some(peer) = nodes.iter().find(|node| node.id() == *id) else {
                 continue;
             };
@@ -114,7 +114,8 @@ pub(crate) fn check_match_indexes(nodes: &[Arc<Node>]) -> Result<(), Violation> 
     Ok(())
 }
 
-/// Whether a leader knows that a majority has an entry of an older term, but cannot commit it yet (figure 8).
+/// Whether a leader knows that a majority has an entry of an older term, but cannot commit it yet (Raft paper, figure
+/// 8).
 pub(crate) fn has_uncommitted_older_entry(nodes: &[Arc<Node>], leader: &Node) -> bool {
     let view = &leader.view;
     let own = leader.disk.log.last().index;
@@ -123,7 +124,7 @@ pub(crate) fn has_uncommitted_older_entry(nodes: &[Arc<Node>], leader: &Node) ->
     };
     let has = |id: &NodeId| {
         let matched = view
-            .matched
+            .match_indexes
             .iter()
             .find(|(peer, _)| peer == id)
             .map(|(_, matched)| *matched);
@@ -134,5 +135,5 @@ pub(crate) fn has_uncommitted_older_entry(nodes: &[Arc<Node>], leader: &Node) ->
         }) >= entry.id.index
     };
     let leads = view.role == Role::Leader && nodes.len() > 1;
-    leads && entry.id.term < view.term && majority(&view.configuration.voters, has)
+    leads && entry.id.term < view.term && holds_for_majority(&view.configuration.voters, has)
 }

@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Invariants:
-//! - Everything but `pending` is durable: it survives a crash.
+//! - Everything but `pending_writes` is durable: it survives a crash.
 //! - `log` follows `log_start` without a gap; the snapshot covers at least `log_start`.
 //! - A message that waits for a write is released only by [`Disk::sync`] (but see [`Disk::sends_before_sync`]).
 
@@ -26,7 +26,7 @@ pub struct Disk {
     /// The durable log entries.
     pub log: Log,
     /// The writes that are not durable yet, oldest first.
-    pub pending: VecDeque<Persist>,
+    pub pending_writes: VecDeque<Persist>,
     /// Injects a bug: messages are sent when a write begins instead of when it is durable. Tests use it to show that
     /// the checker finds the bug.
     pub sends_before_sync: bool,
@@ -52,24 +52,25 @@ fn apply_to_log(log: &mut Log, persist: &Persist) {
 }
 
 impl Disk {
-    /// Queues a write. Returns no messages, unless the bug [`Disk::sends_before_sync`] is injected.
+    /// Queues a write, and returns the messages to send at once. There are none unless the bug
+    /// [`Disk::sends_before_sync`] is injected.
     pub(crate) fn write(&mut self, persist: Persist) -> Vec<(NodeId, DurableMessage)> {
         let early = if self.sends_before_sync {
             persist.then.peek().to_vec()
         } else {
             Vec::new()
         };
-        self.pending.push_back(persist);
+        self.pending_writes.push_back(persist);
         early
     }
 
     /// Makes the first `count` pending writes durable in one batch. Returns `None` if no write is pending.
     pub(crate) fn sync(&mut self, count: usize) -> Option<SyncResult> {
-        let mut batch = self.take(count);
+        let mut batch = self.take_pending_writes(count);
         drop_outdated_messages(&mut batch);
         let through = batch.last()?.write;
         for persist in &batch {
-            self.apply(persist);
+            self.apply_write(persist);
         }
         let released = batch.into_iter().flat_map(|persist| persist.then.release());
         let released = released.filter(|_| !self.sends_before_sync).collect();
@@ -79,15 +80,15 @@ impl Disk {
     /// Simulates a power failure. The first `keep` pending writes survive without being acknowledged, and the rest are
     /// lost.
     pub(crate) fn crash(&mut self, keep: usize) {
-        for persist in self.take(keep) {
-            self.apply(&persist);
+        for persist in self.take_pending_writes(keep) {
+            self.apply_write(&persist);
         }
-        self.pending.clear();
+        self.pending_writes.clear();
     }
 
     /// Returns the state from which the node restarts. The state machine is restored from the snapshot.
     pub(crate) fn recover(&self) -> Recovered {
-        let (snapshot, applied) = (self.snapshot.clone(), self.snapshot_last().index);
+        let (snapshot, applied) = (self.snapshot.clone(), self.snapshot_last_id().index);
         self.log
             .recover(self.hard_state, snapshot, applied, usize::MAX)
     }
@@ -96,24 +97,24 @@ impl Disk {
     #[must_use]
     pub fn log_with_pending(&self) -> Log {
         let mut log = self.log.clone();
-        for persist in &self.pending {
+        for persist in &self.pending_writes {
             apply_to_log(&mut log, persist);
         }
         log
     }
 
-    /// Returns the last entry that the snapshot covers, or zero without a snapshot.
+    /// Returns the id of the last entry that the snapshot covers, or the zero id if there is no snapshot.
     #[must_use]
-    pub fn snapshot_last(&self) -> LogId {
+    pub fn snapshot_last_id(&self) -> LogId {
         self.snapshot.as_ref().map_or(LogId::ZERO, |s| s.last)
     }
 
-    fn take(&mut self, count: usize) -> Vec<Persist> {
-        let count = count.min(self.pending.len());
-        self.pending.drain(..count).collect()
+    fn take_pending_writes(&mut self, count: usize) -> Vec<Persist> {
+        let count = count.min(self.pending_writes.len());
+        self.pending_writes.drain(..count).collect()
     }
 
-    fn apply(&mut self, persist: &Persist) {
+    fn apply_write(&mut self, persist: &Persist) {
         if let Some(hard_state) = persist.hard_state {
             self.hard_state = hard_state;
         }

@@ -9,13 +9,13 @@ pub type DropFilter = fn(&Packet) -> bool;
 
 /// Drops no packet.
 #[must_use]
-pub fn nothing(_: &Packet) -> bool {
+pub fn drop_nothing(_: &Packet) -> bool {
     false
 }
 
 /// Drops `CommitAdvanced`, so followers learn the commit index only from AppendEntries and heartbeats.
 #[must_use]
-pub fn commits(packet: &Packet) -> bool {
+pub fn drop_commit_advanced(packet: &Packet) -> bool {
     let PacketBody::Message(envelope) = packet.body() else {
         return false;
     };
@@ -27,14 +27,14 @@ pub fn commits(packet: &Packet) -> bool {
 
 /// Drops everything except votes and pre-votes, so a leader is elected but replicates nothing.
 #[must_use]
-pub fn leaders(packet: &Packet) -> bool {
+pub fn votes_only(packet: &Packet) -> bool {
     !is_vote_message(packet)
 }
 
 /// Drops all packets from and to node 3.
 #[must_use]
-pub fn node_3(packet: &Packet) -> bool {
-    packet.to() == NodeId(3) || packet.from() == NodeId(3)
+pub fn isolate_node_3(packet: &Packet) -> bool {
+    packet.receiver() == NodeId(3) || packet.sender() == NodeId(3)
 }
 
 fn is_vote_message(packet: &Packet) -> bool {

@@ -13,7 +13,7 @@ use raft_core::{
 
 use crate::compare::{
     check_log_matching, check_match_indexes, check_message_is_durable, has_uncommitted_older_entry,
-    majority,
+    holds_for_majority,
 };
 use crate::invariant::{Event, Events, Invariant, Violation, ensure};
 use crate::node::{Node, Outcome};
@@ -27,23 +27,23 @@ pub struct History {
     /// The votes that were sent, as sorted tuples of voter, term and candidate.
     pub votes: Vec<(NodeId, Term, NodeId)>,
     /// The entries that any leader has committed.
-    pub committed: Vec<Entry>,
+    pub committed_entries: Vec<Entry>,
     /// For each committed entry, the term in which it was first committed.
-    pub committed_in: Vec<Term>,
+    pub commit_terms: Vec<Term>,
     /// The pending reads, each with its node and the commit index when it started.
     pub reads: Vec<(ReadId, NodeId, LogIndex)>,
-    /// The configuration before the first entry.
-    pub initial: Arc<Configuration>,
+    /// The cluster configuration that applies before the first log entry.
+    pub initial_configuration: Arc<Configuration>,
 }
 
 impl Hash for History {
-    /// Hashes every field except `initial`, which is the same in all states.
+    /// Hashes every field except `initial_configuration`, which is the same in all states.
     fn hash<H: Hasher>(&self, state: &mut H) {
         (
             &self.leaders,
             &self.votes,
-            &self.committed,
-            &self.committed_in,
+            &self.committed_entries,
+            &self.commit_terms,
             &self.reads,
         )
             .hash(state);
@@ -57,37 +57,37 @@ impl History {
         Self {
             leaders: Vec::new(),
             votes: Vec::new(),
-            committed: Vec::new(),
-            committed_in: Vec::new(),
+            committed_entries: Vec::new(),
+            commit_terms: Vec::new(),
             reads: Vec::new(),
-            initial: Arc::new(initial),
+            initial_configuration: Arc::new(initial),
         }
     }
 
     /// Returns the highest committed index.
     #[must_use]
-    pub fn last(&self) -> LogIndex {
-        LogIndex(self.committed.len() as u64)
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.committed_entries.len() as u64)
     }
 
     /// The committed entry at `index`.
     #[must_use]
-    pub fn get(&self, index: LogIndex) -> Option<&Entry> {
-        self.committed.get(index.0.checked_sub(1)? as usize)
+    pub fn committed_entry(&self, index: LogIndex) -> Option<&Entry> {
+        self.committed_entries.get(index.0.checked_sub(1)? as usize)
     }
 
     /// The configuration as of the committed entry at `index`.
     fn configuration_at(&self, index: LogIndex) -> Configuration {
-        let upto = self.committed.iter().take(index.0 as usize).rev();
+        let upto = self.committed_entries.iter().take(index.0 as usize).rev();
         let mut configurations = upto.filter(|entry| entry.kind == EntryKind::Configuration);
         let last = configurations
             .next()
             .and_then(|e| Configuration::decode(&e.data).ok());
-        last.unwrap_or_else(|| Configuration::clone(&self.initial))
+        last.unwrap_or_else(|| Configuration::clone(&self.initial_configuration))
     }
 
     /// Records the last step of `nodes[at]`, and checks all invariants.
-    pub(crate) fn record(
+    pub(crate) fn record_step(
         self: &mut Arc<Self>,
         before: &Node,
         nodes: &[Arc<Node>],
@@ -111,25 +111,29 @@ impl History {
         if node.view.role == Role::Leader {
             self.record_leader(node, &mut events)?;
             self.record_commits(nodes, node, node.view.term, &mut events)?;
-        } else if before.view.role == Role::Leader && outcome.events.has(Event::SteppedDown) {
+        } else if before.view.role == Role::Leader && outcome.events.contains(Event::SteppedDown) {
             // The leader may have stepped down because it committed a configuration without itself.
             self.record_commits(nodes, node, before.view.term, &mut events)?;
         }
         let (id, commit) = (node.id(), node.view.commit);
-        ensure(commit <= self.last(), Invariant::CommittedIsDurable, || {
-            format!(
-                "node {id} considers {commit} committed, but no leader has committed beyond {}",
-                self.last()
-            )
-        })?;
-        for entry in &outcome.applied {
+        ensure(
+            commit <= self.last_index(),
+            Invariant::CommittedIsDurable,
+            || {
+                format!(
+                    "node {id} considers {commit} committed, but no leader has committed beyond {}",
+                    self.last_index()
+                )
+            },
+        )?;
+        for entry in &outcome.applied_entries {
             ensure(
-                self.get(entry.id.index) == Some(entry),
+                self.committed_entry(entry.id.index) == Some(entry),
                 Invariant::StateMachineSafety,
                 || {
                     format!(
                         "node {id} applies {entry:?}, but the committed entry is {:?}",
-                        self.get(entry.id.index)
+                        self.committed_entry(entry.id.index)
                     )
                 },
             )?;
@@ -147,7 +151,7 @@ impl History {
         Ok(events)
     }
 
-    /// Records the vote or refusal in a message that was just sent.
+    /// Records the vote that a newly sent message grants or refuses.
     fn record_message(
         self: &mut Arc<Self>,
         packet: &Packet,
@@ -235,21 +239,22 @@ impl History {
         events: &mut Events,
     ) -> Result<(), Violation> {
         let view = &leader.view;
-        while self.last() < view.commit {
-            let next = self.last().next();
+        while self.last_index() < view.commit {
+            let next = self.last_index().next();
             let Some(entry) = view.log.get(next) else {
                 let detail = format!(
                     "node {} considers {next} committed, but does not have it",
                     leader.id()
                 );
-                return Err(Invariant::CommittedIsDurable.violated(detail));
+                return Err(Invariant::CommittedIsDurable.to_violation(detail));
             };
             let has = |id: &NodeId| {
                 let node = nodes.iter().find(|node| node.id() == *id);
                 node.is_some_and(|node| node.disk.log.covers(entry))
             };
             let (c, id) = (&view.configuration, leader.id());
-            let halves = majority(&c.voters, has) && majority(&c.voters_outgoing, has);
+            let halves =
+                holds_for_majority(&c.voters, has) && holds_for_majority(&c.voters_outgoing, has);
             ensure(halves, Invariant::CommittedIsDurable, || {
                 format!(
                     "node {id} considers {} committed, but no majority of {c} has it",
@@ -260,8 +265,8 @@ impl History {
             events.add_if(entry.id.term < term, Event::OlderTermCommitted);
             self.record_configuration_events(entry, events);
             let history = Arc::make_mut(self);
-            history.committed.push(entry.clone());
-            history.committed_in.push(term);
+            history.committed_entries.push(entry.clone());
+            history.commit_terms.push(term);
             for other in nodes.iter().filter(|node| node.view.role == Role::Leader) {
                 self.check_leader_completeness(other)?;
             }
@@ -269,14 +274,14 @@ impl History {
         self.check_one_pending_change(leader)?;
         let same = |entry: &Entry| entry.id.index > view.commit || view.log.covers(entry);
         ensure(
-            self.committed.iter().all(same),
+            self.committed_entries.iter().all(same),
             Invariant::StateMachineSafety,
             || {
                 format!(
                     "node {} considers {:?} committed, but the committed entry is {:?}",
                     leader.id(),
                     view.log,
-                    self.committed
+                    self.committed_entries
                 )
             },
         )
@@ -286,9 +291,9 @@ impl History {
     fn check_leader_completeness(&self, leader: &Node) -> Result<(), Violation> {
         let (id, term, log) = (leader.id(), leader.view.term, &leader.view.log);
         let older = self
-            .committed
+            .committed_entries
             .iter()
-            .zip(&self.committed_in)
+            .zip(&self.commit_terms)
             .filter(|(_, detail)| **detail < term);
         let missing = older
             .map(|(entry, _)| entry)
@@ -298,14 +303,14 @@ impl History {
         })
     }
 
-    /// Checks that a leader has at most one configuration beyond the highest commit index of any leader.
+    /// Checks that a leader's log has at most one configuration entry beyond the highest commit index of any leader.
     fn check_one_pending_change(&self, leader: &Node) -> Result<(), Violation> {
         let behind = leader
             .view
             .log
             .entries
             .iter()
-            .filter(|entry| entry.id.index > self.last());
+            .filter(|entry| entry.id.index > self.last_index());
         let open = behind
             .filter(|entry| entry.kind == EntryKind::Configuration)
             .count();
@@ -322,7 +327,7 @@ impl History {
         let Ok(next) = Configuration::decode(&entry.data) else {
             return;
         };
-        let before = self.configuration_at(self.last());
+        let before = self.configuration_at(self.last_index());
         events.add_if(next.is_joint(), Event::JointCommitted);
         events.add_if(before.is_joint() && !next.is_joint(), Event::JointLeft);
         let mut added = next.voters.iter().filter(|id| !before.voters.contains(*id));
@@ -333,7 +338,7 @@ impl History {
 
     fn check_snapshot(&self, id: NodeId, snapshot: &SnapshotMeta) -> Result<(), Violation> {
         let last = snapshot.last;
-        let entry = self.get(last.index).map(|entry| entry.id);
+        let entry = self.committed_entry(last.index).map(|entry| entry.id);
         ensure(entry == Some(last), Invariant::SnapshotIsCommitted, || {
             format!(
                 "the snapshot of node {id} ends at {last}, but the committed entry is {entry:?}"
@@ -359,7 +364,7 @@ impl History {
         out: &Outcome,
         events: &mut Events,
     ) -> Result<(), Violation> {
-        for (read, index) in &out.answered {
+        for (read, index) in &out.answered_reads {
             let Some(at) = self.reads.iter().position(|(id, ..)| id == read) else {
                 continue;
             };
@@ -381,7 +386,7 @@ impl History {
                 Event::ReadInLaterTerm,
             );
         }
-        for read in &out.failed {
+        for read in &out.failed_reads {
             Arc::make_mut(self).reads.retain(|(id, ..)| id != read);
             events.add(Event::ReadFailed);
         }

@@ -17,7 +17,7 @@ impl fmt::Display for Invariant {
 
 impl Invariant {
     /// Returns a violation of this invariant.
-    pub(crate) fn violated(self, detail: impl ToString) -> Violation {
+    pub(crate) fn to_violation(self, detail: impl ToString) -> Violation {
         let detail = detail.to_string();
         Violation {
             invariant: self,
@@ -26,7 +26,8 @@ impl Invariant {
     }
 }
 
-/// Defines the invariants with their names, and makes each a property of the checker.
+/// Defines the `Invariant` enum with a report name for each variant, and turns each variant into a property for the
+/// model checker.
 macro_rules! invariants {
     ($($(#[$doc:meta])* $invariant:ident $name:literal)*) => {
         /// An invariant, which must hold in every state.
@@ -76,7 +77,7 @@ invariants! {
     OneChange "one-change"
     /// A read index includes all entries that were committed when the read started (thesis §6.4).
     ReadsLinearizable "reads-linearizable"
-    /// The core's own invariants hold.
+    /// The internal consistency checks of the Raft core (`Raft::invariants`) pass.
     Invariants "invariants"
     /// No node halts, because all disks and peers in the model behave correctly.
     NoHalt "no-halt"
@@ -132,12 +133,13 @@ impl Events {
 
     /// Whether the set contains `event`.
     #[must_use]
-    pub fn has(self, event: Event) -> bool {
+    pub fn contains(self, event: Event) -> bool {
         self.0 & 1 << event as u64 != 0
     }
 }
 
-/// Defines the events with their names, and a property of the checker for each.
+/// Defines the `Event` enum with a report name for each variant, and turns each variant into a property for the model
+/// checker.
 macro_rules! events {
     ($($(#[$doc:meta])* $event:ident $name:literal)*) => {
         /// An event that a scenario can require to occur in at least one state.
@@ -146,10 +148,10 @@ macro_rules! events {
         pub enum Event { $($(#[$doc])* $event,)* }
 
         impl Event {
-            /// Returns the property that this event occurs in some state.
+            /// Returns a model checker property that holds if this event occurs in at least one state.
             pub(crate) fn property(self) -> Property<Cluster> {
                 match self { $(Self::$event => Property::sometimes($name, |_, state: &State| {
-                    state.events().has(Event::$event)
+                    state.events().contains(Event::$event)
                 }),)* }
             }
         }
@@ -157,7 +159,7 @@ macro_rules! events {
         impl fmt::Debug for Events {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 let all = [$((Event::$event, $name),)*];
-                let names = all.iter().filter(|(event, _)| self.has(*event)).map(|(_, name)| name);
+                let names = all.iter().filter(|(event, _)| self.contains(*event)).map(|(_, name)| name);
                 f.debug_list().entries(names).finish()
             }
         }
@@ -167,13 +169,13 @@ macro_rules! events {
 events! {
     /// A node became the leader.
     Elected "a leader is elected"
-    /// A second term has a leader.
+    /// Leaders have been elected in two different terms.
     ElectedAgain "two terms have leaders"
-    /// A third term has a leader.
+    /// Leaders have been elected in three different terms.
     ElectedThrice "three terms have leaders"
     /// Two candidates voted for themselves in the same term.
     SplitVote "two candidates campaign in one term"
-    /// A node refused its vote.
+    /// A node refused to vote for a candidate.
     VoteRefused "a vote is refused"
     /// A leader stepped down.
     SteppedDown "a leader steps down"
@@ -191,7 +193,7 @@ events! {
     Overwritten "an entry is overwritten"
     /// A durable entry was truncated.
     DurableOverwritten "a durable entry is overwritten"
-    /// A follower refused entries.
+    /// A follower rejected an AppendEntries request.
     AppendRefused "a follower refuses entries"
     /// A leader committed an entry of an older term by committing one of its own term.
     OlderTermCommitted "an entry of an older term is committed"
@@ -199,7 +201,7 @@ events! {
     OlderTermUncommitted "an entry of an older term is on a majority, and not committed"
     /// A leader advanced the commit index.
     Committed "an entry is committed"
-    /// Entries were read from the disk for a follower.
+    /// A leader read entries from its disk to send them to a follower.
     ReadFromDisk "entries are read from the disk for a follower"
     /// A read of the log failed because the entries were compacted.
     ReadCompacted "the entries that a leader reads are compacted"
@@ -207,7 +209,7 @@ events! {
     Compacted "a log is compacted"
     /// A leader sent a snapshot.
     SnapshotSent "a snapshot is sent"
-    /// A snapshot did not arrive.
+    /// A snapshot transfer failed, so the follower did not receive the snapshot.
     SnapshotLost "a snapshot is lost"
     /// A node's state was replaced by a snapshot.
     SnapshotInstalled "a snapshot is installed"
@@ -225,7 +227,7 @@ events! {
     JointCommitted "a joint configuration is committed"
     /// A leader was elected under a joint configuration.
     JointElected "a leader is elected by two majorities"
-    /// The configuration after a joint one was committed.
+    /// The final configuration that follows a joint configuration was committed.
     JointLeft "a joint configuration is left"
     /// An uncommitted configuration was truncated from the log.
     ChangeRolledBack "a change of the configuration is rolled back"
@@ -241,13 +243,13 @@ events! {
     ReadByLeader "a read is answered by the leader"
     /// A read was answered by a follower.
     ReadByFollower "a read is answered by a follower"
-    /// A read was answered in a term after the first leader's term.
+    /// A linearizable read was answered after a leader change, in a later term than that of the first leader.
     ReadInLaterTerm "a read is answered in a later term"
-    /// A read was refused, or failed later.
+    /// A linearizable read was rejected at once, or was accepted and failed later.
     ReadFailed "a read fails"
     /// A read was sent to a leader after a newer leader had been elected.
     ReadOnDeposedLeader "a deposed leader receives a read"
-    /// A leader told another node to take over.
+    /// A leader sent `TimeoutNow` to transfer its leadership to another node.
     TimeoutNow "a leader transfers leadership"
     /// A node that still has a leader granted a vote for a leadership transfer.
     TransferVote "a node votes despite contact with the leader"

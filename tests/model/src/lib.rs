@@ -3,7 +3,7 @@
 //!
 //! Read the modules in this order: [`disk`] and [`packet`] model lossy disks and a lossy network; [`node`] runs the
 //! core on them; [`history`] and [`invariant`] define the invariants; [`cluster`] is the model that the checker
-//! explores; [`bounds`], [`drop_filter`] and [`scene`] limit it; [`models`] defines the five models; [`check`] runs
+//! explores; [`bounds`], [`drop_filter`] and [`scenario`] limit it; [`models`] defines the five models; [`check`] runs
 //! them and reports.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -31,7 +31,7 @@ pub mod bounds;
 
 pub mod drop_filter;
 
-pub mod scene;
+pub mod scenario;
 
 pub mod models;
 

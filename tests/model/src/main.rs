@@ -1,4 +1,5 @@
-//! `model check` visits every state of every model; `model explore NAME` shows one of them in a browser.
+//! The command line of the model checker. `model check` visits every state of every model, and `model explore NAME`
+//! shows one model in a browser.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
@@ -27,7 +28,7 @@ enum Command {
         #[arg(long)]
         quick: bool,
         /// Check only this model
-        #[arg(long, value_name = "NAME", value_parser = models::NAMES)]
+        #[arg(long, value_name = "NAME", value_parser = models::MODEL_NAMES)]
         only: Option<String>,
         /// Check only this scenario of the model
         #[arg(long, value_name = "NAME")]
@@ -39,7 +40,7 @@ enum Command {
     /// Show a model in a browser, state by state
     Explore {
         /// The name of the model
-        #[arg(value_parser = models::NAMES)]
+        #[arg(value_parser = models::MODEL_NAMES)]
         name: String,
         /// The scenario to show; by default the first
         #[arg(long, value_name = "NAME")]
@@ -58,12 +59,12 @@ fn main() -> Result<ExitCode> {
             scene,
             threads,
         } => {
-            let scenarios = models::select(quick, only.as_deref(), scene.as_deref());
+            let scenarios = models::select_scenarios(quick, only.as_deref(), scene.as_deref());
             anyhow::ensure!(!scenarios.is_empty(), "no model has such a scene");
-            check::run_all(scenarios, threads)
+            check::check_scenarios(scenarios, threads)
         }
         Command::Explore { name, scene, port } => {
-            let scenarios = models::select(false, Some(&name), scene.as_deref());
+            let scenarios = models::select_scenarios(false, Some(&name), scene.as_deref());
             let scene = scenarios
                 .into_iter()
                 .next()

@@ -1,4 +1,5 @@
-//! The five models. Each consists of one or more scenarios.
+//! Defines the five models: election, replication, snapshot, membership and reads. Each model consists of one or more
+//! scenarios.
 
 use raft_core::NodeId;
 use raft_core::membership::{Change, MemberChange};
@@ -8,40 +9,43 @@ use crate::bounds::Budget;
 use crate::drop_filter::{self, DropFilter};
 use crate::invariant::Event::*;
 use crate::node::NodeOptions;
-use crate::scene::{DropStale, Scenario};
+use crate::scenario::{Scenario, StaleMessagePolicy};
 
 /// The names of the models.
-pub const NAMES: [&str; 5] = ["election", "replication", "snapshot", "membership", "reads"];
+pub const MODEL_NAMES: [&str; 5] = ["election", "replication", "snapshot", "membership", "reads"];
 
 /// Options with which writes are durable immediately and every pre-vote is granted.
-const SYNC_IMMEDIATELY: NodeOptions = NodeOptions {
+const IMMEDIATE_SYNC_OPTIONS: NodeOptions = NodeOptions {
     syncs_immediately: true,
-    pre_votes_granted: true,
+    grants_all_pre_votes: true,
     disks_send_before_sync: false,
     skips_durability_check: false,
 };
 
 /// Returns all scenarios, with small bounds if `quick` is set.
 #[must_use]
-pub fn scenarios(quick: bool) -> Vec<Scenario> {
+pub fn all_scenarios(quick: bool) -> Vec<Scenario> {
     let all = [
-        election(quick),
-        replication(quick),
-        snapshot(quick),
-        membership(quick),
-        reads(quick),
+        election_scenarios(quick),
+        replication_scenarios(quick),
+        snapshot_scenarios(quick),
+        membership_scenarios(quick),
+        read_scenarios(quick),
     ];
     let scenarios = all.into_iter().flatten();
     scenarios
-        .map(|scenario| Scenario { quick, ..scenario })
+        .map(|scenario| Scenario {
+            is_quick_run: quick,
+            ..scenario
+        })
         .collect()
 }
 
 /// Returns the scenarios that match the given names. `None` matches every name.
 #[must_use]
-pub fn select(quick: bool, model: Option<&str>, scenario: Option<&str>) -> Vec<Scenario> {
-    let mut scenarios = scenarios(quick);
-    scenarios.retain(|s| model.is_none_or(|name| s.model == name));
+pub fn select_scenarios(quick: bool, model: Option<&str>, scenario: Option<&str>) -> Vec<Scenario> {
+    let mut scenarios = all_scenarios(quick);
+    scenarios.retain(|s| model.is_none_or(|name| s.model_name == name));
     scenarios.retain(|s| scenario.is_none_or(|name| s.name == name));
     scenarios
 }
@@ -50,27 +54,27 @@ fn campaign(id: u64) -> Action {
     Action::Campaign(NodeId(id))
 }
 
-fn propose(id: u64) -> Action {
+fn propose_action(id: u64) -> Action {
     Action::Propose(NodeId(id))
 }
 
 /// Returns setup actions that elect node 1 and let all nodes learn that it is the leader.
-fn node_1_leads() -> Vec<(Action, DropFilter)> {
-    vec![(campaign(1), drop_filter::nothing)]
+fn elect_node_1_actions() -> Vec<(Action, DropFilter)> {
+    vec![(campaign(1), drop_filter::drop_nothing)]
 }
 
 /// Scenarios for votes and pre-votes, with disks that lose unsynced writes.
-fn election(quick: bool) -> Vec<Scenario> {
+fn election_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let votes = Scenario {
         max_term: 3,
         candidates: &[1, 2],
-        drop_filter: drop_filter::leaders,
-        drop_stale: DropStale::Nothing,
+        drop_filter: drop_filter::votes_only,
+        stale_message_policy: StaleMessagePolicy::KeepAll,
         budget: Budget {
-            campaigns: pick(2, 3),
-            crashes: 1,
-            duplicates: 1,
+            campaigns_left: pick(2, 3),
+            crashes_left: 1,
+            duplicates_left: 1,
             ..Budget::default()
         },
         allows_partial_sync: true,
@@ -89,17 +93,17 @@ fn election(quick: bool) -> Vec<Scenario> {
     };
     let pre_votes = Scenario {
         options: NodeOptions {
-            pre_votes_granted: false,
-            ..SYNC_IMMEDIATELY
+            grants_all_pre_votes: false,
+            ..IMMEDIATE_SYNC_OPTIONS
         },
-        drop_stale: if quick {
-            DropStale::All
+        stale_message_policy: if quick {
+            StaleMessagePolicy::DropAll
         } else {
-            DropStale::Responses
+            StaleMessagePolicy::DropResponses
         },
-        drop_filter: drop_filter::commits,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: 2,
+            campaigns_left: 2,
             ..Budget::default()
         },
         expected_events: vec![Elected, ElectedAgain, VoteRefused],
@@ -109,15 +113,15 @@ fn election(quick: bool) -> Vec<Scenario> {
 }
 
 /// Scenarios in which logs diverge and converge again.
-fn replication(quick: bool) -> Vec<Scenario> {
+fn replication_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let disks = Scenario {
-        prologue: node_1_leads(),
+        setup_actions: elect_node_1_actions(),
         candidates: if quick { &[2] } else { &[1, 2] },
         budget: Budget {
-            campaigns: 1,
-            proposals: 1,
-            crashes: 1,
+            campaigns_left: 1,
+            proposals_left: 1,
+            crashes_left: 1,
             ..Budget::default()
         },
         allows_partial_sync: true,
@@ -134,13 +138,13 @@ fn replication(quick: bool) -> Vec<Scenario> {
     };
     // An entry is truncated and replaced before it is durable.
     let rewritten = Scenario {
-        prologue: node_1_leads(),
+        setup_actions: elect_node_1_actions(),
         candidates: &[2],
-        drop_filter: drop_filter::commits,
-        drop_stale: DropStale::All,
+        drop_filter: drop_filter::drop_commit_advanced,
+        stale_message_policy: StaleMessagePolicy::DropAll,
         budget: Budget {
-            campaigns: 1,
-            proposals: pick(1, 2),
+            campaigns_left: 1,
+            proposals_left: pick(1, 2),
             ..Budget::default()
         },
         allows_partial_sync: true,
@@ -148,17 +152,17 @@ fn replication(quick: bool) -> Vec<Scenario> {
         ..Scenario::new("replication", "writes behind each other")
     };
     let suffixes = Scenario {
-        prologue: node_1_leads(),
-        options: SYNC_IMMEDIATELY,
-        drop_stale: DropStale::Nothing,
+        setup_actions: elect_node_1_actions(),
+        options: IMMEDIATE_SYNC_OPTIONS,
+        stale_message_policy: StaleMessagePolicy::KeepAll,
         candidates: &[2],
-        tail_bytes_max: 0,
-        append_entries_max: 1,
-        drop_filter: drop_filter::commits,
+        max_cached_entry_bytes: 0,
+        max_entries_per_append: 1,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: 1,
-            proposals: pick(1, 2),
-            duplicates: 0,
+            campaigns_left: 1,
+            proposals_left: pick(1, 2),
+            duplicates_left: 0,
             ..Budget::default()
         },
         expected_events: vec![
@@ -174,24 +178,30 @@ fn replication(quick: bool) -> Vec<Scenario> {
     let crash = |id| {
         (
             Action::Crash(NodeId(id), 0),
-            drop_filter::leaders as DropFilter,
+            drop_filter::votes_only as DropFilter,
         )
     };
-    let mut two_led = vec![(campaign(1), drop_filter::leaders as DropFilter), crash(1)];
-    two_led.extend([(campaign(3), drop_filter::leaders as DropFilter), crash(3)]);
+    let mut two_led = vec![
+        (campaign(1), drop_filter::votes_only as DropFilter),
+        crash(1),
+    ];
+    two_led.extend([
+        (campaign(3), drop_filter::votes_only as DropFilter),
+        crash(3),
+    ]);
     let figure8 = Scenario {
-        prologue: two_led,
-        options: SYNC_IMMEDIATELY,
+        setup_actions: two_led,
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[1, 3],
-        append_entries_max: 1,
-        drop_filter: drop_filter::commits,
-        drop_stale: if quick {
-            DropStale::Responses
+        max_entries_per_append: 1,
+        drop_filter: drop_filter::drop_commit_advanced,
+        stale_message_policy: if quick {
+            StaleMessagePolicy::DropResponses
         } else {
-            DropStale::Nothing
+            StaleMessagePolicy::KeepAll
         },
         budget: Budget {
-            campaigns: 2,
+            campaigns_left: 2,
             ..Budget::default()
         },
         expected_events: vec![
@@ -205,13 +215,13 @@ fn replication(quick: bool) -> Vec<Scenario> {
         ..Scenario::new("replication", "figure 8")
     };
     let in_turn = Scenario {
-        options: SYNC_IMMEDIATELY,
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[1, 3],
-        append_entries_max: 1,
-        drop_stale: DropStale::All,
-        drop_filter: drop_filter::commits,
+        max_entries_per_append: 1,
+        stale_message_policy: StaleMessagePolicy::DropAll,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: pick(3, 4),
+            campaigns_left: pick(3, 4),
             ..Budget::default()
         },
         expected_events: vec![
@@ -228,25 +238,25 @@ fn replication(quick: bool) -> Vec<Scenario> {
 }
 
 /// Scenarios for log compaction and the installation of snapshots.
-fn snapshot(quick: bool) -> Vec<Scenario> {
+fn snapshot_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     // Node 3 is missing entries that the other nodes have compacted.
-    let mut behind = node_1_leads();
-    behind.push((propose(1), drop_filter::node_3));
-    behind.push((Action::TakeSnapshot(NodeId(1)), drop_filter::node_3));
-    behind.push((propose(1), drop_filter::node_3));
+    let mut behind = elect_node_1_actions();
+    behind.push((propose_action(1), drop_filter::isolate_node_3));
+    behind.push((Action::TakeSnapshot(NodeId(1)), drop_filter::isolate_node_3));
+    behind.push((propose_action(1), drop_filter::isolate_node_3));
     let install = Scenario {
-        prologue: behind.clone(),
+        setup_actions: behind.clone(),
         candidates: &[2],
         crashing_nodes: if quick { &[3] } else { &[1, 3] },
         snapshot_nodes: &[2, 3],
-        drop_stale: DropStale::All,
-        drop_filter: drop_filter::commits,
+        stale_message_policy: StaleMessagePolicy::DropAll,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            proposals: pick(0, 1),
-            crashes: 1,
-            lost_snapshots: 1,
-            heartbeats: 2,
+            proposals_left: pick(0, 1),
+            crashes_left: 1,
+            snapshot_losses_left: 1,
+            heartbeats_left: 2,
             ..Budget::default()
         },
         crash_keeps_writes: true,
@@ -261,47 +271,47 @@ fn snapshot(quick: bool) -> Vec<Scenario> {
         ..Scenario::new("snapshot", "install on a disk")
     };
     // Node 3 was the first leader, and has entries that it never replicated.
-    let mut contradicts = vec![(campaign(3), drop_filter::leaders as DropFilter)];
-    contradicts.push((propose(3), drop_filter::node_3));
-    contradicts.push((propose(3), drop_filter::node_3));
-    contradicts.push((campaign(1), drop_filter::node_3));
-    contradicts.push((propose(1), drop_filter::node_3));
+    let mut contradicts = vec![(campaign(3), drop_filter::votes_only as DropFilter)];
+    contradicts.push((propose_action(3), drop_filter::isolate_node_3));
+    contradicts.push((propose_action(3), drop_filter::isolate_node_3));
+    contradicts.push((campaign(1), drop_filter::isolate_node_3));
+    contradicts.push((propose_action(1), drop_filter::isolate_node_3));
     let conflict = Scenario {
-        prologue: contradicts,
-        options: SYNC_IMMEDIATELY,
+        setup_actions: contradicts,
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[2, 3],
         snapshot_nodes: &[1, 2],
-        drop_stale: if quick {
-            DropStale::All
+        stale_message_policy: if quick {
+            StaleMessagePolicy::DropAll
         } else {
-            DropStale::Nothing
+            StaleMessagePolicy::KeepAll
         },
-        drop_filter: drop_filter::commits,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: 1,
-            proposals: pick(0, 1),
-            snapshots: 1,
-            heartbeats: 1,
+            campaigns_left: 1,
+            proposals_left: pick(0, 1),
+            snapshots_left: 1,
+            heartbeats_left: 1,
             ..Budget::default()
         },
         expected_events: vec![Compacted, SnapshotSent, SnapshotInstalled, SnapshotReplaced],
         ..Scenario::new("snapshot", "against a conflicting log")
     };
     // Node 3 is missing an entry that the leader has on disk but no longer in memory.
-    let mut on_disk = node_1_leads();
-    on_disk.push((propose(1), drop_filter::node_3));
+    let mut on_disk = elect_node_1_actions();
+    on_disk.push((propose_action(1), drop_filter::isolate_node_3));
     let under_way = Scenario {
-        prologue: on_disk,
+        setup_actions: on_disk,
         snapshot_nodes: if quick { &[1] } else { &[1, 2] },
-        options: SYNC_IMMEDIATELY,
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[2],
-        tail_bytes_max: 0,
-        append_entries_max: 1,
-        drop_stale: DropStale::All,
+        max_cached_entry_bytes: 0,
+        max_entries_per_append: 1,
+        stale_message_policy: StaleMessagePolicy::DropAll,
         budget: Budget {
-            proposals: pick(0, 1),
-            snapshots: 1,
-            heartbeats: 2,
+            proposals_left: pick(0, 1),
+            snapshots_left: 1,
+            heartbeats_left: 2,
             ..Budget::default()
         },
         expected_events: vec![
@@ -317,24 +327,24 @@ fn snapshot(quick: bool) -> Vec<Scenario> {
 }
 
 /// Scenarios in which members are added, promoted and removed.
-fn membership(quick: bool) -> Vec<Scenario> {
+fn membership_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
     let (add, remove) = (MemberChange::AddVoter, MemberChange::Remove);
     let simple = Scenario {
-        nodes: 4,
-        prologue: node_1_leads(),
+        node_count: 4,
+        setup_actions: elect_node_1_actions(),
         candidates: &[2],
         crashing_nodes: &[1],
-        drop_filter: drop_filter::commits,
-        options: SYNC_IMMEDIATELY,
-        drop_stale: DropStale::All,
+        drop_filter: drop_filter::drop_commit_advanced,
+        options: IMMEDIATE_SYNC_OPTIONS,
+        stale_message_policy: StaleMessagePolicy::DropAll,
         budget: Budget {
-            campaigns: 1,
-            changes: pick(1, 2),
-            crashes: pick(0, 1),
+            campaigns_left: 1,
+            member_changes_left: pick(1, 2),
+            crashes_left: pick(0, 1),
             ..Budget::default()
         },
-        changes: vec![
+        membership_changes: vec![
             Change::Simple(vec![add(NodeId(4))]),
             Change::Simple(vec![remove(NodeId(1))]),
         ],
@@ -342,18 +352,18 @@ fn membership(quick: bool) -> Vec<Scenario> {
         ..Scenario::new("membership", "one at a time")
     };
     let joint = Scenario {
-        nodes: 4,
-        prologue: node_1_leads(),
+        node_count: 4,
+        setup_actions: elect_node_1_actions(),
         candidates: &[2],
-        options: SYNC_IMMEDIATELY,
-        drop_stale: DropStale::All,
-        drop_filter: drop_filter::commits,
+        options: IMMEDIATE_SYNC_OPTIONS,
+        stale_message_policy: StaleMessagePolicy::DropAll,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: 1,
-            changes: pick(1, 2),
+            campaigns_left: 1,
+            member_changes_left: pick(1, 2),
             ..Budget::default()
         },
-        changes: vec![
+        membership_changes: vec![
             Change::Auto(vec![remove(NodeId(1)), add(NodeId(4))]),
             Change::EnterJoint {
                 steps: vec![MemberChange::AddLearner(NodeId(3)), add(NodeId(4))],
@@ -372,20 +382,20 @@ fn membership(quick: bool) -> Vec<Scenario> {
     };
     let learner = Scenario {
         voters: &[1, 2],
-        prologue: node_1_leads(),
+        setup_actions: elect_node_1_actions(),
         candidates: if quick { &[2] } else { &[2, 3] },
         crashing_nodes: &[1, 2],
-        options: SYNC_IMMEDIATELY,
-        drop_stale: DropStale::All,
+        options: IMMEDIATE_SYNC_OPTIONS,
+        stale_message_policy: StaleMessagePolicy::DropAll,
         budget: Budget {
-            campaigns: 1,
-            changes: 1,
-            heartbeats: 1,
-            crashes: pick(0, 1),
-            proposals: 0,
+            campaigns_left: 1,
+            member_changes_left: 1,
+            heartbeats_left: 1,
+            crashes_left: pick(0, 1),
+            proposals_left: 0,
             ..Budget::default()
         },
-        changes: vec![Change::Simple(vec![MemberChange::Join(NodeId(3))])],
+        membership_changes: vec![Change::Simple(vec![MemberChange::Join(NodeId(3))])],
         expected_events: vec![LearnerPromoted, VoteAsLearner, VoterAdded, ElectedAgain],
         ..Scenario::new("membership", "learner")
     };
@@ -393,21 +403,21 @@ fn membership(quick: bool) -> Vec<Scenario> {
 }
 
 /// Scenarios for linearizable reads and leadership transfers.
-fn reads(quick: bool) -> Vec<Scenario> {
+fn read_scenarios(quick: bool) -> Vec<Scenario> {
     let pick = |small: u8, large: u8| if quick { small } else { large };
-    let mut begun = node_1_leads();
-    begun.push((propose(1), drop_filter::nothing));
+    let mut begun = elect_node_1_actions();
+    begun.push((propose_action(1), drop_filter::drop_nothing));
     let index = Scenario {
-        prologue: begun.clone(),
-        options: SYNC_IMMEDIATELY,
+        setup_actions: begun.clone(),
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[2],
-        readers: &[1, 3],
-        drop_stale: DropStale::All,
-        drop_filter: drop_filter::commits,
+        reading_nodes: &[1, 3],
+        stale_message_policy: StaleMessagePolicy::DropAll,
+        drop_filter: drop_filter::drop_commit_advanced,
         budget: Budget {
-            campaigns: 1,
-            proposals: 1,
-            reads: pick(1, 2),
+            campaigns_left: 1,
+            proposals_left: 1,
+            reads_left: pick(1, 2),
             ..Budget::default()
         },
         expected_events: vec![
@@ -419,36 +429,36 @@ fn reads(quick: bool) -> Vec<Scenario> {
         ..Scenario::new("reads", "read index")
     };
     let crash = Scenario {
-        prologue: begun.clone(),
-        options: SYNC_IMMEDIATELY,
-        readers: if quick { &[3] } else { &[2, 3] },
+        setup_actions: begun.clone(),
+        options: IMMEDIATE_SYNC_OPTIONS,
+        reading_nodes: if quick { &[3] } else { &[2, 3] },
         crashing_nodes: &[3],
         budget: Budget {
-            proposals: pick(1, 0),
-            reads: 2,
-            crashes: pick(1, 2),
-            duplicates: pick(0, 1),
+            proposals_left: pick(1, 0),
+            reads_left: 2,
+            crashes_left: pick(1, 2),
+            duplicates_left: pick(0, 1),
             ..Budget::default()
         },
-        drop_filter: drop_filter::commits,
+        drop_filter: drop_filter::drop_commit_advanced,
         expected_events: vec![ReadByFollower],
         ..Scenario::new("reads", "a reader that crashes")
     };
     let transfer = Scenario {
-        prologue: begun,
-        options: SYNC_IMMEDIATELY,
+        setup_actions: begun,
+        options: IMMEDIATE_SYNC_OPTIONS,
         candidates: &[],
-        readers: &[1, 2],
-        drop_stale: DropStale::All,
+        reading_nodes: &[1, 2],
+        stale_message_policy: StaleMessagePolicy::DropAll,
         drop_filter: if quick {
-            drop_filter::commits
+            drop_filter::drop_commit_advanced
         } else {
-            drop_filter::nothing
+            drop_filter::drop_nothing
         },
         budget: Budget {
-            proposals: 1,
-            transfers: 1,
-            reads: 1,
+            proposals_left: 1,
+            leader_transfers_left: 1,
+            reads_left: 1,
             ..Budget::default()
         },
         expected_events: vec![

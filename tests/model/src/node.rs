@@ -1,4 +1,4 @@
-//! One node: the production core, a disk, and the state that the core's caller would keep.
+//! One node of the model: the production Raft core, a disk, and the state that the core's caller would keep.
 //!
 //! A step depends only on the node and the input, so it is computed once and shared by all cluster states in which it
 //! occurs (see `cache`). An [`Outcome`] describes the effect of a step on the rest of the cluster.
@@ -19,16 +19,17 @@ use crate::invariant::{Events, Invariant, Violation};
 use crate::packet::{Packet, digest};
 use crate::step::StepRunner;
 
-/// Shortcuts and injected bugs that apply to all nodes of a scenario.
+/// The simplifications and injected bugs that apply to all nodes of a scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeOptions {
     /// Writes are durable at the end of the step that began them.
     pub syncs_immediately: bool,
     /// Every pre-vote is granted at once, so any node can start an election at any time.
-    pub pre_votes_granted: bool,
-    /// See [`Disk::sends_before_sync`].
+    pub grants_all_pre_votes: bool,
+    /// Injects a bug into every disk: messages are sent before their write is durable. See [`Disk::sends_before_sync`].
     pub disks_send_before_sync: bool,
-    /// Skips the check that messages report only durable state, so that tests can see the consequences of that bug.
+    /// Skips the check that messages report only durable state, so that tests can see the consequences of sending
+    /// messages before the sync.
     pub skips_durability_check: bool,
 }
 
@@ -38,13 +39,13 @@ pub enum NodeInput {
     /// A packet arrives.
     Receive(Packet),
     /// The core receives an input that is not a message.
-    Step(Input),
+    CoreInput(Input),
     /// The given number of pending writes become durable, oldest first.
     Sync(usize),
     /// The node crashes and restarts. The given number of pending writes survive, oldest first.
     Crash(usize),
     /// The oldest pending read of the log completes.
-    AnswerRead,
+    CompleteLogRead,
     /// The node takes a snapshot of its applied state, which is durable at once.
     TakeSnapshot,
 }
@@ -63,12 +64,12 @@ pub struct NodeView {
     /// The configuration in effect.
     pub configuration: Configuration,
     /// On a leader, the match index of each peer.
-    pub matched: Vec<(NodeId, LogIndex)>,
+    pub match_indexes: Vec<(NodeId, LogIndex)>,
     /// The node's log, including pending writes.
     pub log: Log,
 }
 
-/// A node of the model. Two nodes are equal if their digests are.
+/// A node of the model. Two nodes are equal if the hashes of their whole states are equal.
 #[derive(Clone, Debug)]
 pub struct Node {
     /// The production Raft state machine.
@@ -76,24 +77,24 @@ pub struct Node {
     /// The node's durable state and pending writes.
     pub disk: Disk,
     /// The last applied index. It represents the state machine, whose state is determined by the committed log.
-    pub applied: LogIndex,
+    pub applied_index: LogIndex,
     /// The pending reads of the log: request, first index, last index and byte limit.
-    pub reads: Vec<(RequestId, LogIndex, LogIndex, usize)>,
+    pub pending_log_reads: Vec<(RequestId, LogIndex, LogIndex, usize)>,
     /// A summary of `raft` and `disk` for the invariants.
     pub view: NodeView,
     pub(crate) config: Config,
-    digest: u64,
+    state_digest: u64,
 }
 
 impl PartialEq for Node {
     fn eq(&self, other: &Self) -> bool {
-        self.digest == other.digest
+        self.state_digest == other.state_digest
     }
 }
 
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(self.digest);
+        state.write_u64(self.state_digest);
     }
 }
 
@@ -105,13 +106,13 @@ pub struct Outcome {
     /// The packets that the node sent.
     pub packets: Vec<Packet>,
     /// The entries that the node applied, in order.
-    pub applied: Vec<Entry>,
+    pub applied_entries: Vec<Entry>,
     /// The snapshots that the node took or was restored from.
     pub snapshots: Vec<SnapshotMeta>,
     /// The reads that were answered, with the index that they must wait for.
-    pub answered: Vec<(ReadId, LogIndex)>,
+    pub answered_reads: Vec<(ReadId, LogIndex)>,
     /// The reads that failed.
-    pub failed: Vec<ReadId>,
+    pub failed_reads: Vec<ReadId>,
     /// The events that the step caused.
     pub events: Events,
     /// The violation, if the step violated an invariant.
@@ -125,17 +126,17 @@ impl Node {
     /// Fails if the core rejects the configuration or the recovered state.
     pub fn start(config: Config, disk: Disk) -> Result<Self, Violation> {
         let raft = Raft::new(config.clone(), disk.recover());
-        let raft = raft.map_err(|error| Invariant::Invariants.violated(error))?;
-        let applied = disk.snapshot_last().index;
-        let view = NodeView::of(&raft, &disk);
+        let raft = raft.map_err(|error| Invariant::Invariants.to_violation(error))?;
+        let applied_index = disk.snapshot_last_id().index;
+        let view = NodeView::new(&raft, &disk);
         let mut node = Self {
             raft,
             disk,
-            applied,
-            reads: Vec::new(),
+            applied_index,
+            pending_log_reads: Vec::new(),
             view,
             config,
-            digest: 0,
+            state_digest: 0,
         };
         node.refresh_view();
         Ok(node)
@@ -150,7 +151,7 @@ impl Node {
     /// Returns a hash of the node's whole state.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.digest
+        self.state_digest
     }
 
     /// Computes the outcome of `node_input` without changing this node.
@@ -159,27 +160,28 @@ impl Node {
         let out = Outcome {
             node: Arc::new(self.clone()),
             packets: Vec::new(),
-            applied: Vec::new(),
+            applied_entries: Vec::new(),
             snapshots: Vec::new(),
-            answered: Vec::new(),
-            failed: Vec::new(),
+            answered_reads: Vec::new(),
+            failed_reads: Vec::new(),
             events: Events::default(),
             violation: None,
         };
         let mut step = StepRunner {
             node: self.clone(),
             options,
-            pre_votes: Vec::new(),
+            pre_votes_to_grant: Vec::new(),
             out,
         };
         let done = catch_unwind(AssertUnwindSafe(|| {
-            step.handle(node_input).and_then(|()| step.finish())?;
+            step.handle_input(node_input)
+                .and_then(|()| step.run_automatic_actions())?;
             step.node.refresh_view();
             Ok(())
         }));
         step.out.violation = match done {
             Ok(result) => result.err(),
-            Err(panic) => Some(Invariant::NoPanic.violated(panic_message(&*panic))),
+            Err(panic) => Some(Invariant::NoPanic.to_violation(panic_message(&*panic))),
         };
         if step.out.violation.is_none() {
             step.record_events(self);
@@ -189,12 +191,12 @@ impl Node {
     }
 
     fn refresh_view(&mut self) {
-        self.view = NodeView::of(&self.raft, &self.disk);
-        self.digest = digest(&(
+        self.view = NodeView::new(&self.raft, &self.disk);
+        self.state_digest = digest(&(
             &self.raft,
             &self.disk,
-            self.applied,
-            &self.reads,
+            self.applied_index,
+            &self.pending_log_reads,
             self.config.start,
         ));
     }
@@ -212,7 +214,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 impl NodeView {
-    fn of(raft: &Raft, disk: &Disk) -> Self {
+    fn new(raft: &Raft, disk: &Disk) -> Self {
         let status = raft.status();
         Self {
             role: status.role,
@@ -220,7 +222,7 @@ impl NodeView {
             leader: status.leader,
             commit: status.commit,
             configuration: Configuration::clone(&status.configuration),
-            matched: status
+            match_indexes: status
                 .peers
                 .iter()
                 .map(|peer| (peer.id, peer.matched))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use raft_core::{DurableMessage, Envelope, InstallSnapshot, Message, NodeId, OpenMessage, Term};
 
-use crate::scene::DropStale;
+use crate::scenario::StaleMessagePolicy;
 
 /// Returns a 64-bit hash that identifies a value. A collision is as unlikely as a collision between the model
 /// checker's own state fingerprints.
@@ -45,7 +45,7 @@ pub enum PacketBody {
     },
 }
 
-/// A packet in flight. All states that contain it share its body.
+/// A packet in flight. The body is shared between all model states that contain the packet.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Packet {
     digest: u64,
@@ -83,7 +83,7 @@ impl Packet {
 
     /// Returns the node that receives the packet.
     #[must_use]
-    pub fn to(&self) -> NodeId {
+    pub fn receiver(&self) -> NodeId {
         match &*self.body {
             PacketBody::Message(envelope) => envelope.to,
             PacketBody::Snapshot { to, .. } | PacketBody::SnapshotResult { to, .. } => *to,
@@ -92,7 +92,7 @@ impl Packet {
 
     /// Returns the sender, or the peer whose snapshot transfer the packet reports.
     #[must_use]
-    pub fn from(&self) -> NodeId {
+    pub fn sender(&self) -> NodeId {
         match &*self.body {
             PacketBody::Message(envelope) => envelope.from,
             PacketBody::Snapshot { from, .. } => *from,
@@ -100,9 +100,10 @@ impl Packet {
         }
     }
 
-    /// Whether `drop_stale` drops this packet, given that its receiver's durable term is `durable`.
+    /// Whether the policy `drop_stale` drops this packet as outdated, given that the receiver has the term `durable` on
+    /// its disk.
     #[must_use]
-    pub fn is_stale(&self, durable: Term, drop_stale: DropStale) -> bool {
+    pub fn is_stale(&self, durable: Term, drop_stale: StaleMessagePolicy) -> bool {
         let PacketBody::Message(Envelope { message, .. }) = &*self.body else {
             return false;
         };
@@ -118,9 +119,9 @@ impl Packet {
         };
         message.term() < durable
             && match drop_stale {
-                DropStale::Nothing => false,
-                DropStale::Responses => answer,
-                DropStale::All => true,
+                StaleMessagePolicy::KeepAll => false,
+                StaleMessagePolicy::DropResponses => answer,
+                StaleMessagePolicy::DropAll => true,
             }
     }
 }
@@ -166,7 +167,7 @@ impl Network {
     }
 
     /// Removes a packet from the network.
-    pub(crate) fn take(&mut self, packet: &Packet) {
+    pub(crate) fn remove(&mut self, packet: &Packet) {
         self.0.retain(|p| p.digest != packet.digest);
     }
 

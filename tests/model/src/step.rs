@@ -13,19 +13,19 @@ use crate::packet::{Packet, PacketBody};
 pub(crate) struct StepRunner<'a> {
     pub(crate) node: Node,
     pub(crate) options: &'a NodeOptions,
-    pub(crate) pre_votes: Vec<(NodeId, Term)>,
+    pub(crate) pre_votes_to_grant: Vec<(NodeId, Term)>,
     pub(crate) out: Outcome,
 }
 
 impl StepRunner<'_> {
-    pub(crate) fn handle(&mut self, node_input: &NodeInput) -> Result<(), Violation> {
+    pub(crate) fn handle_input(&mut self, node_input: &NodeInput) -> Result<(), Violation> {
         match node_input {
             NodeInput::Receive(packet) => self.receive(packet),
-            NodeInput::Step(input) => self.step_core(input.clone()),
+            NodeInput::CoreInput(input) => self.step_core(input.clone()),
             NodeInput::Sync(count) => self.sync(*count),
             NodeInput::Crash(keep) => self.crash(*keep),
-            NodeInput::AnswerRead => {
-                let (request, from, through, bytes_max) = self.node.reads.remove(0);
+            NodeInput::CompleteLogRead => {
+                let (request, from, through, bytes_max) = self.node.pending_log_reads.remove(0);
                 let result = self.node.disk.log.read(from, through, bytes_max);
                 let event = if result.is_ok() {
                     Event::ReadFromDisk
@@ -36,7 +36,7 @@ impl StepRunner<'_> {
                 self.step_core(Input::EntriesRead { request, result })
             }
             NodeInput::TakeSnapshot => {
-                let taken = self.node.raft.snapshot_at(self.node.applied);
+                let taken = self.node.raft.snapshot_at(self.node.applied_index);
                 let Some(meta) = taken else { return Ok(()) };
                 self.out.snapshots.push(meta.clone());
                 self.step_core(Input::SnapshotTaken(meta))
@@ -77,9 +77,9 @@ impl StepRunner<'_> {
         }
     }
 
-    /// Advances a follower by an election timeout before a vote request is delivered. A follower refuses votes until
-    /// its leader has been silent for that long, and the model has no clock. This shortcut omits only refused votes,
-    /// which have the same effect as lost messages.
+    /// Advances a follower's clock by one election timeout before a vote request is delivered. A follower refuses votes
+    /// until its leader has been silent for that long, and the model has no clock. This simplification omits only
+    /// refused votes, which have the same effect as lost messages.
     fn expire_leader_contact(&mut self, envelope: &Envelope) -> Result<(), Violation> {
         let asks = match &envelope.message {
             Message::Durable(DurableMessage::RequestVote(m)) => !m.transfer,
@@ -97,7 +97,7 @@ impl StepRunner<'_> {
     }
 
     fn crash(&mut self, keep: usize) -> Result<(), Violation> {
-        let (events, pending) = (&mut self.out.events, &self.node.disk.pending);
+        let (events, pending) = (&mut self.out.events, &self.node.disk.pending_writes);
         for (at, persist) in pending.iter().enumerate() {
             let kept = at < keep;
             events.add_if(kept, Event::KeptWrite);
@@ -106,7 +106,7 @@ impl StepRunner<'_> {
             let installs = persist
                 .snapshot
                 .as_ref()
-                .is_some_and(|write| write.snapshot.last.index > self.node.applied);
+                .is_some_and(|write| write.snapshot.last.index > self.node.applied_index);
             events.add_if(installs && kept, Event::InstallKept);
             events.add_if(installs && !kept, Event::InstallLost);
         }
@@ -130,8 +130,8 @@ impl StepRunner<'_> {
                 Effect::Send {
                     to,
                     message: OpenMessage::PreVote(m),
-                } if self.options.pre_votes_granted => {
-                    self.pre_votes.push((to, m.term));
+                } if self.options.grants_all_pre_votes => {
+                    self.pre_votes_to_grant.push((to, m.term));
                 }
                 Effect::Send { to, message } => {
                     let hands_over = matches!(message, OpenMessage::TimeoutNow(_));
@@ -146,28 +146,30 @@ impl StepRunner<'_> {
                         message,
                     }));
                 }
-                Effect::Commit(commit) => self.apply(commit.through, &commit.entries)?,
-                Effect::Restore(meta) => self.restore(meta)?,
+                Effect::Commit(commit) => self.apply_committed(commit.through, &commit.entries)?,
+                Effect::Restore(meta) => self.restore_snapshot(meta)?,
                 Effect::Read {
                     request,
                     from,
                     through,
                     bytes_max,
                 } => {
-                    self.node.reads.push((request, from, through, bytes_max));
+                    self.node
+                        .pending_log_reads
+                        .push((request, from, through, bytes_max));
                 }
                 Effect::ReadReady(ready) => {
                     let reads = ready.reads.into_iter().map(|read| (read, ready.index));
-                    self.out.answered.extend(reads);
+                    self.out.answered_reads.extend(reads);
                 }
-                Effect::ReadFailed { reads, .. } => self.out.failed.extend(reads),
+                Effect::ReadFailed { reads, .. } => self.out.failed_reads.extend(reads),
                 Effect::SteppedDown(why) => {
                     self.out.events.add(Event::SteppedDown);
                     self.out
                         .events
                         .add_if(why == StepDownReason::Removed, Event::LeaderRemoved);
                 }
-                Effect::Halt(violation) => return Err(Invariant::NoHalt.violated(violation)),
+                Effect::Halt(violation) => return Err(Invariant::NoHalt.to_violation(violation)),
                 Effect::Appended { .. }
                 | Effect::Rejected(_)
                 | Effect::ConfigurationChanged(_)
@@ -177,17 +179,17 @@ impl StepRunner<'_> {
             }
         }
         let result = self.node.raft.invariants();
-        result.map_err(|violation| Invariant::Invariants.violated(violation))
+        result.map_err(|violation| Invariant::Invariants.to_violation(violation))
     }
 
-    fn apply(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), Violation> {
-        while self.node.applied < through {
-            let next = self.node.applied.next();
+    fn apply_committed(&mut self, through: LogIndex, handed: &[Entry]) -> Result<(), Violation> {
+        while self.node.applied_index < through {
+            let next = self.node.applied_index.next();
             let durable = self.node.disk.log.get(next);
             let id = self.node.id();
             let Some(entry) = durable else {
                 let detail = format!("node {id} applies {next}, which is not on its disk");
-                return Err(Invariant::DurableBeforeApplied.violated(detail));
+                return Err(Invariant::DurableBeforeApplied.to_violation(detail));
             };
             let given = handed.iter().find(|given| given.id.index == next);
             ensure(
@@ -195,24 +197,24 @@ impl StepRunner<'_> {
                 Invariant::DurableBeforeApplied,
                 || format!("node {id} receives {given:?}, but its disk holds {entry:?}"),
             )?;
-            self.out.applied.push(entry.clone());
-            self.node.applied = next;
+            self.out.applied_entries.push(entry.clone());
+            self.node.applied_index = next;
         }
         Ok(())
     }
 
-    fn restore(&mut self, meta: SnapshotMeta) -> Result<(), Violation> {
-        let (id, applied, last) = (self.node.id(), self.node.applied, meta.last.index);
+    fn restore_snapshot(&mut self, meta: SnapshotMeta) -> Result<(), Violation> {
+        let (id, applied, last) = (self.node.id(), self.node.applied_index, meta.last.index);
         ensure(last > applied, Invariant::DurableBeforeApplied, || {
             format!("node {id} has applied {applied} and is restored to {last}")
         })?;
-        let durable = self.node.disk.snapshot_last();
+        let durable = self.node.disk.snapshot_last_id();
         ensure(
             durable == meta.last,
             Invariant::DurableBeforeApplied,
             || format!("node {id} is restored to {last}, but its disk points to {durable}"),
         )?;
-        self.node.applied = last;
+        self.node.applied_index = last;
         self.out.events.add(Event::SnapshotInstalled);
         self.out.snapshots.push(meta);
         Ok(())
@@ -235,12 +237,12 @@ impl StepRunner<'_> {
     }
 
     /// Grants pre-votes and syncs writes within this step, if the scenario does not explore them as separate actions.
-    pub(crate) fn finish(&mut self) -> Result<(), Violation> {
+    pub(crate) fn run_automatic_actions(&mut self) -> Result<(), Violation> {
         loop {
             if self.node.raft.role() != Role::PreCandidate {
-                self.pre_votes.clear();
+                self.pre_votes_to_grant.clear();
             }
-            if let Some((from, term)) = self.pre_votes.pop() {
+            if let Some((from, term)) = self.pre_votes_to_grant.pop() {
                 let granted = PreVoteResponse {
                     term,
                     granted: true,
@@ -248,8 +250,8 @@ impl StepRunner<'_> {
                 let message = OpenMessage::PreVoteResponse(granted).into();
                 let to = self.node.id();
                 self.step_core(Input::Received(Envelope { from, to, message }))?;
-            } else if self.options.syncs_immediately && !self.node.disk.pending.is_empty() {
-                self.sync(self.node.disk.pending.len())?;
+            } else if self.options.syncs_immediately && !self.node.disk.pending_writes.is_empty() {
+                self.sync(self.node.disk.pending_writes.len())?;
             } else {
                 return Ok(());
             }
@@ -279,7 +281,7 @@ impl StepRunner<'_> {
             .iter()
             .any(|entry| entry.kind == EntryKind::Configuration && !is.log.covers(entry));
         events.add_if(undone, Event::ChangeRolledBack);
-        let after_snapshot = before.disk.snapshot_last().index == was.log.last().index
+        let after_snapshot = before.disk.snapshot_last_id().index == was.log.last().index
             && was.log.start.index > LogIndex::ZERO
             && is.role != Role::Leader
             && is.log.last().index > was.log.last().index;

@@ -1,13 +1,13 @@
 //! Runs the models with very small bounds, and checks that they can detect the violations they look for.
 
-use model::check::{Report, run};
+use model::check::{Report, check_scenario};
 use model::invariant::Event;
 use model::models;
 use model::node::NodeOptions;
-use model::scene::Scenario;
+use model::scenario::Scenario;
 
-fn scenario(model: &str, name: &str) -> Scenario {
-    let mut found = models::select(true, Some(model), Some(name));
+fn find_scenario(model: &str, name: &str) -> Scenario {
+    let mut found = models::select_scenarios(true, Some(model), Some(name));
     assert_eq!(found.len(), 1, "{model}, {name}");
     found.remove(0)
 }
@@ -15,7 +15,7 @@ fn scenario(model: &str, name: &str) -> Scenario {
 fn election_scenario(options: NodeOptions) -> Scenario {
     Scenario {
         options,
-        ..scenario("election", "votes and disks")
+        ..find_scenario("election", "votes and disks")
     }
 }
 
@@ -23,37 +23,41 @@ fn violated_invariant(report: &Report) -> &str {
     report
         .violation
         .as_ref()
-        .map_or("nothing", |violation| violation.property)
+        .map_or("nothing", |violation| violation.invariant_name)
 }
 
 #[test]
 fn all_models_pass_with_small_bounds() {
-    let mut all = models::scenarios(true);
+    let mut all = models::all_scenarios(true);
     for scenario in &mut all {
         let budget = &mut scenario.budget;
         // These bounds are too small to reach every expected event, so none is required.
-        budget.campaigns = budget.campaigns.min(1);
-        budget.crashes = budget.crashes.min(1);
-        budget.heartbeats = budget.heartbeats.min(1);
-        budget.proposals = budget.proposals.min(1);
-        budget.changes = budget.changes.min(1);
-        budget.duplicates = 0;
+        budget.campaigns_left = budget.campaigns_left.min(1);
+        budget.crashes_left = budget.crashes_left.min(1);
+        budget.heartbeats_left = budget.heartbeats_left.min(1);
+        budget.proposals_left = budget.proposals_left.min(1);
+        budget.member_changes_left = budget.member_changes_left.min(1);
+        budget.duplicates_left = 0;
         scenario.expected_events.clear();
-        scenario.drop_stale = model::scene::DropStale::All;
+        scenario.stale_message_policy = model::scenario::StaleMessagePolicy::DropAll;
     }
     for scenario in all {
-        let report = run(scenario);
+        let report = check_scenario(scenario);
         assert!(report.has_passed(), "{report:?}");
-        assert!(report.states > 10, "{report:?}");
+        assert!(report.unique_state_count > 10, "{report:?}");
     }
 }
 
-/// Two runs visit the same states.
+/// Checks that two runs of the same scenario visit the same number of states.
 #[test]
 fn state_counts_are_deterministic() {
     let counts = [(); 2].map(|()| {
-        let report = run(scenario("reads", "read index"));
-        (report.states, report.visits, report.depth)
+        let report = check_scenario(find_scenario("reads", "read index"));
+        (
+            report.unique_state_count,
+            report.generated_state_count,
+            report.max_search_depth,
+        )
     });
     assert_eq!(counts[0], counts[1]);
 }
@@ -65,14 +69,14 @@ fn sending_before_the_sync_causes_a_double_vote() {
     let options = NodeOptions {
         disks_send_before_sync: true,
         skips_durability_check: true,
-        pre_votes_granted: true,
+        grants_all_pre_votes: true,
         ..NodeOptions::default()
     };
-    let report = run(election_scenario(options));
+    let report = check_scenario(election_scenario(options));
     assert_eq!(violated_invariant(&report), "one-vote", "{report:?}");
     let path = report
         .violation
-        .map(|violation| violation.path)
+        .map(|violation| violation.trace_lines)
         .unwrap_or_default();
     assert!(
         path.iter()
@@ -81,16 +85,17 @@ fn sending_before_the_sync_causes_a_double_vote() {
     );
 }
 
-/// Comparing each message with its sender's disk finds the same bug without a crash.
+/// Without any crash, the checker detects a message that is sent before its sync, by comparing the message with the
+/// sender's disk.
 #[test]
 fn sending_before_the_sync_violates_durability() {
     let options = NodeOptions {
         disks_send_before_sync: true,
-        pre_votes_granted: true,
+        grants_all_pre_votes: true,
         ..NodeOptions::default()
     };
     assert_eq!(
-        violated_invariant(&run(election_scenario(options))),
+        violated_invariant(&check_scenario(election_scenario(options))),
         "durable-before-said"
     );
 }
@@ -98,10 +103,10 @@ fn sending_before_the_sync_violates_durability() {
 /// A scenario fails if one of its expected events never occurs.
 #[test]
 fn an_unreached_expected_event_fails_the_check() {
-    let mut scenario = scenario("replication", "figure 8");
-    scenario.budget.campaigns = 1;
+    let mut scenario = find_scenario("replication", "figure 8");
+    scenario.budget.campaigns_left = 1;
     scenario.expected_events = vec![Event::Elected, Event::SnapshotInstalled];
-    let report = run(scenario);
+    let report = check_scenario(scenario);
     assert!(
         !report.has_passed() && report.violation.is_none(),
         "{report:?}"

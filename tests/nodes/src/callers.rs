@@ -9,11 +9,11 @@ use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::events::Event;
-use crate::history::Command;
-use crate::machine::Machine;
-use crate::world::{TIMEOUT, World};
+use crate::history::CommandId;
+use crate::machine::CountingMachine;
+use crate::simulation::{TIMEOUT, World};
 
-/// How long after its deadline a node that is not paused may still answer.
+/// The time after a request's deadline during which a node that is not paused may still answer the request.
 const ANSWER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A request that has no answer yet.
@@ -21,7 +21,7 @@ pub(crate) struct PendingRequest {
     description: &'static str,
     deadline: Duration,
     /// Returns whether the answer has arrived, and if so, checks the answer.
-    poll: Box<dyn FnMut(&mut World) -> bool>,
+    poll_answer: Box<dyn FnMut(&mut World) -> bool>,
 }
 
 impl World {
@@ -41,7 +41,7 @@ impl World {
             return false;
         };
         let mut check = Some(check);
-        let poll = Box::new(move |world: &mut Self| {
+        let poll_answer = Box::new(move |world: &mut Self| {
             match answer.try_recv() {
                 Err(TryRecvError::Empty) => return false,
                 Err(TryRecvError::Closed) => {
@@ -59,7 +59,7 @@ impl World {
         self.hosts[at].pending_requests.push(PendingRequest {
             description,
             deadline,
-            poll,
+            poll_answer,
         });
         self.poll_answers(at);
         true
@@ -68,7 +68,7 @@ impl World {
     /// Collects and checks the answers that the node on host `at` has sent to its callers.
     pub(crate) fn poll_answers(&mut self, at: usize) {
         let mut pending_requests = std::mem::take(&mut self.hosts[at].pending_requests);
-        pending_requests.retain_mut(|request| !(request.poll)(self));
+        pending_requests.retain_mut(|request| !(request.poll_answer)(self));
         self.hosts[at].pending_requests = pending_requests;
     }
 
@@ -90,7 +90,7 @@ impl World {
     pub(crate) fn propose_or_read(&mut self) {
         let at = self.random_host();
         if self.random.permille(350) {
-            return self.read(at);
+            return self.send_read(at);
         }
         for _ in 0..self.random.pick(&[1, 1, 1, 1, 1, 4, 4, 15]) {
             let is_named = self.random.permille(700);
@@ -99,7 +99,7 @@ impl World {
                 message = message.without_session();
             }
             self.propose(at, command, (message, TIMEOUT), move |world, result| {
-                // A proposal with an id is sent again until it times out.
+                // A node keeps resending a proposal that has an id until the proposal times out.
                 if let Err(ProposeError::Unknown { cause, .. }) = result
                     && cause == UnknownCause::NodeEnded
                     && is_named
@@ -113,9 +113,9 @@ impl World {
         }
     }
 
-    /// Creates a command that every node needs `apply_time` to apply.
-    pub(crate) fn command(&mut self, apply_time: Duration) -> (Command, Propose) {
-        let command = self.history.get().propose(self.queue.now());
+    /// Creates a command whose execution takes `apply_time` on every node.
+    pub(crate) fn command(&mut self, apply_time: Duration) -> (CommandId, Propose) {
+        let command = self.history.lock().record_proposal(self.queue.now());
         let data = [command, apply_time.as_millis() as u64].map(u64::to_be_bytes);
         (command, Propose::new(Bytes::from(data.concat())))
     }
@@ -124,7 +124,7 @@ impl World {
     pub(crate) fn propose(
         &mut self,
         at: usize,
-        command: Command,
+        command: CommandId,
         (message, timeout): (Propose, Duration),
         then: impl FnOnce(&mut Self, Result<(), ProposeError>) + 'static,
     ) {
@@ -146,7 +146,7 @@ impl World {
                         }
                     }
                     Err(error) if error.is_certainly_not_applied() => {
-                        world.history.get().record_not_applied(command);
+                        world.history.lock().record_not_applied(command);
                         world.counts.add(match error {
                             ProposeError::Busy => Event::Busy,
                             _ => Event::NotApplied,
@@ -163,8 +163,8 @@ impl World {
     }
 
     /// Checks the index and response that a caller received for its committed command.
-    pub(crate) fn check_committed(&mut self, command: Command, committed: &Committed) {
-        let place = self.history.get().position_of(command);
+    pub(crate) fn check_committed(&mut self, command: CommandId, committed: &Committed) {
+        let place = self.history.lock().position_of(command);
         let response = committed.response.first_chunk().copied();
         let told = response.map(|bytes| (u64::from_be_bytes(bytes), committed.index.0));
         if place.is_none() || place != told {
@@ -177,9 +177,10 @@ impl World {
     }
 
     /// Reads the number of applied commands on a node, and checks that the result is not stale.
-    pub(crate) fn read(&mut self, at: usize) {
+    pub(crate) fn send_read(&mut self, at: usize) {
         let least = self.min_read_count;
-        let request = |node: &mut Node, now| node.read(now, Read::new(Machine::count));
+        let request =
+            |node: &mut Node, now| node.read(now, Read::new(CountingMachine::applied_count));
         self.send_request(at, ("a read", TIMEOUT), request, move |world, result| {
             let Ok(ReadValue { value, .. }) = result else {
                 return world.counts.add(Event::ReadFailed);

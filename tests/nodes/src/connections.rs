@@ -1,4 +1,4 @@
-//! Connects the nodes of a run with real handshakes, and delivers their frames and snapshots.
+//! Connects the simulated nodes with real handshakes, and delivers their frames and snapshots.
 
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use raft_net::{DialError, DisconnectReason, Frame, PeerEvent};
 
 use crate::events::Event;
 use crate::links::{Connection, LinkId};
-use crate::world::{SimEvent, World, host_at};
+use crate::simulation::{SimEvent, World, find_host};
 
 impl World {
     /// Whether a network partition separates the two hosts.
     pub(crate) fn is_partitioned(&self, one: usize, other: usize) -> bool {
-        self.isolated.is_some_and(|at| at == one || at == other)
+        self.isolated_host
+            .is_some_and(|at| at == one || at == other)
     }
 
     /// Returns the connection of a link, or `None` if there is none or it is broken.
@@ -25,65 +26,66 @@ impl World {
     /// Returns the links that have a connection from or to this host.
     pub(crate) fn links_of(&self, at: usize) -> Vec<LinkId> {
         let links = self.links.iter();
-        let all =
-            links.filter_map(|(link_id, link)| Some((*link_id, link.connection.as_ref()?.to)));
+        let all = links.filter_map(|(link_id, link)| {
+            Some((*link_id, link.connection.as_ref()?.accepting_host))
+        });
         let its = all.filter(|(link_id, to)| link_id.0 == at || *to == at);
         its.map(|(link_id, _)| link_id).collect()
     }
 
-    pub(crate) fn send(&mut self, link_id: LinkId, frame: Frame) {
+    pub(crate) fn send_frame(&mut self, link_id: LinkId, frame: Frame) {
         let link = self.links.get_mut(&link_id);
         let Some(connection) = link.and_then(|link| link.connection.as_mut()) else {
             return;
         };
         let due = connection.arrival_time(&frame, self.queue.now(), &mut self.random);
-        let number = connection.number;
-        let is_at_risk = !self.is_healed && matches!(frame, Frame::Raft(_));
+        let connection_id = connection.id;
+        let is_at_risk = !self.are_faults_healed && matches!(frame, Frame::Raft(_));
         if is_at_risk && self.random.permille(3) {
-            // The frame is dropped, as if the queue had been full.
+            // Simulate a full send queue by dropping the frame.
             return self.counts.add(Event::FrameLost);
         }
         if is_at_risk && self.random.permille(5) {
             self.counts.add(Event::FrameRepeated);
             let later = due + Duration::from_micros(self.random.below(50_000));
             let frame = frame.clone();
-            self.queue.at(
+            self.queue.push(
                 later,
-                SimEvent::Deliver {
+                SimEvent::DeliverFrame {
                     link_id,
-                    number,
+                    connection_id,
                     frame,
                 },
             );
         }
-        self.queue.at(
+        self.queue.push(
             due,
-            SimEvent::Deliver {
+            SimEvent::DeliverFrame {
                 link_id,
-                number,
+                connection_id,
                 frame,
             },
         );
     }
 
-    pub(crate) fn arrive(&mut self, link_id: LinkId, number: u64, frame: Frame) {
+    pub(crate) fn deliver_frame(&mut self, link_id: LinkId, connection_id: u64, frame: Frame) {
         let Some(connection) = self
             .live_connection(link_id)
-            .filter(|open| open.number == number)
+            .filter(|open| open.id == connection_id)
         else {
             return;
         };
-        let (from, to) = (connection.from, connection.to);
-        let starts = connection.accepted.hello.starts;
+        let (from, to) = (connection.from, connection.accepting_host);
+        let starts = connection.accepting_end.hello.starts;
         if connection.is_closed() {
             self.break_connection(link_id, true);
         } else if self.is_paused(to) {
             let due = self.hosts[to].paused_until;
-            self.queue.at(
+            self.queue.push(
                 due,
-                SimEvent::Deliver {
+                SimEvent::DeliverFrame {
                     link_id,
-                    number,
+                    connection_id,
                     frame,
                 },
             );
@@ -98,9 +100,9 @@ impl World {
             return;
         };
         let (process_id, to) = (host.process_id, self.host_of(peer));
-        let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].throttled_until);
+        let throttled = to.map_or(Duration::ZERO, |to| self.hosts[to].snapshots_blocked_until);
         let due = self.queue.now() + Duration::from_micros(self.random.between(1_000, 200_000));
-        self.at(due.max(throttled), move |world| {
+        self.run_at(due.max(throttled), move |world| {
             let to = world.host_of(peer);
             let to = to.filter(|to| !world.is_partitioned(at, *to) && !world.is_paused(*to));
             let receive =
@@ -127,24 +129,27 @@ impl World {
     fn schedule_redial(&mut self, link_id: LinkId, min_micros: u64, max_micros: u64) {
         let dial_id = self.links[&link_id].dial_id;
         let delay = Duration::from_micros(self.random.between(min_micros, max_micros));
-        self.at(self.queue.now() + delay, move |world| {
-            if dial_id != 0 && world.links[&link_id].dial_id == dial_id && !world.connect(link_id) {
+        self.run_at(self.queue.now() + delay, move |world| {
+            if dial_id != 0
+                && world.links[&link_id].dial_id == dial_id
+                && !world.try_connect(link_id)
+            {
                 world.schedule_redial(link_id, 5_000, 100_000);
             }
         });
     }
 
     /// Dials the next address of the peer. Returns whether the link is now connected.
-    fn connect(&mut self, link_id: LinkId) -> bool {
+    fn try_connect(&mut self, link_id: LinkId) -> bool {
         let (at, peer) = link_id;
         let link = self.links.entry(link_id).or_default();
-        link.attempts += 1;
+        link.dial_attempt_count += 1;
         let (Some(node), None) = (&self.hosts[at].node, &link.connection) else {
             return false;
         };
         let (from, addresses) = (node.id(), node.local().addresses(peer));
-        let to = addresses.get(link.attempts % addresses.len().max(1));
-        let to = to.map(|address| host_at(address));
+        let to = addresses.get(link.dial_attempt_count % addresses.len().max(1));
+        let to = to.map(|address| find_host(address));
         if self.is_paused(at) || to.is_some_and(|to| self.is_paused(to)) {
             return false;
         }
@@ -155,56 +160,56 @@ impl World {
                 refused: to.is_some(),
                 reason: DialError::NoAddress,
             };
-            self.peer_event(at, event);
+            self.deliver_peer_event(at, event);
             return false;
         };
-        let (accepted, dialled) = match handshake(node.local(), peer, other.local()) {
+        let (accepting_end, dialling_end) = match handshake(node.local(), peer, other.local()) {
             Ok(ends) => ends,
             Err(reason) => {
                 self.counts.add(Event::Refused);
-                self.peer_event(at, PeerEvent::Refused { peer, reason });
+                self.deliver_peer_event(at, PeerEvent::Refused { peer, reason });
                 return false;
             }
         };
-        let hello = accepted.hello.clone();
+        let hello = accepting_end.hello.clone();
         let arrived = PeerEvent::Accepted { peer: from, hello };
-        let dialled = match dialled {
-            Ok(dialled) => dialled,
+        let dialling_end = match dialling_end {
+            Ok(dialling_end) => dialling_end,
             Err(reason) => {
-                self.peer_event(to, arrived);
-                drop(accepted);
+                self.deliver_peer_event(to, arrived);
+                drop(accepting_end);
                 let closed = PeerEvent::Closed {
                     peer: from,
                     reason: DisconnectReason::Refused(reason.clone()),
                 };
-                self.peer_event(to, closed);
-                self.peer_event(at, PeerEvent::Refused { peer, reason });
+                self.deliver_peer_event(to, closed);
+                self.deliver_peer_event(at, PeerEvent::Refused { peer, reason });
                 return false;
             }
         };
-        let hello = dialled.hello.clone();
+        let hello = dialling_end.hello.clone();
         self.last_id += 1;
         self.links.entry(link_id).or_default().connection = Some(Connection {
-            number: self.last_id,
+            id: self.last_id,
             from,
-            to,
+            accepting_host: to,
             process_ids: (self.hosts[at].process_id, self.hosts[to].process_id),
-            dialled,
-            accepted,
+            dialling_end,
+            accepting_end,
             is_broken: false,
-            last_arrival: [self.queue.now(); 2],
+            last_arrival_times: [self.queue.now(); 2],
         });
-        self.peer_event(to, arrived);
-        self.peer_event(at, PeerEvent::Connected { peer, hello });
+        self.deliver_peer_event(to, arrived);
+        self.deliver_peer_event(at, PeerEvent::Connected { peer, hello });
         true
     }
 
-    fn peer_event(&mut self, at: usize, event: PeerEvent) {
+    fn deliver_peer_event(&mut self, at: usize, event: PeerEvent) {
         self.with_node(at, |node, now| node.peer_event(now, event));
     }
 
     /// Breaks each connection of host `at` that the node at either end has closed.
-    pub(crate) fn break_closed(&mut self, at: usize) {
+    pub(crate) fn break_closed_connections(&mut self, at: usize) {
         for link_id in self.links_of(at) {
             if self
                 .live_connection(link_id)
@@ -224,7 +229,7 @@ impl World {
         self.counts.add(Event::ConnectionBroken);
         let dial_id = self.links[&link_id].dial_id;
         let delay = Duration::from_micros(self.random.between(50, 2_000));
-        self.at(self.queue.now() + delay, move |world| {
+        self.run_at(self.queue.now() + delay, move |world| {
             world.on_connection_broken(link_id, dial_id, reset);
         });
     }
@@ -233,7 +238,7 @@ impl World {
         let link = self.links.entry(link_id).or_default();
         let Some(Connection {
             from,
-            to,
+            accepting_host: to,
             process_ids,
             ..
         }) = link.connection.take()

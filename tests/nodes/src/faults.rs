@@ -1,11 +1,11 @@
-//! The random faults in the first part of a run.
+//! Injects the random faults of the first phase of a simulation run.
 
 use std::time::Duration;
 
 use raft_actor::simulation::Work;
 
 use crate::events::Event;
-use crate::world::{World, trace};
+use crate::simulation::{World, trace};
 
 impl World {
     /// Chooses the target of a fault: often the leader, otherwise a random node.
@@ -27,13 +27,13 @@ impl World {
                 if stall > Duration::from_millis(400) {
                     self.counts.add(Event::DiskStalled);
                 }
-                self.hosts[at].stalled_until = now + stall;
+                self.hosts[at].disk_stalled_until = now + stall;
             }
             3 if self.random.permille(300) => {
                 trace!(self, "a write of n{at} is going to fail");
                 let host = &mut self.hosts[at];
-                host.may_fail = host.node.is_some();
-                if host.may_fail {
+                host.expects_disk_failure = host.node.is_some();
+                if host.expects_disk_failure {
                     host.disk.fail_write(self.random.between(1, 5));
                 }
             }
@@ -48,7 +48,7 @@ impl World {
                     self.break_connection(link_id, reset);
                 }
             }
-            5 | 6 => self.isolate(at),
+            5 | 6 => self.isolate_host(at),
             7 | 8 => {
                 let pause = self.random.between(20, 1_200);
                 self.pause(at, pause);
@@ -67,7 +67,7 @@ impl World {
                     self,
                     "the state machine of n{at} is going to block for {time} ms"
                 );
-                self.hosts[at].apply_delay.block_next(time);
+                self.hosts[at].apply_delay.delay_next_command(time);
             }
             10 if self.random.permille(400) => {
                 self.counts.add(Event::AllCrashed);
@@ -76,7 +76,7 @@ impl World {
                 }
             }
             10 | 11 => self.shut_down(at),
-            12 | 13 if self.history.get().len() > 0 => self.change_app_version(at),
+            12 | 13 if self.history.lock().len() > 0 => self.change_app_version(at),
             14 => {
                 let stall = Duration::from_millis(self.random.between(100, 1_500));
                 trace!(self, "the subscribers of n{at} stall for {stall:?}");
@@ -95,7 +95,7 @@ impl World {
         self.counts
             .add_if(self.leader == Some(at), Event::LeaderCrashed);
         self.counts.add_if(node.has(Work::Sync), Event::WritesLost);
-        self.kill(at);
+        self.kill_node(at);
     }
 
     pub(crate) fn shut_down(&mut self, at: usize) {
@@ -114,52 +114,53 @@ impl World {
         host.deadlines_suspended_until = host.deadlines_suspended_until.max(until);
         // After the pause, the node may handle a read before it notices how much time has passed.
         let leads = self.leader == Some(at);
-        self.at(until, move |world| {
+        self.run_at(until, move |world| {
             if leads {
-                world.history.get().log_time.leader_paused(ms);
+                world.history.lock().log_time.record_leader_pause(ms);
             }
             if !world.is_paused(at) {
-                world.read(at);
+                world.send_read(at);
                 world.with_node(at, |node, now| node.run(Work::Event, now));
             }
         });
     }
 
-    fn isolate(&mut self, at: usize) {
+    fn isolate_host(&mut self, at: usize) {
         trace!(self, "n{at} is cut off");
         self.counts.add(Event::Isolated);
         self.counts
             .add_if(self.leader == Some(at), Event::LeaderIsolated);
-        self.isolated = Some(at);
+        self.isolated_host = Some(at);
         for link_id in self.links_of(at) {
             let delay = self.random.between(1, 800);
             self.after(delay, move |world| world.break_connection(link_id, false));
         }
         let delay = self.random.between(50, 1_500);
-        self.after(delay, |world| world.isolated = None);
+        self.after(delay, |world| world.isolated_host = None);
     }
 
-    /// Upgrades one node or all nodes, or downgrades one node, even if the cluster already uses the new version.
+    /// Changes the application version: upgrades one node or all nodes, or downgrades one node, even if the cluster
+    /// already uses the new version.
     fn change_app_version(&mut self, at: usize) {
-        if self.hosts[at].version > self.old_version {
-            if self.history.get().version > self.old_version {
+        if self.hosts[at].supported_version > self.old_version {
+            if self.history.lock().highest_version > self.old_version {
                 self.counts.add(Event::RolledBack);
             }
-            return self.restart_with(at, self.old_version);
+            return self.restart_with_version(at, self.old_version);
         }
         for at in self.used_hosts().collect::<Vec<_>>() {
             let delay = self.random.between(1, 1_500);
             self.after(delay, move |world| {
-                if !world.is_healed {
-                    world.restart_with(at, world.old_version + 1);
+                if !world.are_faults_healed {
+                    world.restart_with_version(at, world.old_version + 1);
                 }
             });
         }
     }
 
     /// Restarts a node with support for state machine version `version`, unless that is already its version.
-    pub(crate) fn restart_with(&mut self, at: usize, version: u32) {
-        if std::mem::replace(&mut self.hosts[at].version, version) != version {
+    pub(crate) fn restart_with_version(&mut self, at: usize, version: u32) {
+        if std::mem::replace(&mut self.hosts[at].supported_version, version) != version {
             trace!(self, "n{at} gets a program of version {version}");
             self.shut_down(at);
         }

@@ -16,36 +16,37 @@ use std::time::Duration;
 
 use raft_actor::{EntryContext, LogIndex};
 
-use crate::log_time::LogTime;
+use crate::log_time::LogTimeChecker;
 
 /// The unique number of a command.
-pub(crate) type Command = u64;
+pub(crate) type CommandId = u64;
 
 /// A command as it was passed to a state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppliedCommand {
-    pub(crate) command: Command,
-    pub(crate) at: EntryContext,
-    pub(crate) version: u32,
+    pub(crate) command: CommandId,
+    pub(crate) context: EntryContext,
+    pub(crate) machine_version: u32,
 }
 
-/// What all nodes of a cluster have applied.
+/// The commands that the nodes of a cluster have applied, and the state needed to check them.
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) now: Duration,
-    pub(crate) log_time: LogTime,
+    pub(crate) log_time: LogTimeChecker,
     /// The highest version that a state machine has used.
-    pub(crate) version: u32,
+    pub(crate) highest_version: u32,
     /// When each command was first proposed.
-    proposed: Vec<Duration>,
+    proposal_times: Vec<Duration>,
     /// The applied commands in log order.
     log: Vec<AppliedCommand>,
-    /// The position of each command in `log`, starting at 1.
-    positions: BTreeMap<Command, u64>,
-    /// The digest of the commands up to each position.
-    digests: Vec<u64>,
-    /// The commands that must not be applied.
-    not_applied: BTreeSet<Command>,
+    /// The position of each command among the applied commands, starting at 1.
+    positions: BTreeMap<CommandId, u64>,
+    /// For each applied command, the digest of all commands up to and including that command.
+    prefix_digests: Vec<u64>,
+    /// The commands that must never be applied, because their callers received an error that says they were not
+    /// applied.
+    forbidden_commands: BTreeSet<CommandId>,
     /// The names of the checks whose violations are ignored.
     pub(crate) skipped: Vec<String>,
     violation: Option<String>,
@@ -56,7 +57,7 @@ pub(crate) struct History {
 pub(crate) struct SharedHistory(Arc<Mutex<History>>);
 
 impl SharedHistory {
-    pub(crate) fn get(&self) -> MutexGuard<'_, History> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, History> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -79,14 +80,14 @@ impl History {
     }
 
     /// The first command that was applied.
-    pub(crate) fn first(&self) -> Option<AppliedCommand> {
+    pub(crate) fn first_command(&self) -> Option<AppliedCommand> {
         self.log.first().copied()
     }
 
     /// Returns the number of commands up to and including `index`.
     pub(crate) fn count_through(&self, index: LogIndex) -> u64 {
         self.log
-            .partition_point(|applied| applied.at.index <= index) as u64
+            .partition_point(|applied| applied.context.index <= index) as u64
     }
 
     /// Returns the first command after `index`.
@@ -94,58 +95,58 @@ impl History {
         self.log.get(self.count_through(index) as usize).copied()
     }
 
-    /// Allocates a command number and records when it was proposed.
-    pub(crate) fn propose(&mut self, now: Duration) -> Command {
-        self.proposed.push(now);
-        self.proposed.len() as Command
+    /// Allocates the number for a new command, and records `now` as the time of its proposal.
+    pub(crate) fn record_proposal(&mut self, now: Duration) -> CommandId {
+        self.proposal_times.push(now);
+        self.proposal_times.len() as CommandId
     }
 
     /// Returns a digest of all applied commands.
     pub(crate) fn digest(&self) -> u64 {
-        self.digests.last().copied().unwrap_or(0)
+        self.prefix_digests.last().copied().unwrap_or(0)
     }
 
     /// Returns the position of an applied command among all commands (starting at 1), and its log index.
-    pub(crate) fn position_of(&self, command: Command) -> Option<(u64, u64)> {
+    pub(crate) fn position_of(&self, command: CommandId) -> Option<(u64, u64)> {
         let place = *self.positions.get(&command)?;
-        Some((place, self.log[place as usize - 1].at.index.0))
+        Some((place, self.log[place as usize - 1].context.index.0))
     }
 
     /// Records that a command must never be applied, because its caller received an error that says it was not applied.
-    pub(crate) fn record_not_applied(&mut self, command: Command) {
+    pub(crate) fn record_not_applied(&mut self, command: CommandId) {
         if let Some((_, index)) = self.position_of(command) {
             self.record_violation(format!(
                 "outcome-true: command {command} is at index {index}, \
                  but its caller was told that it is certainly not applied"
             ));
         }
-        self.not_applied.insert(command);
+        self.forbidden_commands.insert(command);
     }
 
     /// Checks and records the next command of a state machine that has applied `count` commands.
-    pub(crate) fn apply(&mut self, count: u64, applied: AppliedCommand) {
-        let (command, index) = (applied.command, applied.at.index);
+    pub(crate) fn record_applied(&mut self, count: u64, applied: AppliedCommand) {
+        let (command, index) = (applied.command, applied.context.index);
         if let Some(before) = self.log.get(count as usize) {
             if *before != applied {
                 self.record_violation(format!("one-order: {applied:?} in the place of {before:?}"));
             }
             return;
         }
-        if self.not_applied.contains(&command) {
+        if self.forbidden_commands.contains(&command) {
             self.record_violation(format!(
                 "outcome-true: command {command} was applied at index {index}, \
                  although its caller was told that it never is"
             ));
         }
-        let times = [self.proposed[command as usize - 1], self.now];
+        let times = [self.proposal_times[command as usize - 1], self.now];
         let [proposed, now] = times.map(|time| time.as_millis() as i64);
-        let entry = (applied.at.term.0, applied.at.log_time_ms as i64);
-        if let Err(what) = self.log_time.check(entry, (proposed, now)) {
+        let entry = (applied.context.term.0, applied.context.log_time_ms as i64);
+        if let Err(what) = self.log_time.check_timestamp(entry, (proposed, now)) {
             self.record_violation(format!("{what} at index {index}"));
         }
         self.log.push(applied);
         let digest = extend_digest(self.digest(), command);
-        self.digests.push(digest);
+        self.prefix_digests.push(digest);
         if self.positions.insert(command, self.len()).is_some() {
             self.record_violation(format!(
                 "applied-once: command {command} was applied a second time, at index {index}"
@@ -154,10 +155,10 @@ impl History {
     }
 
     /// Checks that a snapshot of `count` commands has the digest of those commands.
-    pub(crate) fn restore(&mut self, count: u64, digest: u64) {
+    pub(crate) fn check_snapshot(&mut self, count: u64, digest: u64) {
         let expected = match count {
             0 => Some(0),
-            _ => self.digests.get(count as usize - 1).copied(),
+            _ => self.prefix_digests.get(count as usize - 1).copied(),
         };
         if expected != Some(digest) {
             self.record_violation(format!(
@@ -167,6 +168,6 @@ impl History {
     }
 }
 
-pub(crate) fn extend_digest(digest: u64, command: Command) -> u64 {
+pub(crate) fn extend_digest(digest: u64, command: CommandId) -> u64 {
     (digest.rotate_left(5) ^ command).wrapping_mul(0x517c_c1b7_2722_0a95)
 }

@@ -10,35 +10,36 @@ use raft_actor::{
 
 use crate::callers::PendingRequest;
 use crate::events::Event;
-use crate::machine::{ApplyDelay, Machine};
+use crate::machine::{ApplyDelay, CountingMachine};
+use crate::simulation::{SimEvent, TIMEOUT, World, find_host, host_address, trace};
 use crate::subscribers::Subscriber;
-use crate::world::{SimEvent, TIMEOUT, World, address_of, host_at, trace};
 
-const TICK: Duration = Duration::from_millis(10);
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A simulated machine: an address, a disk, and the node's process while it is running.
 #[derive(Default)]
 pub(crate) struct Host {
     /// Whether a node is assigned to this host. That node may still be joining.
     pub(crate) is_used: bool,
-    pub(crate) id: Option<NodeId>,
+    pub(crate) node_id: Option<NodeId>,
     pub(crate) disk: MemoryDisk,
     /// Identifies the disk. A wiped disk gets a new number.
     disk_id: u64,
     pub(crate) node: Option<Node>,
     pub(crate) pending_requests: Vec<PendingRequest>,
     pub(crate) subscribers: [Subscriber; 2],
-    /// Identifies the current process. It is incremented whenever the process is replaced.
+    /// Identifies the current process on this host. The id is incremented whenever the process is replaced.
     pub(crate) process_id: u64,
-    /// For each kind of work, whether it is already in the event queue.
-    scheduled: [bool; Work::ALL.len()],
+    /// For each kind of `Work` (a node's background task, such as a sync), whether that work is already in the event
+    /// queue.
+    is_work_scheduled: [bool; Work::ALL.len()],
 
     /// Whether the node is in the list of peers with which the cluster was created.
     pub(crate) is_initial_peer: bool,
     pub(crate) is_learner: bool,
-    pub(crate) replacing: Option<NodeId>,
+    pub(crate) replaced_node: Option<NodeId>,
     /// The state machine version that the next process on this host will support.
-    pub(crate) version: u32,
+    pub(crate) supported_version: u32,
     /// The highest state machine version that any process on this host has supported.
     pub(crate) highest_version: Option<u32>,
     pub(crate) has_formed: bool,
@@ -46,24 +47,24 @@ pub(crate) struct Host {
     pub(crate) apply_delay: Arc<ApplyDelay>,
     pub(crate) paused_until: Duration,
     /// The disk syncs nothing until this time.
-    pub(crate) stalled_until: Duration,
+    pub(crate) disk_stalled_until: Duration,
     /// The subscribers on this host receive nothing until this time.
     pub(crate) subscribers_stalled_until: Duration,
     /// No snapshot reaches this host until this time.
-    pub(crate) throttled_until: Duration,
+    pub(crate) snapshots_blocked_until: Duration,
     /// The node is not restarted before this time.
     pub(crate) down_until: Duration,
     /// Answers are not considered late before this time, because the node is paused or its cluster has not formed.
     pub(crate) deadlines_suspended_until: Duration,
     /// A disk failure was injected, so a storage failure of the node is expected.
-    pub(crate) may_fail: bool,
+    pub(crate) expects_disk_failure: bool,
     pub(crate) has_lost_entries: bool,
     /// The node is shutting down or leaving the cluster.
     pub(crate) is_stopping: bool,
 }
 
 impl Host {
-    pub(crate) fn folder(&self) -> Incarnation {
+    pub(crate) fn disk_incarnation(&self) -> Incarnation {
         Incarnation(self.disk_id.into())
     }
 
@@ -79,17 +80,17 @@ impl Host {
 }
 
 impl World {
-    pub(crate) fn config(&self, at: usize) -> Config {
+    pub(crate) fn node_config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let mut config = match host.id.filter(|_| host.is_initial_peer) {
+        let mut config = match host.node_id.filter(|_| host.is_initial_peer) {
             Some(id) => {
-                let peers =
-                    (0..self.initial_peer_count).map(|at| (NodeId(at as u64 + 1), address_of(at)));
+                let peers = (0..self.initial_peer_count)
+                    .map(|at| (NodeId(at as u64 + 1), host_address(at)));
                 Config::new(id).peers(peers)
             }
-            None => Config::at(address_of(at)).learner(host.is_learner),
+            None => Config::at(host_address(at)).learner(host.is_learner),
         };
-        if let Some(old) = host.replacing {
+        if let Some(old) = host.replaced_node {
             config = config.replacing(old);
         }
         let snapshots = SnapshotPolicy {
@@ -103,30 +104,30 @@ impl World {
             .election_timeout(Duration::from_millis(200), Duration::from_millis(400))
             .propose_timeout(TIMEOUT)
             .max_pending_proposals(12, 1 << 20)
-            .lease_reads(self.has_leases.then_some(Duration::from_millis(10)))
+            .lease_reads(self.uses_lease_reads.then_some(Duration::from_millis(10)))
             .automatic_upgrade(self.is_upgrade_automatic)
             .snapshots(snapshots)
     }
 
-    pub(crate) fn start(&mut self, at: usize) {
-        let config = self.config(at);
+    pub(crate) fn start_node(&mut self, at: usize) {
+        let config = self.node_config(at);
         let host = &mut self.hosts[at];
         host.process_id += 1;
-        host.scheduled = Default::default();
-        (host.may_fail, host.is_stopping) = (false, false);
-        host.highest_version = host.highest_version.max(Some(host.version));
-        let machine = Machine::new(
+        host.is_work_scheduled = Default::default();
+        (host.expects_disk_failure, host.is_stopping) = (false, false);
+        host.highest_version = host.highest_version.max(Some(host.supported_version));
+        let machine = CountingMachine::new(
             self.history.clone(),
             Arc::clone(&host.apply_delay),
-            host.version,
+            host.supported_version,
         );
-        let times = (self.base, self.queue.now());
+        let times = (self.start_instant, self.queue.now());
         let cluster = u128::from(self.random.next());
         let mut node = match Node::start(config, &host.disk, machine, times, cluster) {
             Ok(node) => node,
             Err(StartError::Departed { .. }) => {
-                self.check_departure(at);
-                return self.wipe(at);
+                self.check_removal_committed(at);
+                return self.wipe_host(at);
             }
             Err(error) => return self.fail(format!("starts: n{at} does not start: {error}")),
         };
@@ -136,21 +137,21 @@ impl World {
         let (process_id, id) = (host.process_id, node.id());
         host.node = Some(node);
         trace!(self, "n{at} starts as node {id}");
-        let count = self.random.below(5);
+        let tick_count = self.random.below(5);
         let first = Duration::from_micros(self.random.below(10_000));
-        self.queue.after(
+        self.queue.schedule_after(
             first,
             SimEvent::Tick {
-                at,
+                host_index: at,
                 process_id,
-                count,
+                tick_count,
             },
         );
         self.after_call(at);
     }
 
     /// Kills the process on a host and breaks its connections. The node is restarted later.
-    pub(crate) fn kill(&mut self, at: usize) {
+    pub(crate) fn kill_node(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let Some(node) = host.node.take() else {
             return;
@@ -174,9 +175,9 @@ impl World {
         }
         let due = self.queue.now() + Duration::from_millis(self.random.between(5, 1_500));
         let process_id = self.hosts[at].process_id;
-        self.at(due.max(self.hosts[at].down_until), move |world| {
+        self.run_at(due.max(self.hosts[at].down_until), move |world| {
             if world.hosts[at].process_id == process_id {
-                world.start(at);
+                world.start_node(at);
             }
         });
     }
@@ -199,10 +200,10 @@ impl World {
     ) -> Option<R> {
         let now = self.queue.now();
         let node = self.hosts[at].node.as_mut()?;
-        self.history.get().now = now;
+        self.history.lock().now = now;
         let result = call(node, now);
-        self.steps += 1;
-        self.digest = self.digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
+        self.step_count += 1;
+        self.run_digest = self.run_digest.rotate_left(7) ^ now.as_nanos() as u64 ^ at as u64;
         self.after_call(at);
         Some(result)
     }
@@ -218,7 +219,7 @@ impl World {
         if self.hosts[at].process_id != process_id {
         } else if self.is_paused(at) {
             let due = self.hosts[at].paused_until;
-            self.at(due, move |world| {
+            self.run_at(due, move |world| {
                 world.call_when_unpaused(at, process_id, call)
             });
         } else {
@@ -226,60 +227,60 @@ impl World {
         }
     }
 
-    pub(crate) fn tick(&mut self, at: usize, process_id: u64, count: u64) {
-        let host = &self.hosts[at];
+    pub(crate) fn tick(&mut self, host_index: usize, process_id: u64, tick_count: u64) {
+        let host = &self.hosts[host_index];
         if host.process_id != process_id || host.node.is_none() {
             return;
         }
-        if self.is_paused(at) {
-            return self.queue.at(
+        if self.is_paused(host_index) {
+            return self.queue.push(
                 host.paused_until,
                 SimEvent::Tick {
-                    at,
+                    host_index,
                     process_id,
-                    count,
+                    tick_count,
                 },
             );
         }
-        let count = count + 1;
-        self.queue.after(
-            TICK,
+        let tick_count = tick_count + 1;
+        self.queue.schedule_after(
+            TICK_INTERVAL,
             SimEvent::Tick {
-                at,
+                host_index,
                 process_id,
-                count,
+                tick_count,
             },
         );
-        let sweeps = count.is_multiple_of(5);
-        self.with_node(at, |node, now| node.tick(now, sweeps));
+        let sweeps = tick_count.is_multiple_of(5);
+        self.with_node(host_index, |node, now| node.tick(now, sweeps));
         if sweeps {
-            self.break_closed(at);
-            self.deliver(at);
-            self.check_answer_deadlines(at);
+            self.break_closed_connections(host_index);
+            self.poll_subscribers(host_index);
+            self.check_answer_deadlines(host_index);
         }
     }
 
-    pub(crate) fn work(&mut self, at: usize, process_id: u64, work: Work) {
-        let host = &mut self.hosts[at];
+    pub(crate) fn run_work(&mut self, host_index: usize, process_id: u64, work: Work) {
+        let host = &mut self.hosts[host_index];
         if host.process_id != process_id || host.node.is_none() {
             return;
         }
         let due = match work {
-            Work::Sync => host.paused_until.max(host.stalled_until),
+            Work::Sync => host.paused_until.max(host.disk_stalled_until),
             _ => host.paused_until,
         };
         if self.queue.now() < due {
-            return self.queue.at(
+            return self.queue.push(
                 due,
-                SimEvent::Work {
-                    at,
+                SimEvent::RunWork {
+                    host_index,
                     process_id,
                     work,
                 },
             );
         }
-        host.scheduled[work as usize] = false;
-        self.with_node(at, |node, now| node.run(work, now));
+        host.is_work_scheduled[work as usize] = false;
+        self.with_node(host_index, |node, now| node.run(work, now));
     }
 
     /// Records a node's state, carries out its outputs and schedules its work. Runs after every call to the node.
@@ -298,8 +299,11 @@ impl World {
         }
         host.has_formed |= role.is_some();
         // Nodes do not persist which versions their peers support. A leader that has restarted since the cluster formed
-        // cannot switch versions until it reconnects to them, and does not wait for that. The manual documents this.
-        if matches!(role, Some((Role::Leader, term)) if term.0 > self.term) && node.starts() > 1 {
+        // cannot switch versions until it reconnects to its peers, and it accepts commands in the meantime. So the
+        // version of the first command is not checked in this case, which the manual documents.
+        if matches!(role, Some((Role::Leader, term)) if term.0 > self.highest_leader_term)
+            && node.starts() > 1
+        {
             let mut peers = (1..=self.initial_peer_count as u64)
                 .map(NodeId)
                 .filter(|peer| *peer != id);
@@ -311,7 +315,7 @@ impl World {
         }
         self.check_versions(at);
         match role {
-            Some((Role::Leader, term)) if term.0 > self.term => {
+            Some((Role::Leader, term)) if term.0 > self.highest_leader_term => {
                 trace!(self, "n{at} leads term {term}");
                 self.counts.add(Event::Elected);
                 if self
@@ -321,16 +325,16 @@ impl World {
                 {
                     self.counts.add(Event::LeaderChanged);
                 }
-                self.history.get().log_time.record_election();
+                self.history.lock().log_time.record_election();
                 self.past_leaders.push(id);
-                (self.leader, self.term) = (Some(at), term.0);
+                (self.leader, self.highest_leader_term) = (Some(at), term.0);
             }
             Some((Role::Leader, _)) => {}
             _ if self.leader == Some(at) => self.leader = None,
             _ => {}
         }
         for output in outputs {
-            self.output(at, output);
+            self.handle_output(at, output);
         }
         if let Some(failure) = failure {
             return self.on_node_failed(at, &failure);
@@ -345,29 +349,29 @@ impl World {
         self.poll_answers(at);
         let host = &self.hosts[at];
         match failure {
-            NodeFailure::Storage(_) if host.may_fail => {
+            NodeFailure::Storage(_) if host.expects_disk_failure => {
                 self.counts.add(Event::DiskFailed);
-                self.kill(at);
+                self.kill_node(at);
             }
             NodeFailure::LostAcknowledged { .. } if host.has_lost_entries => {
                 self.counts.add(Event::LossNoticed);
                 self.lose_disk(at);
             }
-            // A removed node that restarts before it has a log is refused instead.
+            // A removed node that restarts before it has a log fails with `Refused` instead of `Removed`.
             NodeFailure::Removed { .. } | NodeFailure::Refused { .. } => {
-                self.check_departure(at);
-                self.wipe(at);
+                self.check_removal_committed(at);
+                self.wipe_host(at);
             }
             _ => self.fail(format!("sound: n{at} has failed: {failure}")),
         }
     }
 
-    fn schedule_work(&mut self, at: usize) {
+    fn schedule_work(&mut self, host_index: usize) {
         let now = self.queue.now();
-        let host = &mut self.hosts[at];
+        let host = &mut self.hosts[host_index];
         let Some(node) = &host.node else { return };
         for work in Work::ALL {
-            if host.scheduled[work as usize] || !node.has(work) {
+            if host.is_work_scheduled[work as usize] || !node.has(work) {
                 continue;
             }
             let random = &mut self.random;
@@ -376,18 +380,21 @@ impl World {
                 Work::Event => random.between(1, 60),
                 Work::Apply => random.between(1, 200),
                 Work::ApplyMore => random.between(10, 500),
-                Work::Applied => micros(node.busy_until().map(|at| at.saturating_sub(now))),
+                Work::Applied => micros(
+                    node.busy_until()
+                        .map(|host_index| host_index.saturating_sub(now)),
+                ),
                 Work::Sync if random.permille(20) => random.between(5_000, 60_000),
                 Work::Sync => random.between(100, 2_000),
                 Work::Task | Work::ApplyRead => random.between(50, 5_000),
                 Work::Gathered => micros(node.gathers_for()),
             };
-            host.scheduled[work as usize] = true;
+            host.is_work_scheduled[work as usize] = true;
             let (delay, process_id) = (Duration::from_micros(delay), host.process_id);
-            self.queue.after(
+            self.queue.schedule_after(
                 delay,
-                SimEvent::Work {
-                    at,
+                SimEvent::RunWork {
+                    host_index,
                     process_id,
                     work,
                 },
@@ -395,17 +402,17 @@ impl World {
         }
     }
 
-    fn output(&mut self, at: usize, output: Output) {
+    fn handle_output(&mut self, at: usize, output: Output) {
         match output {
             Output::Dial(peer) => self.dial((at, peer)),
             Output::HangUp(peer) => self.disconnect((at, peer), false),
-            Output::Frame { to, frame } => self.send((at, to), frame),
+            Output::Frame { to, frame } => self.send_frame((at, to), frame),
             Output::Snapshot(transfer) => self.send_snapshot(at, transfer),
             Output::Reach(reach) => self.check_reachable(at, reach),
             Output::FindNodes { address, question } => {
                 let process_id = self.hosts[at].process_id;
                 self.after(1, move |world| {
-                    world.inquire(at, host_at(&address), question, move |world, answer| {
+                    world.send_inquiry(at, find_host(&address), question, move |world, answer| {
                         let answer = answer.unwrap_or_default();
                         world.call_when_unpaused(at, process_id, move |node, now| {
                             node.nodes_found(now, &answer)
@@ -415,31 +422,32 @@ impl World {
             }
             Output::Departs => {
                 self.hosts[at].is_stopping = true;
-                self.check_departure(at);
+                self.check_removal_committed(at);
             }
             Output::Ended => {
                 trace!(self, "n{at} has ended");
                 self.counts.add(Event::ShutDown);
                 self.poll_answers(at);
-                self.kill(at);
+                self.kill_node(at);
             }
         }
     }
 
-    /// Checks `first-version` once the first command is applied, and `switch-safe` after a version switch.
+    /// Checks that the first applied command uses the versions that all nodes support (`first-version`), and that the
+    /// cluster does not switch to a new version too early (`switch-safe`).
     fn check_versions(&mut self, at: usize) {
         let (first, version) = {
-            let history = self.history.get();
-            (history.first(), history.version)
+            let history = self.history.lock();
+            (history.first_command(), history.highest_version)
         };
         if let Some(first) = first
             && let Some(node) = self.hosts[at].node.as_ref()
             && !self.is_first_version_checked
-            && node.status().applied >= first.at.index
+            && node.status().applied >= first.context.index
         {
             self.is_first_version_checked = true;
             let versions = node.versions();
-            let used = (first.version, versions.library);
+            let used = (first.machine_version, versions.library);
             let supported = (self.old_version, versions.supported_library);
             if self.is_upgrade_automatic && (used.0 < supported.0 || used.1 < supported.1) {
                 self.fail(format!(
@@ -447,10 +455,10 @@ impl World {
                 ));
             }
         }
-        if version > std::mem::replace(&mut self.version, version) {
+        if version > std::mem::replace(&mut self.last_checked_version, version) {
             self.counts.add(Event::VersionSwitched);
             let is_older = |host: &Host| {
-                let is_member = host.id.is_some_and(|id| self.members.contains(id));
+                let is_member = host.node_id.is_some_and(|id| self.members.contains(id));
                 host.is_initial_peer && is_member && host.highest_version < Some(version)
             };
             if self.hosts.iter().any(is_older) || !self.is_upgrade_allowed {

@@ -20,13 +20,13 @@ mod members;
 mod queue;
 mod recovery;
 mod sessions;
+mod simulation;
 mod subscribers;
 mod trials;
-mod world;
 
 pub use events::{Counts, Event};
 pub use raft_actor::simulation::Bug;
-pub use world::{Options, Outcome, run};
+pub use simulation::{Options, Outcome, run_seed};
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use raft_net::Frame;
 use raft_net::simulation::End;
 use sim::Random;
 
-/// Identifies a link by the host that dials and the peer that it dials.
+/// Identifies a link by the index of the connecting host and the id of the peer that the host connects to.
 pub(crate) type LinkId = (usize, NodeId);
 
 /// The state of one process's connection to a peer, including its attempts to reconnect.
@@ -18,25 +18,25 @@ pub(crate) type LinkId = (usize, NodeId);
 pub(crate) struct Link {
     /// Identifies the current series of dial attempts, or is 0 if the process no longer wants a connection.
     pub(crate) dial_id: u64,
-    pub(crate) attempts: usize,
+    pub(crate) dial_attempt_count: usize,
     pub(crate) connection: Option<Connection>,
 }
 
 /// A connection after its handshake.
 pub(crate) struct Connection {
     /// Distinguishes this connection from earlier ones on the same link.
-    pub(crate) number: u64,
+    pub(crate) id: u64,
     pub(crate) from: NodeId,
     /// The host that accepted the connection.
-    pub(crate) to: usize,
+    pub(crate) accepting_host: usize,
     /// The process ids (`Host::process_id`) on the dialling host and on the accepting host.
     pub(crate) process_ids: (u64, u64),
-    pub(crate) dialled: End,
-    pub(crate) accepted: End,
+    pub(crate) dialling_end: End,
+    pub(crate) accepting_end: End,
     /// The connection is broken, but the nodes have not noticed yet.
     pub(crate) is_broken: bool,
     /// The arrival time of the last frame that was sent, for ordinary and for urgent frames.
-    pub(crate) last_arrival: [Duration; 2],
+    pub(crate) last_arrival_times: [Duration; 2],
 }
 
 /// Whether the frame may overtake other frames, which is true of all Raft messages except AppendEntries.
@@ -56,13 +56,13 @@ impl Connection {
             true => random.between(1_000, 30_000),
             false => random.between(30, 400),
         };
-        let last_arrival = &mut self.last_arrival[usize::from(is_urgent(frame))];
+        let last_arrival = &mut self.last_arrival_times[usize::from(is_urgent(frame))];
         *last_arrival = (now + Duration::from_micros(micros)).max(*last_arrival);
         *last_arrival
     }
 
     /// Whether one of the nodes has closed the connection because it no longer accepts the other.
     pub(crate) fn is_closed(&self) -> bool {
-        self.dialled.is_closed() || self.accepted.is_closed()
+        self.dialling_end.is_closed() || self.accepting_end.is_closed()
     }
 }

@@ -25,7 +25,7 @@ impl ApplyDelay {
     }
 
     /// Makes only the next command block for `ms` milliseconds.
-    pub(crate) fn block_next(&self, ms: u64) {
+    pub(crate) fn delay_next_command(&self, ms: u64) {
         self.next_command_ms.store(ms, Relaxed);
     }
 
@@ -37,16 +37,16 @@ impl ApplyDelay {
 }
 
 /// A state machine that counts the commands and records them in the shared history.
-pub(crate) struct Machine {
+pub(crate) struct CountingMachine {
     history: SharedHistory,
     apply_delay: Arc<ApplyDelay>,
-    max_version: u32,
-    version: u32,
-    count: u64,
+    max_supported_version: u32,
+    active_version: u32,
+    applied_count: u64,
     digest: u64,
 }
 
-impl Machine {
+impl CountingMachine {
     pub(crate) fn new(
         history: SharedHistory,
         apply_delay: Arc<ApplyDelay>,
@@ -55,16 +55,16 @@ impl Machine {
         Self {
             history,
             apply_delay,
-            max_version,
-            version: 0,
-            count: 0,
+            max_supported_version: max_version,
+            active_version: 0,
+            applied_count: 0,
             digest: 0,
         }
     }
 
     /// Returns the number of applied commands.
-    pub(crate) fn count(&self) -> u64 {
-        self.count
+    pub(crate) fn applied_count(&self) -> u64 {
+        self.applied_count
     }
 }
 
@@ -75,42 +75,46 @@ pub(crate) fn read_two_numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
     Ok(bytes.map(u64::from_be_bytes))
 }
 
-impl BytesStateMachine for Machine {
-    fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
+impl BytesStateMachine for CountingMachine {
+    fn apply(&mut self, context: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
         let numbers = read_two_numbers(&mut &command[..]);
         let [command, apply_ms] = numbers.map_err(|_| ApplyError::unknown_command())?;
         self.apply_delay.simulate_delay(apply_ms);
         let applied = AppliedCommand {
             command,
-            at,
-            version: self.version,
+            context,
+            machine_version: self.active_version,
         };
-        self.history.get().apply(self.count, applied);
-        self.count += 1;
+        self.history
+            .lock()
+            .record_applied(self.applied_count, applied);
+        self.applied_count += 1;
         self.digest = extend_digest(self.digest, command);
-        Ok(Bytes::copy_from_slice(&self.count.to_be_bytes()))
+        Ok(Bytes::copy_from_slice(&self.applied_count.to_be_bytes()))
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let state = [self.count, self.digest].map(u64::to_be_bytes);
+        let state = [self.applied_count, self.digest].map(u64::to_be_bytes);
         Box::new(move |to: &mut dyn Write| to.write_all(&state.concat()))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        [self.count, self.digest] = read_two_numbers(from)?;
-        self.history.get().restore(self.count, self.digest);
+        [self.applied_count, self.digest] = read_two_numbers(from)?;
+        self.history
+            .lock()
+            .check_snapshot(self.applied_count, self.digest);
         Ok(())
     }
 
     fn supported_version(&self) -> u32 {
-        self.max_version
+        self.max_supported_version
     }
 
     fn version_changed(&mut self, _: u32, to: u32) {
-        self.version = to;
-        let mut history = self.history.get();
-        history.version = history.version.max(to);
-        if to > self.max_version {
+        self.active_version = to;
+        let mut history = self.history.lock();
+        history.highest_version = history.highest_version.max(to);
+        if to > self.max_supported_version {
             let text = format!("version-supported: version {to} in a program that is older");
             history.record_violation(text);
         }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use nodes::{Counts, Options, run};
+use nodes::{Counts, Options, run_seed};
 
 /// Simulates clusters of whole nodes in virtual time, each from one seed.
 #[derive(Debug, Parser)]
@@ -30,13 +30,16 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let options = Options {
         bug: None,
-        trace: arguments.seed.is_some(),
+        prints_trace: arguments.seed.is_some(),
         skip: arguments.skip,
     };
     if let Some(seed) = arguments.seed {
-        let outcome = run(seed, &options);
+        let outcome = run_seed(seed, &options);
         outcome.counts.print(0);
-        println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
+        println!(
+            "{} steps, digest {:016x}",
+            outcome.step_count, outcome.digest
+        );
         return report_violations(
             outcome
                 .violation
@@ -52,9 +55,9 @@ fn main() -> ExitCode {
     let (began, mut counts, mut steps) = (Instant::now(), Counts::default(), 0);
     let mut violations = Vec::new();
     for seed in arguments.from..arguments.from + seeds {
-        let outcome = run(seed, &options);
+        let outcome = run_seed(seed, &options);
         counts.merge(&outcome.counts);
-        steps += outcome.steps;
+        steps += outcome.step_count;
         violations.extend(outcome.violation.map(|violation| (seed, violation)));
     }
     let rare = counts.print(seeds / 100);

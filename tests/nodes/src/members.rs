@@ -9,7 +9,7 @@ use raft_actor::simulation::joining::{Admission, Reach, join_answered, join_requ
 use raft_actor::{ChangeMembership, Configuration, Leave, MembershipChanged, NodeId};
 
 use crate::events::Event;
-use crate::world::{TIMEOUT, World, host_at, trace};
+use crate::simulation::{TIMEOUT, World, find_host, trace};
 
 /// The timeout of requests whose API has no timeout parameter.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,28 +25,29 @@ impl World {
     fn join(&mut self, at: usize, replacing: Option<NodeId>) {
         trace!(self, "n{at} asks to join, replacing {replacing:?}");
         let host = &mut self.hosts[at];
-        (host.is_used, host.replacing) = (true, replacing);
+        (host.is_used, host.replaced_node) = (true, replacing);
         host.is_learner = self.random.permille(150);
-        host.version = self.old_version + u32::from(self.random.permille(800));
+        host.supported_version = self.old_version + u32::from(self.random.permille(800));
         self.retry_join(at);
     }
 
     fn retry_join(&mut self, at: usize) {
         let (pause, to) = (self.random.between(10, 200), self.random_host());
-        self.after(pause, move |world| world.ask_to_join(at, to));
+        self.after(pause, move |world| world.send_join_request(at, to));
     }
 
-    fn ask_to_join(&mut self, at: usize, to: usize) {
-        let request = join_request(&self.config(at), self.hosts[at].folder());
-        self.inquire(at, to, request, move |world, answer| {
-            // The answer may be lost, in which case the node asks again although it is already a member.
-            let is_lost =
-                world.is_partitioned(at, to) || !world.is_healed && world.random.permille(100);
+    fn send_join_request(&mut self, at: usize, to: usize) {
+        let request = join_request(&self.node_config(at), self.hosts[at].disk_incarnation());
+        self.send_inquiry(at, to, request, move |world, answer| {
+            // The answer to the join request may be lost. The node then repeats the request although it is already a
+            // member.
+            let is_lost = world.is_partitioned(at, to)
+                || !world.are_faults_healed && world.random.permille(100);
             let answer = answer.filter(|_| !is_lost).unwrap_or_default();
             match join_answered(&world.hosts[at].disk, &answer) {
                 Ok(Admission::Joined(id)) => world.on_joined(at, id),
                 Ok(Admission::Redirect(to)) => {
-                    world.after(5, move |world| world.ask_to_join(at, host_at(&to)));
+                    world.after(5, move |world| world.send_join_request(at, find_host(&to)));
                 }
                 Ok(Admission::Wait) => world.retry_join(at),
                 Err(error) => world.fail(format!("starts: n{at} cannot join: {error}")),
@@ -58,18 +59,19 @@ impl World {
         trace!(self, "n{at} has joined as node {id}");
         self.counts.add(Event::Joined);
         let folder = self.members.folders().get(&id).copied();
-        if folder != Some(self.hosts[at].folder()) && !self.members.has_departed(id) {
+        if folder != Some(self.hosts[at].disk_incarnation()) && !self.members.has_departed(id) {
             self.fail(format!(
                 "joins-committed: n{at} got the id {id}: {}",
                 self.members
             ));
         }
-        self.hosts[at].id = Some(id);
-        self.start(at);
+        self.hosts[at].node_id = Some(id);
+        self.start_node(at);
     }
 
-    /// Sends a request that needs no handshake. `then` receives the answer, or `None` after a refusal or timeout.
-    pub(crate) fn inquire(
+    /// Sends a request that needs no handshake, such as a join request, from host `at` to host `to`. The callback
+    /// `then` receives the answer, or `None` after a refusal or timeout.
+    pub(crate) fn send_inquiry(
         &mut self,
         at: usize,
         to: usize,
@@ -81,7 +83,7 @@ impl World {
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
         let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
         let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
-        self.every(10, move |world| {
+        self.every_ms(10, move |world| {
             let answer = match answer.as_mut().map(|answer| answer.try_recv()) {
                 Some(Err(tokio::sync::oneshot::error::TryRecvError::Empty))
                     if world.queue.now() < until =>
@@ -100,10 +102,11 @@ impl World {
 
     /// Simulates the leader's check that a joining node is reachable at its address.
     pub(crate) fn check_reachable(&mut self, at: usize, reach: Reach) {
-        let (process_id, to) = (self.hosts[at].process_id, host_at(reach.address()));
+        let (process_id, to) = (self.hosts[at].process_id, find_host(reach.address()));
         let delay = self.random.between(1, 50);
         self.after(delay, move |world| {
-            let folder = (!world.is_partitioned(at, to)).then_some(world.hosts[to].folder());
+            let folder =
+                (!world.is_partitioned(at, to)).then_some(world.hosts[to].disk_incarnation());
             world.call_when_unpaused(at, process_id, move |node, now| {
                 node.reached(now, reach, folder)
             });
@@ -111,8 +114,8 @@ impl World {
     }
 
     /// Checks that the removal of a node is committed when the node stops acting as a member.
-    pub(crate) fn check_departure(&mut self, at: usize) {
-        if let Some(id) = self.hosts[at].id
+    pub(crate) fn check_removal_committed(&mut self, at: usize) {
+        if let Some(id) = self.hosts[at].node_id
             && !self.members.has_departed(id)
         {
             self.fail(format!(
@@ -123,8 +126,8 @@ impl World {
     }
 
     /// Stops the node of a host permanently, and gives the host an empty disk.
-    pub(crate) fn wipe(&mut self, at: usize) {
-        self.kill(at);
+    pub(crate) fn wipe_host(&mut self, at: usize) {
+        self.kill_node(at);
         self.last_id += 1;
         self.hosts[at].wipe(self.last_id);
     }
@@ -133,21 +136,21 @@ impl World {
     pub(crate) fn lose_disk(&mut self, at: usize) {
         trace!(self, "n{at} loses its disk");
         self.counts.add(Event::DiskLost);
-        self.lost_member = self.hosts[at].id;
+        self.lost_member = self.hosts[at].node_id;
         let other = self.hosts.iter().position(|host| !host.is_used);
-        self.wipe(at);
+        self.wipe_host(at);
         match other.filter(|_| self.random.permille(500)) {
             Some(other) => self.join(other, self.lost_member),
             None => self.join(at, None),
         }
     }
 
-    /// Whether the cluster is certain to survive the loss of this disk.
+    /// Whether the cluster is certain to survive the loss of the disk of host `at`.
     fn may_lose_disk(&self, at: usize) -> bool {
         let has_formed = self.used_hosts().all(|at| self.hosts[at].has_formed);
         let has_majority = self.members.voters.len() >= 3 && !self.members.is_joint();
         let is_member = self.hosts[at]
-            .id
+            .node_id
             .is_some_and(|id| self.members.contains(id));
         self.lost_member.is_none() && has_formed && has_majority && is_member
     }
@@ -155,12 +158,12 @@ impl World {
     /// Sends a random operator request to a node.
     pub(crate) fn send_operator_request(&mut self, at: usize) {
         let other = self.pick_fault_target();
-        let Some(id) = self.hosts[other].id else {
+        let Some(id) = self.hosts[other].node_id else {
             return;
         };
         let change = ChangeMembership::new();
         match self.random.below(9) {
-            0 => self.transfer(at, id),
+            0 => self.request_transfer(at, id),
             1 => {
                 let request = |node: &mut Node, now| node.take_snapshot(now);
                 let what = ("a request for a snapshot", DEFAULT_TIMEOUT);
@@ -195,7 +198,7 @@ impl World {
             6 | 7 => self.change(at, change.remove(id), Event::Removed, move |members| {
                 members.has_departed(id)
             }),
-            _ => self.leave(other, id),
+            _ => self.request_leave(other, id),
         }
     }
 
@@ -229,7 +232,7 @@ impl World {
         });
     }
 
-    pub(crate) fn transfer(&mut self, at: usize, to: NodeId) {
+    pub(crate) fn request_transfer(&mut self, at: usize, to: NodeId) {
         trace!(
             self,
             "n{at} is asked to transfer the leadership to node {to}"
@@ -251,7 +254,7 @@ impl World {
         );
     }
 
-    fn leave(&mut self, at: usize, id: NodeId) {
+    fn request_leave(&mut self, at: usize, id: NodeId) {
         trace!(self, "n{at} is asked to leave");
         let timeout = Some(TIMEOUT);
         let request = |node: &mut Node, now| node.leave(now, Leave { timeout });

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The current virtual time and the scheduled events.
-pub(crate) struct Queue<T> {
+pub(crate) struct EventQueue<T> {
     now: Duration,
-    scheduled: BTreeMap<(Duration, u64), T>,
+    scheduled_events: BTreeMap<(Duration, u64), T>,
     last_sequence: u64,
 }
 
-impl<T> Queue<T> {
+impl<T> EventQueue<T> {
     pub(crate) fn new() -> Self {
         Self {
             now: Duration::ZERO,
-            scheduled: BTreeMap::new(),
+            scheduled_events: BTreeMap::new(),
             last_sequence: 0,
         }
     }
@@ -25,18 +25,18 @@ impl<T> Queue<T> {
     }
 
     /// Schedules an event for time `due`, or for now if that time has passed.
-    pub(crate) fn at(&mut self, due: Duration, event: T) {
+    pub(crate) fn push(&mut self, due: Duration, event: T) {
         self.last_sequence += 1;
-        self.scheduled
+        self.scheduled_events
             .insert((due.max(self.now), self.last_sequence), event);
     }
 
-    pub(crate) fn after(&mut self, delay: Duration, event: T) {
-        self.at(self.now + delay, event);
+    pub(crate) fn schedule_after(&mut self, delay: Duration, event: T) {
+        self.push(self.now + delay, event);
     }
 
-    pub(crate) fn next(&mut self) -> Option<T> {
-        let ((due, _), event) = self.scheduled.pop_first()?;
+    pub(crate) fn pop_next(&mut self) -> Option<T> {
+        let ((due, _), event) = self.scheduled_events.pop_first()?;
         self.now = due;
         Some(event)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_actor::ChangeMembership;
 
 use crate::events::Event;
-use crate::world::{TIMEOUT, World, trace};
+use crate::simulation::{TIMEOUT, World, trace};
 
 /// The time within which the cluster must recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -16,18 +16,18 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
     /// Heals all faults, and calls `then` when the cluster has recovered.
-    pub(crate) fn heal(&mut self, then: fn(&mut Self)) {
+    pub(crate) fn heal_faults(&mut self, then: fn(&mut Self)) {
         trace!(self, "=== everything is healed");
-        (self.is_healed, self.isolated) = (true, None);
+        (self.are_faults_healed, self.isolated_host) = (true, None);
         for host in &mut self.hosts {
             host.apply_delay.set_per_command(0);
-            host.apply_delay.block_next(0);
+            host.apply_delay.delay_next_command(0);
             host.disk.fail_write(u64::MAX);
         }
         let began = self.queue.now();
-        self.every(100, move |world| {
+        self.every_ms(100, move |world| {
             let waited = world.queue.now() - began;
-            match world.repair(waited) {
+            match world.try_repair_cluster(waited) {
                 Ok(()) => world.check_proposals_succeed(then),
                 Err(missing) if waited > RECOVERY_TIMEOUT => {
                     world.fail(format!("recovers: {missing}"))
@@ -38,25 +38,25 @@ impl World {
         });
     }
 
-    /// Takes the next repair step that an operator would take. Until recovery is complete, returns the reason as an
-    /// error.
-    fn repair(&mut self, waited: Duration) -> Result<(), String> {
+    /// Takes the next repair step that an operator would take. Returns an error that describes what is still missing
+    /// until the cluster has recovered.
+    fn try_repair_cluster(&mut self, waited: Duration) -> Result<(), String> {
         let new_version = self.old_version + 1;
         for at in self.used_hosts().collect::<Vec<_>>() {
             let is_removed = self.hosts[at]
-                .id
+                .node_id
                 .is_some_and(|id| self.members.has_departed(id));
             if is_removed && waited > REMOVAL_TIMEOUT {
-                self.wipe(at);
-            } else if self.history.get().len() > 0 {
-                self.restart_with(at, new_version);
+                self.wipe_host(at);
+            } else if self.history.lock().len() > 0 {
+                self.restart_with_version(at, new_version);
             }
         }
         if self.used_hosts().count() < 3 {
             self.add_node(None);
         }
         let leader = self.leader.ok_or("there is no leader")?;
-        if self.history.get().len() == 0 && self.hosts[leader].pending_requests.is_empty() {
+        if self.history.lock().len() == 0 && self.hosts[leader].pending_requests.is_empty() {
             let (command, message) = self.command(Duration::ZERO);
             self.propose(leader, command, (message, TIMEOUT), |_, _| {});
         }
@@ -81,13 +81,14 @@ impl World {
             }
             return Err(format!("not all members vote: {}", self.members));
         }
-        if self.clients > 0 || self.queue.now() < self.callers_stop_at {
+        if self.active_client_count > 0 || self.queue.now() < self.callers_stop_at {
             return Err("a client does not know the outcome of its command".to_owned());
         }
-        self.used_hosts().try_for_each(|at| self.has_recovered(at))
+        self.used_hosts()
+            .try_for_each(|at| self.check_node_recovered(at))
     }
 
-    fn has_recovered(&self, at: usize) -> Result<(), String> {
+    fn check_node_recovered(&self, at: usize) -> Result<(), String> {
         let host = &self.hosts[at];
         let node = host.node.as_ref().filter(|_| self.is_up(at));
         let node = node.ok_or(format!("n{at} does not run"))?;
@@ -110,11 +111,11 @@ impl World {
         } else if host
             .subscribers
             .iter()
-            .any(|one| self.history.get().after(one.through).is_some())
+            .any(|one| self.history.lock().after(one.last_index).is_some())
         {
             "has a subscriber that is behind".to_owned()
         } else if !host.pending_requests.is_empty()
-            || now < host.paused_until.max(host.stalled_until)
+            || now < host.paused_until.max(host.disk_stalled_until)
         {
             "has callers that wait".to_owned()
         } else {
@@ -124,16 +125,16 @@ impl World {
     }
 
     /// Checks that every node answers a read, and then ends the run.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn finish_run(&mut self) {
         let failed = self.counts.of(Event::ReadFailed);
         for at in self.used_hosts().collect::<Vec<_>>() {
-            self.read(at);
+            self.send_read(at);
         }
-        self.every(10, move |world| {
+        self.every_ms(10, move |world| {
             if world.counts.of(Event::ReadFailed) > failed {
                 world.fail("recovers: a read has failed".to_owned());
             }
-            world.is_over = world
+            world.is_finished = world
                 .hosts
                 .iter()
                 .all(|host| host.pending_requests.is_empty());
@@ -152,7 +153,7 @@ impl World {
                 }
             });
         }
-        self.every(100, move |world| {
+        self.every_ms(100, move |world| {
             let waits = world
                 .hosts
                 .iter()

@@ -1,5 +1,5 @@
-//! Clients that manage their own sessions. Each client proposes one command at a time. Until it knows the outcome, it
-//! asks random nodes to propose the command again, to resolve it or to cancel it.
+//! Simulated clients that manage their own sessions. Each client proposes one command at a time. Until the client knows
+//! the outcome, it asks random nodes to propose the command again, to look up its outcome or to cancel it.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use raft_actor::simulation::Node;
 use raft_actor::{Cancel, Cancellation, OpenSession, ProposalId, Propose, ProposeError, Resolve};
 
 use crate::events::Event;
-use crate::history::Command;
-use crate::world::{TIMEOUT, World};
+use crate::history::CommandId;
+use crate::simulation::{TIMEOUT, World};
 
 /// The idle time after which a session expires.
 const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -17,19 +17,19 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 #[derive(Clone)]
 struct ClientCommand {
     id: ProposalId,
-    command: Command,
+    command: CommandId,
     message: Propose,
     /// A lower bound for the time when the session was last used.
-    last_used_at: Duration,
+    session_used_at: Duration,
     is_first_attempt: bool,
 }
 
 impl World {
-    /// Opens a session for a client, or stops the client after `callers_stop_at`.
+    /// Opens a session for a client. Once the time `callers_stop_at` has passed, stops the client instead.
     pub(crate) fn open_session(&mut self) {
         let (at, last_used_at) = (self.random_host(), self.queue.now());
         if last_used_at >= self.callers_stop_at {
-            self.clients -= 1;
+            self.active_client_count -= 1;
             return;
         }
         let message = OpenSession::new().expires_after(SESSION_TIMEOUT);
@@ -37,7 +37,7 @@ impl World {
         let check = move |world: &mut Self, result| match result {
             Ok(session) => {
                 let sequence = 0;
-                world.next_command(ProposalId { session, sequence }, last_used_at);
+                world.schedule_next_command(ProposalId { session, sequence }, last_used_at);
             }
             Err(_) => world.after(20, Self::open_session),
         };
@@ -46,35 +46,35 @@ impl World {
         }
     }
 
-    fn next_command(&mut self, mut id: ProposalId, last_used_at: Duration) {
+    fn schedule_next_command(&mut self, mut id: ProposalId, session_used_at: Duration) {
         let pause = match self.random.permille(20) {
             true => self.random.between(1_000, 2_500),
             false => self.random.between(1, 100),
         };
         self.after(pause, move |world| {
             if world.queue.now() >= world.callers_stop_at {
-                world.clients -= 1;
+                world.active_client_count -= 1;
                 return;
             }
             id.sequence += 1;
             let (command, message) = world.command(Duration::ZERO);
-            // A short timeout makes unknown outcomes frequent.
+            // A short timeout makes proposals often end with an unknown outcome.
             let timeout = world.random.pick(&[Duration::from_millis(1), TIMEOUT]);
             let message = message.with_id(id).done_below(id.sequence).timeout(timeout);
-            world.attempt(ClientCommand {
+            world.send_attempt(ClientCommand {
                 id,
                 command,
                 message,
-                last_used_at,
+                session_used_at,
                 is_first_attempt: true,
             });
         });
     }
 
-    fn attempt(&mut self, attempt: ClientCommand) {
+    fn send_attempt(&mut self, attempt: ClientCommand) {
         let (at, now, again) = (self.random_host(), self.queue.now(), attempt.clone());
         let (id, command) = (attempt.id, attempt.command);
-        let was_applied = self.history.get().position_of(command).is_some();
+        let was_applied = self.history.lock().position_of(command).is_some();
         let kind = match attempt.is_first_attempt {
             true => 0,
             false => self.random.below(3),
@@ -90,9 +90,9 @@ impl World {
                         let last_used_at = if attempt.is_first_attempt {
                             now
                         } else {
-                            attempt.last_used_at
+                            attempt.session_used_at
                         };
-                        world.next_command(id, last_used_at);
+                        world.schedule_next_command(id, last_used_at);
                     }
                     Err(error) => world.on_attempt_failed(attempt, &error),
                 };
@@ -105,7 +105,7 @@ impl World {
                     Ok(Some(committed)) => {
                         world.check_committed(command, &committed);
                         world.counts.add(Event::Resolved);
-                        world.next_command(id, attempt.last_used_at);
+                        world.schedule_next_command(id, attempt.session_used_at);
                     }
                     Ok(None) if was_applied => world.fail(format!(
                         "outcome-true: command {command} is applied, but n{at} resolved it as not applied"
@@ -121,7 +121,7 @@ impl World {
                 let check = move |world: &mut Self, result| match result {
                     Ok(Cancellation::Applied(committed)) => {
                         world.check_committed(command, &committed);
-                        world.next_command(id, attempt.last_used_at);
+                        world.schedule_next_command(id, attempt.session_used_at);
                     }
                     Ok(Cancellation::Cancelled) => {
                         world.on_attempt_failed(attempt, &ProposeError::Cancelled);
@@ -139,12 +139,12 @@ impl World {
     fn on_attempt_failed(&mut self, attempt: ClientCommand, error: &ProposeError) {
         match error {
             ProposeError::Cancelled => {
-                self.history.get().record_not_applied(attempt.command);
+                self.history.lock().record_not_applied(attempt.command);
                 self.counts.add(Event::Cancelled);
-                self.next_command(attempt.id, attempt.last_used_at);
+                self.schedule_next_command(attempt.id, attempt.session_used_at);
             }
             ProposeError::SessionExpired(session) => {
-                let unused = self.queue.now() - attempt.last_used_at;
+                let unused = self.queue.now() - attempt.session_used_at;
                 if unused + Duration::from_millis(5) < SESSION_TIMEOUT {
                     self.fail(format!(
                         "session-lasts: {session} has expired after {unused:?}"
@@ -157,7 +157,7 @@ impl World {
                 let command = attempt.command;
                 self.fail(format!("outcome-true: command {command}: {error}"));
             }
-            // Other errors say nothing about earlier attempts.
+            // Other errors do not reveal whether an earlier attempt was applied, so the client retries.
             _ => self.retry_command(attempt),
         }
     }
@@ -166,6 +166,6 @@ impl World {
         attempt.is_first_attempt = false;
         attempt.message = attempt.message.timeout(TIMEOUT);
         let pause = self.random.between(1, 30);
-        self.after(pause, |world| world.attempt(attempt));
+        self.after(pause, |world| world.send_attempt(attempt));
     }
 }

@@ -9,7 +9,7 @@ use raft_actor::{Compacted, LogIndex};
 use crate::events::Event;
 use crate::history::History;
 use crate::machine::read_two_numbers;
-use crate::world::World;
+use crate::simulation::World;
 
 /// A lagging subscriber resubscribes if it receives nothing for this long. A subscription uses timers to wait for a
 /// snapshot, and those timers never fire in the simulation.
@@ -19,34 +19,38 @@ const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Subscriber {
     /// The last index that the subscriber has received.
-    pub(crate) through: LogIndex,
+    pub(crate) last_index: LogIndex,
     pub(crate) events: Option<Receiver<Received>>,
     last_received_at: Duration,
 }
 
 impl Subscriber {
-    fn check(&mut self, received: Received, history: &mut History) -> Result<Event, String> {
-        let through = self.through;
+    fn check_received(
+        &mut self,
+        received: Received,
+        history: &mut History,
+    ) -> Result<Event, String> {
+        let through = self.last_index;
         match received {
             Received::Command(event) => {
                 let expected = history
                     .after(through)
-                    .map(|next| (next.at.index, next.command));
+                    .map(|next| (next.context.index, next.command));
                 let command = read_two_numbers(&mut &event.command[..]).unwrap_or_default()[0];
                 if expected != Some((event.index, command)) {
                     return Err(format!(
                         "{event:?} follows entry {through}, instead of {expected:?}"
                     ));
                 }
-                self.through = event.index;
+                self.last_index = event.index;
                 Ok(Event::Delivered)
             }
             Received::Compacted(Compacted::Snapshot(mut snapshot)) => {
                 let [count, digest] =
                     read_two_numbers(&mut snapshot).map_err(|error| error.to_string())?;
-                history.restore(count, digest);
-                self.through = snapshot.last().index;
-                if self.through <= through || count != history.count_through(self.through) {
+                history.check_snapshot(count, digest);
+                self.last_index = snapshot.last().index;
+                if self.last_index <= through || count != history.count_through(self.last_index) {
                     return Err(format!(
                         "{snapshot:?} with {count} commands follows entry {through}"
                     ));
@@ -60,7 +64,7 @@ impl Subscriber {
 
 impl World {
     /// Polls the subscribers of a node, and checks what they receive.
-    pub(crate) fn deliver(&mut self, at: usize) {
+    pub(crate) fn poll_subscribers(&mut self, at: usize) {
         let (host, now) = (&mut self.hosts[at], self.queue.now());
         let Some(node) = host
             .node
@@ -70,28 +74,31 @@ impl World {
             return;
         };
         node.run_subscriptions(self.random.permille(500));
-        let mut history = self.history.get();
+        let mut history = self.history.lock();
         for subscriber in &mut host.subscribers {
             while let Some(Ok(received)) = subscriber.events.as_ref().map(Receiver::try_recv) {
                 subscriber.last_received_at = now;
-                match subscriber.check(received, &mut history) {
+                match subscriber.check_received(received, &mut history) {
                     Ok(event) => self.counts.add(event),
                     Err(what) => history.record_violation(format!("delivered: on n{at}, {what}")),
                 }
             }
-            if history.after(subscriber.through).is_none() {
+            if history.after(subscriber.last_index).is_none() {
                 subscriber.last_received_at = now;
             }
             // Sometimes rewind the subscriber, so that the node must replay commands.
-            if !self.is_healed && self.random.permille(10) {
-                subscriber.through.0 = subscriber.through.0.saturating_sub(self.random.below(100));
+            if !self.are_faults_healed && self.random.permille(10) {
+                subscriber.last_index.0 = subscriber
+                    .last_index
+                    .0
+                    .saturating_sub(self.random.below(100));
                 subscriber.events = None;
             }
             if subscriber.events.is_none()
                 || subscriber.last_received_at + RESUBSCRIBE_TIMEOUT < now
             {
                 let is_batched = self.random.permille(700);
-                subscriber.events = Some(node.subscribe(subscriber.through.next(), is_batched));
+                subscriber.events = Some(node.subscribe(subscriber.last_index.next(), is_batched));
                 subscriber.last_received_at = now;
             }
         }

@@ -1,5 +1,5 @@
-//! The second part of a run, called a trial. One node of a healthy cluster has a persistent fault, and the other nodes
-//! must keep working.
+//! The second phase of a simulation run, called a trial. One node of a healthy cluster has a persistent fault, and the
+//! other nodes must keep working.
 //!
 //! - `progress`: every proposal on another node succeeds within [`PROPOSAL_TIMEOUT`].
 //! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied the entries committed [`MAX_APPLY_LAG`] ago
@@ -14,16 +14,17 @@ use std::time::Duration;
 use raft_actor::{ChangeMembership, NodeId, ProposeError};
 
 use crate::events::Event;
-use crate::world::{World, trace};
+use crate::simulation::{World, trace};
 
 /// The time within which a proposal must succeed.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The apply lag after which a node must be considered stale: the library's limit plus the time to detect the lag.
+/// A node that lags this far behind in applying committed entries must be considered stale. The value is the library's
+/// limit plus the time to detect the lag.
 const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
-/// How long the fault lasts, in milliseconds.
-const TRIAL_DURATION_MS: u64 = 8_000;
+/// How long the persistent fault on one node lasts, in milliseconds.
+const PERSISTENT_FAULT_MS: u64 = 8_000;
 
-const TRIALS: [Event; 9] = [
+const PERSISTENT_FAULTS: [Event; 9] = [
     Event::TrialBlocked,
     Event::TrialSlow,
     Event::TrialReplay,
@@ -36,9 +37,13 @@ const TRIALS: [Event; 9] = [
 ];
 
 impl World {
-    /// Runs one trial. Then the cluster must recover again.
-    pub(crate) fn run_trial(&mut self) {
-        let (trial, mut faulty) = (self.random.pick(&TRIALS), self.pick_fault_target());
+    /// Injects a random persistent fault into one node, and checks that the other nodes keep working. Afterwards, the
+    /// cluster must recover again.
+    pub(crate) fn run_persistent_fault(&mut self) {
+        let (trial, mut faulty) = (
+            self.random.pick(&PERSISTENT_FAULTS),
+            self.pick_fault_target(),
+        );
         if trial == Event::TrialLostEntries {
             faulty = self
                 .used_hosts()
@@ -47,41 +52,49 @@ impl World {
         }
         trace!(self, "=== n{faulty}: {}", trial.description());
         self.counts.add(trial);
-        self.history.get().log_time.begin_single_fault_phase();
-        let (id, mut lasts) = (self.hosts[faulty].id.unwrap_or_default(), TRIAL_DURATION_MS);
+        self.history.lock().log_time.begin_single_fault_phase();
+        let (id, mut lasts) = (
+            self.hosts[faulty].node_id.unwrap_or_default(),
+            PERSISTENT_FAULT_MS,
+        );
         match trial {
-            Event::TrialBlocked => self.hosts[faulty].apply_delay.block_next(TRIAL_DURATION_MS),
+            Event::TrialBlocked => self.hosts[faulty]
+                .apply_delay
+                .delay_next_command(PERSISTENT_FAULT_MS),
             Event::TrialSlow => self.hosts[faulty].apply_delay.set_per_command(500),
             Event::TrialReplay => {
                 self.hosts[faulty].apply_delay.set_per_command(1_000);
                 self.shut_down(faulty);
             }
-            Event::TrialOutdated => self.restart_with(faulty, self.old_version),
+            Event::TrialOutdated => self.restart_with_version(faulty, self.old_version),
             Event::TrialSnapshot => self.force_throttled_snapshot(faulty),
             Event::TrialPauses => lasts = self.pause_repeatedly(faulty, id),
-            Event::TrialLostEntries => self.lose_entries(faulty),
-            Event::TrialSlowCommand => return self.slow_command(faulty),
-            _ => return self.idle_cluster_trial(faulty),
+            Event::TrialLostEntries => self.lose_acknowledged_entry(faulty),
+            Event::TrialSlowCommand => return self.propose_slow_command(faulty),
+            _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
             let (delay, how) = (self.random.between(3_500, 5_000), self.random.below(4));
-            self.after(delay, move |world| world.change_leader(faulty, id, how));
+            self.after(delay, move |world| {
+                world.provoke_leader_change(faulty, id, how)
+            });
         }
         let until = self.queue.now() + Duration::from_millis(lasts);
         self.keep_proposing(150, faulty, until);
         self.watch_faulty_node(faulty, id, until);
-        self.at(until, Self::end_trial);
+        self.run_at(until, Self::end_persistent_fault);
     }
 
-    fn end_trial(&mut self) {
-        self.heal(Self::finish);
+    fn end_persistent_fault(&mut self) {
+        self.heal_faults(Self::finish_run);
     }
 
-    /// Gives the faulty node a chance to become leader. That node still votes, so the cluster keeps its quorum.
-    fn change_leader(&mut self, faulty: usize, id: NodeId, how: u64) {
+    /// Gives the faulty node a chance to become leader, by stopping the leader or raising the faulty node's priority.
+    /// The faulty node still votes, so the cluster keeps its quorum.
+    fn provoke_leader_change(&mut self, faulty: usize, id: NodeId, how: u64) {
         match (self.leader.filter(|leader| *leader != faulty), how) {
-            // A node that waits for a snapshot acknowledges nothing.
-            (Some(_), _) if self.hosts[faulty].throttled_until > self.queue.now() => {}
+            // Keep the current leader, because the faulty node acknowledges no entries while it waits for a snapshot.
+            (Some(_), _) if self.hosts[faulty].snapshots_blocked_until > self.queue.now() => {}
             (Some(leader), 0) => self.crash(leader),
             (Some(leader), 1) => self.shut_down(leader),
             (Some(leader), 2) => {
@@ -110,17 +123,18 @@ impl World {
         });
     }
 
-    /// Keeps checking, up to time `until`, that the faulty node is not ready, healthy or elected while it is stale.
+    /// Checks repeatedly, up to time `until`, that the faulty node is not ready, healthy or elected while it lags
+    /// behind in applying entries.
     fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
-        let (mut commits, mut term) = (VecDeque::new(), self.term);
+        let (mut commits, mut term) = (VecDeque::new(), self.highest_leader_term);
         let mut was_stale = false;
-        self.every(50, move |world| {
+        self.every_ms(50, move |world| {
             let now = world.queue.now();
             commits.push_back((now, world.commit));
             while commits.get(1).is_some_and(|(at, _)| *at + MAX_APPLY_LAG <= now) {
                 commits.pop_front();
             }
-            let is_elected = std::mem::replace(&mut term, world.term) != term;
+            let is_elected = std::mem::replace(&mut term, world.highest_leader_term) != term;
             let (Some(node), (at, commit)) = (&world.hosts[faulty].node, commits[0]) else {
                 return now < until;
             };
@@ -153,15 +167,16 @@ impl World {
     /// Keeps the faulty node offline until the log is compacted, and then makes it wait for a throttled snapshot.
     fn force_throttled_snapshot(&mut self, faulty: usize) {
         let now = self.queue.now();
-        self.hosts[faulty].throttled_until = now + Duration::from_millis(TRIAL_DURATION_MS);
+        self.hosts[faulty].snapshots_blocked_until =
+            now + Duration::from_millis(PERSISTENT_FAULT_MS);
         self.hosts[faulty].down_until = now + Duration::from_secs(2);
         self.crash(faulty);
         self.keep_proposing(10, faulty, self.hosts[faulty].down_until);
     }
 
-    /// Proposes a command every `ms` milliseconds on a random node other than `faulty`. Each must succeed.
+    /// Proposes a command every `ms` milliseconds on a random node other than `faulty`. Each proposal must succeed.
     fn keep_proposing(&mut self, ms: u64, faulty: usize, until: Duration) {
-        self.every(ms, move |world| {
+        self.every_ms(ms, move |world| {
             let at = world.random_host();
             if at != faulty && world.hosts[at].pending_requests.len() < 8 {
                 world.propose_expecting_success(at, world.queue.now() + PROPOSAL_TIMEOUT);
@@ -170,36 +185,36 @@ impl World {
         });
     }
 
-    /// Gives the faulty node an election priority, and pauses it for 2 s out of every 5 s. Returns the duration of the
-    /// trial in milliseconds.
+    /// Gives the faulty node an election priority, and pauses it for 2 s out of every 5 s. Returns how long these
+    /// pauses go on, in milliseconds.
     fn pause_repeatedly(&mut self, faulty: usize, id: NodeId) -> u64 {
-        const ROUNDS: u64 = 4;
+        const PAUSE_COUNT: u64 = 4;
         let change = ChangeMembership::new().priority(id, 5);
         self.change(faulty, change, Event::Prioritised, |_| true);
-        for round in 0..ROUNDS {
+        for round in 0..PAUSE_COUNT {
             self.after(1_500 + round * 5_000, move |world| {
                 world.pause(faulty, 2_000)
             });
         }
         self.after(1_500, move |world| {
             let before = world.past_leaders.len();
-            world.after(ROUNDS * 5_000 - 100, move |world| {
+            world.after(PAUSE_COUNT * 5_000 - 100, move |world| {
                 let record_election = world.past_leaders[before..]
                     .iter()
                     .filter(|led| **led == id);
                 let count = record_election.count();
                 if count > 1 {
                     world.fail(format!(
-                        "stable: n{faulty} was elected {count} times between {ROUNDS} pauses"
+                        "stable: n{faulty} was elected {count} times between {PAUSE_COUNT} pauses"
                     ));
                 }
             });
         });
-        1_500 + ROUNDS * 5_000
+        1_500 + PAUSE_COUNT * 5_000
     }
 
     /// Restarts a follower without the last entry that it has acknowledged.
-    fn lose_entries(&mut self, faulty: usize) {
+    fn lose_acknowledged_entry(&mut self, faulty: usize) {
         let status = self.hosts[faulty].node.as_ref().map(|node| node.status());
         let Some(status) = status.filter(|status| status.snapshot < status.durable) else {
             return;
@@ -218,8 +233,8 @@ impl World {
     }
 
     /// Proposes a command that is slow to apply on every node, and more commands that queue up behind it.
-    fn slow_command(&mut self, at: usize) {
-        let (term, apply_ms) = (self.term, self.random.between(2_500, 6_000));
+    fn propose_slow_command(&mut self, at: usize) {
+        let (term, apply_ms) = (self.highest_leader_term, self.random.between(2_500, 6_000));
         let timeout = Duration::from_millis(apply_ms) + PROPOSAL_TIMEOUT;
         let (command, message) = self.command(Duration::from_millis(apply_ms));
         self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
@@ -230,18 +245,18 @@ impl World {
             });
         }
         self.after(apply_ms + 1_500, move |world| {
-            if world.term != term {
+            if world.highest_leader_term != term {
                 world.fail(
                     "stable: a command that is slow on all nodes caused an election".to_owned(),
                 );
             }
-            world.end_trial();
+            world.end_persistent_fault();
         });
     }
 
-    /// Leaves the cluster idle for a while, during which a node may restart. Then stops the leader, so that the next
-    /// command shows how far the log time has fallen behind.
-    fn idle_cluster_trial(&mut self, at: usize) {
+    /// Leaves the cluster idle for a while, during which a node may restart. Then stops the leader, so that the
+    /// timestamp of the next command shows how far the log's clock has fallen behind.
+    fn run_idle_cluster(&mut self, at: usize) {
         self.propose_expecting_success(at, self.queue.now() + PROPOSAL_TIMEOUT);
         if self.random.permille(500) {
             self.after(2_000, move |world| world.crash(at));
@@ -252,7 +267,7 @@ impl World {
                 (Some(leader), false) => world.shut_down(leader),
                 (None, _) => {}
             }
-            world.after(100, Self::end_trial);
+            world.after(100, Self::end_persistent_fault);
         });
     }
 }

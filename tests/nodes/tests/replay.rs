@@ -35,8 +35,8 @@ impl BytesStateMachine for Counter {
     }
 }
 
-const RECORDED: NodeId = NodeId(1);
-const DISK: Incarnation = Incarnation(7);
+const RECORDED_NODE: NodeId = NodeId(1);
+const DISK_INCARNATION: Incarnation = Incarnation(7);
 
 fn config(id: NodeId) -> Config {
     let peers = (1..=3).map(|id| (NodeId(id), format!("memory/replay-{id}:1")));
@@ -49,10 +49,10 @@ fn config(id: NodeId) -> Config {
 /// follower at some point.
 #[actix::test]
 async fn a_replay_sends_the_same_frames() {
-    Tape::record(RECORDED);
+    Tape::record(RECORDED_NODE);
     let start = |id| {
         let disk = match id {
-            RECORDED => MemoryDisk::with_incarnation(DISK),
+            RECORDED_NODE => MemoryDisk::with_incarnation(DISK_INCARNATION),
             _ => MemoryDisk::new(),
         };
         let here = config(id).memory(disk).current_thread();
@@ -80,7 +80,7 @@ async fn a_replay_sends_the_same_frames() {
         node.send(Shutdown).await.unwrap().unwrap();
     }
     assert!(tape.frames() > 200, "{}", tape.frames());
-    let disk = MemoryDisk::with_incarnation(DISK);
-    tape.replay(config(RECORDED), &disk, Counter::default(), cluster)
+    let disk = MemoryDisk::with_incarnation(DISK_INCARNATION);
+    tape.replay(config(RECORDED_NODE), &disk, Counter::default(), cluster)
         .unwrap();
 }

@@ -13,8 +13,8 @@ use rustix::fs::{MemfdFlags, memfd_create};
 #[derive(Debug)]
 pub struct Capture {
     file: File,
-    /// How many bytes [`lines`](Self::lines) has returned.
-    read: u64,
+    /// The number of bytes that [`take_new_lines`](Self::take_new_lines) has already returned.
+    offset: u64,
 }
 
 impl Capture {
@@ -23,7 +23,7 @@ impl Capture {
         let file = memfd_create("capture", MemfdFlags::CLOEXEC).context("a file in memory")?;
         Ok(Self {
             file: file.into(),
-            read: 0,
+            offset: 0,
         })
     }
 
@@ -35,7 +35,7 @@ impl Capture {
             .append(true)
             .open(path);
         let file = file.with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { file, read: 0 })
+        Ok(Self { file, offset: 0 })
     }
 
     /// Returns a handle to use as a command's standard output or standard error.
@@ -46,20 +46,20 @@ impl Capture {
     /// Returns everything that was written so far.
     #[must_use]
     pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.bytes_from(0)).into_owned()
+        String::from_utf8_lossy(&self.read_from_offset(0)).into_owned()
     }
 
     /// Returns the lines completed since the last call. A line without a newline is held back: it may be truncated.
-    pub fn lines(&mut self) -> Vec<String> {
-        let bytes = self.bytes_from(self.read);
+    pub fn take_new_lines(&mut self) -> Vec<String> {
+        let bytes = self.read_from_offset(self.offset);
         let end = bytes.iter().rposition(|byte| *byte == b'\n');
         let whole = &bytes[..end.map_or(0, |end| end + 1)];
-        self.read += whole.len() as u64;
+        self.offset += whole.len() as u64;
         let text = String::from_utf8_lossy(whole);
         text.lines().map(str::to_owned).collect()
     }
 
-    fn bytes_from(&self, mut at: u64) -> Vec<u8> {
+    fn read_from_offset(&self, mut at: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut buffer = [0; 1 << 14];
         // A read error is treated as the end of the file.
@@ -92,15 +92,15 @@ mod tests {
         let mut capture = Capture::in_memory().unwrap();
         let mut writer = capture.file.try_clone().unwrap();
         writer.write_all(b"one\ntw").unwrap();
-        assert_eq!(capture.lines(), ["one"]);
+        assert_eq!(capture.take_new_lines(), ["one"]);
         writer.write_all(b"o\n\nthr").unwrap();
-        assert_eq!(capture.lines(), ["two", ""]);
-        assert!(capture.lines().is_empty());
+        assert_eq!(capture.take_new_lines(), ["two", ""]);
+        assert!(capture.take_new_lines().is_empty());
         assert_eq!(capture.text(), "one\ntwo\n\nthr");
     }
 
     #[test]
-    fn a_tail_has_the_last_lines() {
+    fn only_the_last_lines_are_formatted() {
         assert_eq!(tail("a\nb\nc".lines(), 2), "  | b\n  | c\n");
         assert_eq!(tail("".lines(), 2), "  | (it logged nothing)\n");
     }

@@ -1,5 +1,5 @@
-//! Figures are the measurements that decide whether a run passes. Each is printed on one line, as
-//! `FIGURE area.name value unit floor ok|missed`, where `floor` is the limit. The target follows, if there is one.
+//! Reports the measurements that decide whether a run passes. Each measurement is printed on one line, as `FIGURE
+//! area.name value unit limit ok|missed`. The target value follows, if there is one.
 
 use std::fmt::{self, Display, Write as _};
 use std::path::{Path, PathBuf};
@@ -7,51 +7,51 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result};
 
-/// The units of figures that get worse on a busy machine: everything takes longer, and a starved leader steps down.
-/// Elections with other causes are counted in a different unit.
+/// The units of measurements that get worse on a busy machine: everything takes longer, and a leader that gets no CPU
+/// time steps down. Elections with other causes are counted in a different unit.
 const LOAD_SENSITIVE_UNITS: [&str; 4] = ["ms", "%", "percent", "elections"];
 
 /// The overall result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Every figure is within its limit.
+pub enum Outcome {
+    /// Every measurement is within its limit.
     Ok,
-    /// Only figures that get worse on a busy machine missed their limits.
-    Slow,
-    /// At least one other figure missed its limit.
-    Missed,
+    /// The only measurements that missed their limits are those that get worse on a busy machine.
+    TooSlow,
+    /// At least one measurement missed its limit, and a busy machine cannot explain it.
+    Failed,
 }
 
-impl Display for Verdict {
+impl Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Ok => "ok",
-            Self::Slow => "too slow",
-            Self::Missed => "failed",
+            Self::TooSlow => "too slow",
+            Self::Failed => "failed",
         })
     }
 }
 
-/// A list of figures whose names share a prefix, which is called the area.
+/// A list of measurements whose names share a prefix.
 #[derive(Debug)]
-pub struct Figures {
-    area: String,
-    text: String,
-    verdict: Verdict,
+pub struct Metrics {
+    name_prefix: String,
+    report_text: String,
+    overall_result: Outcome,
 }
 
-impl Figures {
-    /// Returns an empty list for `area`.
+impl Metrics {
+    /// Returns an empty list of measurements whose names start with the prefix `area`.
     #[must_use]
-    pub fn of(area: &str) -> Self {
+    pub fn new(area: &str) -> Self {
         Self {
-            area: area.to_owned(),
-            text: String::new(),
-            verdict: Verdict::Ok,
+            name_prefix: area.to_owned(),
+            report_text: String::new(),
+            overall_result: Outcome::Ok,
         }
     }
 
-    /// Adds a figure that must be exactly `wanted`.
+    /// Adds a measurement that must be exactly `wanted`.
     pub fn add_exactly<T: Display + PartialEq>(
         &mut self,
         name: &str,
@@ -63,7 +63,7 @@ impl Figures {
         self.push_line(name, value, unit, wanted, ok);
     }
 
-    /// Adds a figure that must be at least `floor`.
+    /// Adds a measurement that must be at least `floor`.
     pub fn add_at_least<T: Display + PartialOrd>(
         &mut self,
         name: &str,
@@ -75,7 +75,7 @@ impl Figures {
         self.push_line(name, value, unit, floor, ok);
     }
 
-    /// Adds a figure that must be at most `ceiling`.
+    /// Adds a measurement that must be at most `ceiling`.
     pub fn add_at_most<T: Display + PartialOrd>(
         &mut self,
         name: &str,
@@ -87,8 +87,8 @@ impl Figures {
         self.push_line(name, value, unit, ceiling, ok);
     }
 
-    /// Adds a figure that must not be worse than the limit `floor`, if there is one, and that should reach `target`.
-    /// Higher values are better if the target is at or above the limit. NaN always fails.
+    /// Adds a measurement that must not be worse than the limit `floor`, if there is one, and that should reach
+    /// `target`. Higher values are better if the target is at or above the limit. NaN always fails.
     pub fn add_with_target(
         &mut self,
         name: &str,
@@ -102,12 +102,12 @@ impl Figures {
             Some(floor) => self.add_at_most(name, value, unit, floor),
             None => self.push_line(name, value, unit, "-", !value.is_nan()),
         }
-        self.text.pop();
+        self.report_text.pop();
         // Writing to a string cannot fail.
-        let _ = writeln!(self.text, " target {target}");
+        let _ = writeln!(self.report_text, " target {target}");
     }
 
-    /// Adds a figure that is only reported and has no limit.
+    /// Adds a measurement that is only reported and has no limit.
     pub fn add_without_limit(&mut self, name: &str, value: f64, unit: &str) {
         self.push_line(name, value, unit, "-", true);
     }
@@ -120,47 +120,48 @@ impl Figures {
         floor: impl Display,
         ok: bool,
     ) {
-        // Integers ignore the precision.
+        // The precision `.3` has no effect on integer values.
         let value = format!("{value:.3}");
         let value = value.strip_suffix(".000").unwrap_or(&value);
         let verdict = if ok { "ok" } else { "missed" };
-        let area = &self.area;
+        let area = &self.name_prefix;
         let _ = writeln!(
-            self.text,
+            self.report_text,
             "FIGURE {area}.{name} {value} {unit} {floor} {verdict}"
         );
-        if !ok && self.verdict != Verdict::Missed {
+        if !ok && self.overall_result != Outcome::Failed {
             let is_slow = LOAD_SENSITIVE_UNITS.contains(&unit);
-            self.verdict = if is_slow {
-                Verdict::Slow
+            self.overall_result = if is_slow {
+                Outcome::TooSlow
             } else {
-                Verdict::Missed
+                Outcome::Failed
             };
         }
     }
 
-    /// Returns the figures, one per line.
+    /// Returns the measurements, one per line.
     #[must_use]
     pub fn text(&self) -> &str {
-        &self.text
+        &self.report_text
     }
 
-    /// Returns the overall result of the figures so far.
+    /// Returns the overall result of the measurements so far.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
-        self.verdict
+    pub fn overall_result(&self) -> Outcome {
+        self.overall_result
     }
 }
 
-/// Returns the folder for figures: `FIGURES_DIR` if it is set, otherwise `figures` in the target folder.
+/// Returns the folder for measurement files: `FIGURES_DIR` if that variable is set, otherwise `figures` in the target
+/// folder.
 #[must_use]
-pub fn figures_folder(target: &Path) -> PathBuf {
+pub fn measurements_folder(target: &Path) -> PathBuf {
     env::var_os("FIGURES_DIR").map_or_else(|| target.join("figures"), PathBuf::from)
 }
 
-/// Writes a file to the folder for figures.
-pub fn write_figures(name: &str, text: &str, target: &Path) -> Result<()> {
-    let folder = figures_folder(target);
+/// Writes `text` to the file `name` in the folder for measurement files.
+pub fn write_measurements(name: &str, text: &str, target: &Path) -> Result<()> {
+    let folder = measurements_folder(target);
     fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let file = folder.join(name);
     fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))
@@ -171,24 +172,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missed_takes_precedence_over_slow() {
-        let mut figures = Figures::of("area");
+    fn failed_takes_precedence_over_too_slow() {
+        let mut figures = Metrics::new("area");
         figures.add_at_most("gap", 3, "ms", 2);
-        assert_eq!(figures.verdict(), Verdict::Slow);
+        assert_eq!(figures.overall_result(), Outcome::TooSlow);
         figures.add_exactly("lost", 1, "count", 0);
         figures.add_at_most("gap", 3, "ms", 2);
-        assert_eq!(figures.verdict(), Verdict::Missed);
+        assert_eq!(figures.overall_result(), Outcome::Failed);
     }
 
     #[test]
     fn the_target_determines_the_direction_of_the_limit() {
-        let mut figures = Figures::of("area");
+        let mut figures = Metrics::new("area");
         figures.add_with_target("more", 0.7, "ratio", 0.6, 0.8);
         figures.add_with_target("less", 1.2, "ratio", 1.35, 1.1);
         figures.add_with_target("well", 1.0, "ratio", 1.35, 1.1);
-        assert_eq!(figures.verdict(), Verdict::Ok);
+        assert_eq!(figures.overall_result(), Outcome::Ok);
         figures.add_with_target("bad", 1.4, "ratio", 1.35, 1.1);
-        assert_eq!(figures.verdict(), Verdict::Missed);
+        assert_eq!(figures.overall_result(), Outcome::Failed);
         assert_eq!(
             figures.text().lines().collect::<Vec<_>>(),
             [
@@ -202,8 +203,8 @@ mod tests {
 
     #[test]
     fn nan_never_meets_a_limit() {
-        let mut figures = Figures::of("area");
+        let mut figures = Metrics::new("area");
         figures.add_with_target("none", f64::NAN, "ratio", 1.35, 1.1);
-        assert_eq!(figures.verdict(), Verdict::Missed);
+        assert_eq!(figures.overall_result(), Outcome::Failed);
     }
 }

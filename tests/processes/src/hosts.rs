@@ -11,24 +11,24 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The prefix of all interface and namespace names. It is followed by the id of the creating process.
-const PREFIX: &str = "rwire";
+/// The prefix of all interface and namespace names. In each name, the id of the creating process follows the prefix.
+const NETWORK_NAME_PREFIX: &str = "rwire";
 
-/// Which packets between a host and the others are dropped.
+/// Selects which packets between a host and the other hosts are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Silence {
-    /// Packets in both directions.
+pub enum DropDirection {
+    /// Drops the packets that the host sends and those that it receives.
     Both,
-    /// Only the packets that the host sends.
-    Out,
+    /// Drops only the packets that the host sends.
+    Outgoing,
 }
 
 /// Network namespaces on a bridge, numbered from 1. They are removed on drop.
 #[derive(Debug)]
 pub struct Hosts {
-    count: u8,
+    host_count: u8,
     /// The second and third byte of the network's addresses.
-    net: (u8, u8),
+    subnet_octets: (u8, u8),
 }
 
 impl Hosts {
@@ -38,37 +38,43 @@ impl Hosts {
         let pid = std::process::id();
         // The subnet depends on the process id, so that concurrent runs use different addresses.
         let net = (200 + (pid >> 8 & 31) as u8, (pid & 255) as u8);
-        let hosts = Self { count, net };
-        let bridge = bridge();
-        ip(&["link", "add", &bridge, "type", "bridge"])?;
+        let hosts = Self {
+            host_count: count,
+            subnet_octets: net,
+        };
+        let bridge = bridge_name();
+        run_ip(&["link", "add", &bridge, "type", "bridge"])?;
         let own = format!("{}/24", hosts.address(0));
-        ip(&["addr", "add", &own, "dev", &bridge])?;
-        ip(&["link", "set", &bridge, "up"])?;
+        run_ip(&["addr", "add", &own, "dev", &bridge])?;
+        run_ip(&["link", "set", &bridge, "up"])?;
         for host in 1..=count {
-            let (name, near) = (namespace(host), format!("{PREFIX}{pid}v{host}"));
+            let (name, near) = (
+                namespace_name(host),
+                format!("{NETWORK_NAME_PREFIX}{pid}v{host}"),
+            );
             let address = format!("{}/24", hosts.address(host));
-            ip(&["netns", "add", &name])?;
+            run_ip(&["netns", "add", &name])?;
             let far = ["peer", "name", "eth0", "netns", &name];
-            ip(&[&["link", "add", &near, "type", "veth"], &far[..]].concat())?;
-            ip(&["link", "set", &near, "master", &bridge, "up"])?;
-            ip(&["-n", &name, "addr", "add", &address, "dev", "eth0"])?;
-            ip(&["-n", &name, "link", "set", "eth0", "up"])?;
-            ip(&["-n", &name, "link", "set", "lo", "up"])?;
+            run_ip(&[&["link", "add", &near, "type", "veth"], &far[..]].concat())?;
+            run_ip(&["link", "set", &near, "master", &bridge, "up"])?;
+            run_ip(&["-n", &name, "addr", "add", &address, "dev", "eth0"])?;
+            run_ip(&["-n", &name, "link", "set", "eth0", "up"])?;
+            run_ip(&["-n", &name, "link", "set", "lo", "up"])?;
             // Fail early if nftables is not available.
-            hosts.apply_rules(host, "table inet silence {}\ndelete table inet silence")?;
+            hosts.apply_firewall_rules(host, "table inet silence {}\ndelete table inet silence")?;
         }
         Ok(hosts)
     }
 
     /// Returns the arguments for `ip` that run a program on `host`.
     #[must_use]
-    pub fn enter(host: u8) -> [String; 3] {
-        ["netns".to_owned(), "exec".to_owned(), namespace(host)]
+    pub fn netns_exec_args(host: u8) -> [String; 3] {
+        ["netns".to_owned(), "exec".to_owned(), namespace_name(host)]
     }
 
     /// Partitions a host from the others by dropping its packets.
-    pub fn silence(&self, host: u8, silence: Silence) -> Result<()> {
-        let others = (1..=self.count).filter(|other| *other != host);
+    pub fn isolate(&self, host: u8, silence: DropDirection) -> Result<()> {
+        let others = (1..=self.host_count).filter(|other| *other != host);
         let others: Vec<_> = others
             .map(|other| self.address(other).to_string())
             .collect();
@@ -76,44 +82,44 @@ impl Hosts {
         let mut rules = format!(
             "table inet silence {{\n chain out {{\n  type filter hook output priority 0;\n  ip daddr {{ {others} }} drop\n }}\n"
         );
-        if silence == Silence::Both {
+        if silence == DropDirection::Both {
             rules += &format!(
                 " chain in {{\n  type filter hook input priority 0;\n  ip saddr {{ {others} }} drop\n }}\n"
             );
         }
-        self.apply_rules(host, &(rules + "}\n"))
+        self.apply_firewall_rules(host, &(rules + "}\n"))
     }
 
     /// Reconnects a host to the others.
-    pub fn restore(&self, host: u8) -> Result<()> {
-        self.apply_rules(host, "delete table inet silence")
+    pub fn reconnect(&self, host: u8) -> Result<()> {
+        self.apply_firewall_rules(host, "delete table inet silence")
     }
 
     /// Returns the address of a host. Host 0 is this process.
     #[must_use]
     pub fn address(&self, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(10, self.net.0, self.net.1, host + 1)
+        Ipv4Addr::new(10, self.subnet_octets.0, self.subnet_octets.1, host + 1)
     }
 
-    fn apply_rules(&self, host: u8, rules: &str) -> Result<()> {
+    fn apply_firewall_rules(&self, host: u8, rules: &str) -> Result<()> {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(host), "nft", "-f", "-"]);
-        run(command, rules)
+        command.args(["netns", "exec", &namespace_name(host), "nft", "-f", "-"]);
+        run_with_input(command, rules)
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        remove_network(&format!("{PREFIX}{}", std::process::id()));
+        remove_network(&format!("{NETWORK_NAME_PREFIX}{}", std::process::id()));
     }
 }
 
-fn bridge() -> String {
-    format!("{PREFIX}{}b", std::process::id())
+fn bridge_name() -> String {
+    format!("{NETWORK_NAME_PREFIX}{}b", std::process::id())
 }
 
-fn namespace(host: u8) -> String {
-    format!("{PREFIX}{}n{host}", std::process::id())
+fn namespace_name(host: u8) -> String {
+    format!("{NETWORK_NAME_PREFIX}{}n{host}", std::process::id())
 }
 
 /// Removes the networks of processes that no longer exist.
@@ -124,13 +130,13 @@ fn remove_stale_networks() {
         .flatten();
     for name in names.filter_map(|entry| entry.file_name().into_string().ok()) {
         let Some(pid) = name
-            .strip_prefix(PREFIX)
+            .strip_prefix(NETWORK_NAME_PREFIX)
             .and_then(|rest| rest.strip_suffix('b'))
         else {
             continue;
         };
         if !Path::new("/proc").join(pid).exists() {
-            remove_network(&format!("{PREFIX}{pid}"));
+            remove_network(&format!("{NETWORK_NAME_PREFIX}{pid}"));
         }
     }
 }
@@ -138,18 +144,18 @@ fn remove_stale_networks() {
 /// Removes whatever exists of one run's network. Deleting a namespace also deletes its veth pair.
 fn remove_network(run_name: &str) {
     for host in 1..=9 {
-        let _ = ip(&["netns", "del", &format!("{run_name}n{host}")]);
+        let _ = run_ip(&["netns", "del", &format!("{run_name}n{host}")]);
     }
-    let _ = ip(&["link", "del", &format!("{run_name}b")]);
+    let _ = run_ip(&["link", "del", &format!("{run_name}b")]);
 }
 
-fn ip(args: &[&str]) -> Result<()> {
+fn run_ip(args: &[&str]) -> Result<()> {
     let mut command = Command::new("ip");
     command.args(args);
-    run(command, "")
+    run_with_input(command, "")
 }
 
-fn run(mut command: Command, input: &str) -> Result<()> {
+fn run_with_input(mut command: Command, input: &str) -> Result<()> {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

@@ -6,8 +6,8 @@
 //! - [`free_ports`]: ports that are not in use
 //! - [`Proxy`]: the connections from one process to another, which can be blocked
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
-//! - [`Commands`]: the commands that benchmarks propose
-//! - [`Figures`]: the measurements that decide whether a run passes, in all programs that start processes
+//! - [`CommandGenerator`]: the commands that benchmarks propose
+//! - [`Metrics`]: the measurements that decide whether a run passes, in all programs that start processes
 //!
 //! Every wait in this crate has a timeout.
 
@@ -24,11 +24,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use capture::{Capture, tail};
-pub use commands::Commands;
-pub use figures::{Figures, Verdict, figures_folder, write_figures};
-pub use hosts::{Hosts, Silence};
+pub use commands::CommandGenerator;
+pub use figures::{Metrics, Outcome, measurements_folder, write_measurements};
+pub use hosts::{DropDirection, Hosts};
 pub use ports::free_ports;
-pub use process::{Ended, Process, Watcher, command, run};
+pub use process::{CleanupProcess, Process, ProcessOutput, command, run};
 pub use proxy::Proxy;
 pub use rustix::process::Signal;
 

@@ -1,4 +1,4 @@
-//! Ports for processes that are about to be started.
+//! Finds free TCP ports for processes that are about to be started.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, TcpListener};
@@ -14,9 +14,10 @@ const PORT_COUNT: u64 = 22_000;
 
 /// Returns `count` consecutive free ports. A process reuses a port only after it has used the whole range.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    static NEXT: OnceLock<AtomicU64> = OnceLock::new();
+    static NEXT_PORT_OFFSET: OnceLock<AtomicU64> = OnceLock::new();
     // A random start makes it unlikely that concurrent processes choose the same ports.
-    let next = NEXT.get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0) % PORT_COUNT));
+    let next = NEXT_PORT_OFFSET
+        .get_or_init(|| AtomicU64::new(RandomState::new().hash_one(0) % PORT_COUNT));
     let count = count as u64;
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
     (0..PORT_COUNT)

@@ -31,7 +31,8 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Starts `command` from the thread that outlives all others.
+/// Starts `command` from a dedicated thread that never exits, because the child is killed when the thread that started
+/// it exits.
 fn spawn(command: Command) -> Result<Child> {
     type SpawnRequest = (Command, mpsc::SyncSender<std::io::Result<Child>>);
     static SPAWNER: OnceLock<mpsc::Sender<SpawnRequest>> = OnceLock::new();
@@ -123,20 +124,20 @@ impl Process {
 
     /// Returns the exit status, or `None` while the process is running.
     #[must_use]
-    pub fn ended(&self) -> Option<ExitStatus> {
+    pub fn exit_status(&self) -> Option<ExitStatus> {
         // `try_wait` fails only if other code has already reaped the child.
         self.child().try_wait().ok().flatten()
     }
 
     /// Waits until the process exits. Fails after `timeout`.
     pub fn wait(&self, timeout: Duration) -> Result<ExitStatus> {
-        let ended = wait_for(timeout, || self.ended());
+        let ended = wait_for(timeout, || self.exit_status());
         ended.with_context(|| self.error_with_log(&format!("has not ended within {timeout:?}")))
     }
 
     /// Returns the contents of the log, including the output of earlier processes that used the same file.
     #[must_use]
-    pub fn log(&self) -> String {
+    pub fn read_log(&self) -> String {
         self.log.as_ref().map(Capture::text).unwrap_or_default()
     }
 
@@ -152,40 +153,40 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
-        // If this fails, a zombie remains until this process exits.
+        // If waiting for the child fails, a zombie process remains until this process exits.
         let _ = self.child().wait();
     }
 }
 
 /// The exit status and output of a process that has exited.
 #[derive(Debug)]
-pub struct Ended {
+pub struct ProcessOutput {
     /// The exit code or the terminating signal.
     pub status: ExitStatus,
     /// Everything that the process wrote to standard output.
-    pub output: String,
+    pub stdout: String,
     /// Everything that the process wrote to standard error.
-    pub errors: String,
+    pub stderr: String,
 }
 
 /// Runs a command that was built with [`command`], and waits for it to exit. Kills it and fails after `timeout`.
-pub fn run(name: &str, mut command: Command, timeout: Duration) -> Result<Ended> {
+pub fn run(name: &str, mut command: Command, timeout: Duration) -> Result<ProcessOutput> {
     let output = Capture::in_memory()?;
     command.stdin(Stdio::null()).stdout(output.stdio()?);
     let process = Process::start(name, command, Some(Capture::in_memory()?))?;
-    Ok(Ended {
+    Ok(ProcessOutput {
         status: process.wait(timeout)?,
-        output: output.text(),
-        errors: process.log(),
+        stdout: output.text(),
+        stderr: process.read_log(),
     })
 }
 
-/// A helper process that cleans up after this process exits, or when the watcher is dropped. It has its own process
-/// group, so that ctrl-c does not kill it.
+/// A helper process that cleans up after this process exits, or when this handle is dropped. The helper has its own
+/// process group, so that ctrl-c does not kill it.
 #[derive(Debug)]
-pub struct Watcher(Child);
+pub struct CleanupProcess(Child);
 
-impl Watcher {
+impl CleanupProcess {
     /// Starts the clean-up command, which must wait until its standard input closes.
     pub fn start(mut command: Command) -> Result<Self> {
         command.stdin(Stdio::piped()).process_group(0);
@@ -194,7 +195,7 @@ impl Watcher {
     }
 }
 
-impl Drop for Watcher {
+impl Drop for CleanupProcess {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         let _ = self.0.wait();
@@ -210,12 +211,12 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[test]
-    fn run_returns_the_output_or_times_out() {
+    fn running_a_program_returns_its_output_or_times_out() {
         let mut script = command("sh");
         script.args(["-c", "echo out; echo err >&2; exit 3"]);
         let ended = run("script", script, TIMEOUT).unwrap();
         assert_eq!(ended.status.code(), Some(3));
-        assert_eq!((&*ended.output, &*ended.errors), ("out\n", "err\n"));
+        assert_eq!((&*ended.stdout, &*ended.stderr), ("out\n", "err\n"));
 
         let started = Instant::now();
         let mut sleep = command("sleep");

@@ -28,11 +28,11 @@ pub struct Proxy {
 
 #[derive(Debug)]
 struct ProxyState {
-    to: SocketAddr,
+    target_address: SocketAddr,
     is_blocked: AtomicBool,
     /// The number of times the proxy has been restored. A connection is closed when this number changes.
-    generation: AtomicU64,
-    dropped: AtomicBool,
+    restore_count: AtomicU64,
+    is_dropped: AtomicBool,
 }
 
 impl Proxy {
@@ -41,15 +41,15 @@ impl Proxy {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
         let listener = TcpListener::bind(address).with_context(|| format!("bind {address}"))?;
         let state = Arc::new(ProxyState {
-            to,
+            target_address: to,
             is_blocked: AtomicBool::new(false),
-            generation: AtomicU64::new(0),
-            dropped: AtomicBool::new(false),
+            restore_count: AtomicU64::new(0),
+            is_dropped: AtomicBool::new(false),
         });
         let accepting = Arc::clone(&state);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                if accepting.dropped.load(Ordering::Relaxed) {
+                if accepting.is_dropped.load(Ordering::Relaxed) {
                     return;
                 }
                 let Ok(stream) = stream else { continue };
@@ -68,29 +68,30 @@ impl Proxy {
     /// Lets new connections through, and closes the existing ones.
     pub fn restore(&self) {
         if self.state.is_blocked.swap(false, Ordering::Relaxed) {
-            self.state.generation.fetch_add(1, Ordering::Relaxed);
+            self.state.restore_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.state.dropped.store(true, Ordering::Relaxed);
-        // Wakes the accepting thread, so that it exits.
+        self.state.is_dropped.store(true, Ordering::Relaxed);
+        // Connect once to wake the thread that accepts connections, so that the thread exits.
         let _ = TcpStream::connect_timeout(&self.address, Duration::from_secs(1));
     }
 }
 
 impl ProxyState {
     fn forward_connection(self: Arc<Self>, client: TcpStream) {
-        let generation = self.generation.load(Ordering::Relaxed);
-        while self.is_blocked.load(Ordering::Relaxed) && !self.dropped.load(Ordering::Relaxed) {
+        let generation = self.restore_count.load(Ordering::Relaxed);
+        while self.is_blocked.load(Ordering::Relaxed) && !self.is_dropped.load(Ordering::Relaxed) {
             thread::sleep(POLL_INTERVAL);
         }
         if self.should_close(generation) {
             return;
         }
-        let Ok(server) = TcpStream::connect_timeout(&self.to, Duration::from_secs(1)) else {
+        let Ok(server) = TcpStream::connect_timeout(&self.target_address, Duration::from_secs(1))
+        else {
             return;
         };
         let (Ok(client_copy), Ok(server_copy)) = (client.try_clone(), server.try_clone()) else {
@@ -104,8 +105,8 @@ impl ProxyState {
     }
 
     fn should_close(&self, generation: u64) -> bool {
-        self.dropped.load(Ordering::Relaxed)
-            || self.generation.load(Ordering::Relaxed) != generation
+        self.is_dropped.load(Ordering::Relaxed)
+            || self.restore_count.load(Ordering::Relaxed) != generation
     }
 
     /// Copies bytes in one direction until either side closes, and then shuts down both sockets.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Stdio};
 
-use harness::chat::node::{Node, Spec};
+use harness::chat::node::{Node, NodeArgs};
 use processes::Signal;
 
 use crate::folders::unpack;
@@ -84,22 +84,22 @@ fn every_setting_is_accepted_in_a_file() {
 fn demo_chat_exit_codes_are_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let port = processes::free_ports(1).unwrap()[0];
-    let spec = |data: &str| Spec {
-        demo_chat: program("demo-chat"),
+    let spec = |data: &str| NodeArgs {
+        program_path: program("demo-chat"),
         id: 1,
-        name: "one".into(),
+        sender_name: "one".into(),
         peers: String::new(),
-        at: Some((format!("127.0.0.1:{port}"), None)),
-        data: folder.path().join(data),
-        args: Vec::new(),
-        log: folder.path().join("log"),
+        address_and_join_list: Some((format!("127.0.0.1:{port}"), None)),
+        data_folder: folder.path().join(data),
+        extra_args: Vec::new(),
+        log_path: folder.path().join("log"),
     };
     let node = Node::start(spec("data")).unwrap();
     node.send_and_wait("first", WAIT).unwrap();
     // The folder is in use.
     let second = Node::start(spec("data")).unwrap();
     assert_eq!(second.wait_exit(WAIT).unwrap().code(), Some(2));
-    node.command("/quit");
+    node.send_command("/quit");
     assert_eq!(node.wait_exit(WAIT).unwrap().code(), Some(0));
     let node = Node::start(spec("data")).unwrap();
     node.wait(WAIT, "its first message", |printed| {

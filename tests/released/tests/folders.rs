@@ -9,10 +9,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::chat::node::{Node, Spec};
+use harness::chat::node::{Node, NodeArgs};
 use harness::chat::output::Delivery;
 use harness::replicas::cluster::{Replicas, WAIT_TIMEOUT};
-use harness::replicas::protocol::{Refused, Reply, Request};
+use harness::replicas::protocol::{ErrorReply, Reply, Request};
 use processes::free_ports;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -107,15 +107,15 @@ fn messages(folder: &Path) -> Vec<String> {
 
 /// Starts `demo-chat` on the folder of node `id`.
 fn start(folder: &Path, id: u64, peers: &str, at: Option<Addresses>) -> Arc<Node> {
-    let spec = Spec {
-        demo_chat: program("demo-chat"),
+    let spec = NodeArgs {
+        program_path: program("demo-chat"),
         id,
-        name: format!("again{id}"),
+        sender_name: format!("again{id}"),
         peers: peers.to_owned(),
-        at,
-        data: folder.join(format!("node{id}")),
-        args: Vec::new(),
-        log: folder.join(format!("node{id}.log")),
+        address_and_join_list: at,
+        data_folder: folder.join(format!("node{id}")),
+        extra_args: Vec::new(),
+        log_path: folder.join(format!("node{id}.log")),
     };
     Arc::new(Node::start(spec).unwrap())
 }
@@ -137,11 +137,11 @@ fn assert_delivers(node: &Node, then: &[String]) {
 fn check_nodes(nodes: &[Arc<Node>], then: &[String]) {
     for node in nodes {
         assert_delivers(node, then);
-        node.send_and_wait(&format!("node {} is back", node.spec.id), WAIT)
+        node.send_and_wait(&format!("node {} is back", node.args.id), WAIT)
             .unwrap();
     }
     for node in nodes.iter().rev() {
-        node.command("/quit");
+        node.send_command("/quit");
         assert_eq!(node.wait_exit(WAIT).unwrap().code(), Some(0));
     }
 }
@@ -198,7 +198,7 @@ fn check_membership_folders(folder: &TempDir) {
     for node in &nodes {
         assert_delivers(node, &messages(folder));
     }
-    let members = nodes[1].members(WAIT).unwrap().members;
+    let members = nodes[1].query_members(WAIT).unwrap().members;
     let roles = members.iter().map(|m| (m.id, m.role.as_deref().unwrap()));
     let voters = [1, 2, 3].map(|id| (id, "voter"));
     let expected: Vec<_> = voters.into_iter().chain([(5, "learner")]).collect();
@@ -249,7 +249,7 @@ fn check_snapshot_folders(folder: &TempDir) {
         .unwrap();
     for place in [&first, &second] {
         let node = folder.join(format!("node{}", place.number));
-        fs::rename(node, &place.data).unwrap();
+        fs::rename(node, &place.data_dir).unwrap();
         members.start(place, &[]).unwrap();
     }
     let answers = recorded(folder, "answers");
@@ -257,8 +257,8 @@ fn check_snapshot_folders(folder: &TempDir) {
         members.wait_running(place).unwrap();
         for pair in answers.chunks(2) {
             let ask: Request = serde_json::from_value(pair[0].clone()).unwrap();
-            let then: Result<Reply, Refused> = serde_json::from_value(pair[1].clone()).unwrap();
-            let now = place.link.ask(ask, WAIT_TIMEOUT);
+            let then: Result<Reply, ErrorReply> = serde_json::from_value(pair[1].clone()).unwrap();
+            let now = place.link.call(ask, WAIT_TIMEOUT);
             assert_eq!(now.ok(), then.ok(), "{}", pair[0]);
         }
     }
@@ -270,6 +270,6 @@ fn check_snapshot_folders(folder: &TempDir) {
         file: folder.join("delivered"),
         stalled: false,
     };
-    let from = first.link.ask(subscribe, Duration::from_secs(10)).unwrap();
+    let from = first.link.call(subscribe, Duration::from_secs(10)).unwrap();
     assert_eq!(from, Reply::Subscribed(cursor + 1));
 }

@@ -33,7 +33,7 @@ pub fn run_fuzz_input(data: &[u8]) {
         return;
     };
     for _ in 0..MAX_STEPS {
-        if node.next_action(&mut choices).is_none() || node.ended() {
+        if node.run_next_action(&mut choices).is_none() || node.has_halted() {
             return;
         }
     }

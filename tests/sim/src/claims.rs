@@ -11,7 +11,7 @@ use crate::history::History;
 use crate::violation::{Check, ensure};
 
 /// Checks a `message` that `node` is about to send to `to` against the node's `disk`.
-pub(crate) fn check_release(
+pub(crate) fn check_message_is_durable(
     history: &mut History,
     node: NodeId,
     disk: &Disk,
@@ -26,14 +26,14 @@ pub(crate) fn check_release(
     );
     let vote = match message {
         DurableMessage::RequestVote(request) => {
-            // The entry need not be the last one, because more entries may have been written since the request was
-            // created.
+            // The entry named in the vote request need not be the last one on disk, because more entries may have been
+            // written since the request was created.
             ensure!(
-                disk.holds(request.last),
+                disk.contains(request.last),
                 "claimed-before-durable",
                 "node {node} asks for votes with {}, but its disk ends at {}",
                 request.last,
-                disk.last()
+                disk.last_log_id()
             );
             Some(node)
         }
@@ -45,7 +45,7 @@ pub(crate) fn check_release(
             {
                 let theirs = history.entry_of_leader(term, matched);
                 ensure!(
-                    theirs.is_some_and(|id: LogId| disk.holds(id)),
+                    theirs.is_some_and(|id: LogId| disk.contains(id)),
                     "claimed-before-durable",
                     "node {node} acknowledges {matched} in term {term}, where its leader has {theirs:?}, but \
                      its disk has term {:?} there",

@@ -14,10 +14,10 @@ use crate::events::Event;
 use crate::machine::{Command, KEY_COUNT, Response, SESSION_COUNT};
 use crate::node::{PendingRead, PendingWrite, ReadyRead};
 use crate::params::TICK;
+use crate::simulation::World;
 use crate::step::{Origin, StepInfo};
 use crate::time::SimEvent;
 use crate::violation::{Check, Violation, ensure, fail};
-use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
@@ -28,25 +28,25 @@ enum Operation {
 /// A simulated client with its current operation.
 #[derive(Debug)]
 pub(crate) struct Client {
-    session: u8,
+    session_id: u8,
     sequence: u32,
     operation: Option<Operation>,
     /// Incremented for every request and retry timer, so that events of earlier attempts are ignored.
-    attempt: u64,
+    attempt_id: u64,
     /// How often the current operation has been sent.
-    sent: u32,
-    target: usize,
+    send_count: u32,
+    target_node: usize,
 }
 
 impl Client {
     pub(crate) fn new(number: usize) -> Self {
         Self {
-            session: number as u8,
+            session_id: number as u8,
             sequence: 0,
             operation: None,
-            attempt: 0,
-            sent: 0,
-            target: 0,
+            attempt_id: 0,
+            send_count: 0,
+            target_node: 0,
         }
     }
 
@@ -58,7 +58,7 @@ impl Client {
 impl World {
     /// Starts the client's next operation, or retries the current one after a timeout.
     pub(crate) fn on_client_timer(&mut self, c: usize, attempt: u64) -> Check {
-        if self.clients[c].attempt != attempt {
+        if self.clients[c].attempt_id != attempt {
             return Ok(());
         }
         if self.clients[c].operation.is_none() {
@@ -88,13 +88,13 @@ impl World {
             self.random.between(1, 9),
         );
         let client = &mut self.clients[c];
-        client.sent = 0;
+        client.send_count = 0;
         client.operation = Some(match reads {
             true => Operation::Read,
             false => {
                 client.sequence += 1;
                 Operation::Write(Command {
-                    session: client.session,
+                    session: client.session_id,
                     sequence: client.sequence,
                     key: key as u8,
                     delta: delta as u32,
@@ -111,37 +111,40 @@ impl World {
             (false, _) => (10, 15),
         };
         let patience = self.random.between(least, most) * TICK;
-        let client = &mut self.clients[c];
-        client.attempt += 1;
-        client.sent += 1;
-        client.target = node;
-        let attempt = client.attempt;
-        if client.sent > 1 {
-            let event = match client.operation {
+        let client_index = &mut self.clients[c];
+        client_index.attempt_id += 1;
+        client_index.send_count += 1;
+        client_index.target_node = node;
+        let attempt_id = client_index.attempt_id;
+        if client_index.send_count > 1 {
+            let event = match client_index.operation {
                 Some(Operation::Read) => Event::ReadRetried,
                 _ => Event::WriteRetried,
             };
             self.counts.add(event);
         }
-        let client = c;
-        self.queue.at(
+        let client_index = c;
+        self.queue.push(
             self.now + delay,
             SimEvent::Request {
                 node,
-                client,
-                attempt,
+                client_index,
+                attempt_id,
             },
         );
-        self.queue.at(
+        self.queue.push(
             self.now + patience,
-            SimEvent::ClientTimer { client, attempt },
+            SimEvent::ClientTimer {
+                client_index,
+                attempt_id,
+            },
         );
     }
 
     /// Delivers a client's request to a node. A node that is down does not answer.
-    pub(crate) fn request(&mut self, n: usize, c: usize, attempt: u64) -> Check {
+    pub(crate) fn deliver_request(&mut self, n: usize, c: usize, attempt_id: u64) -> Check {
         let client = &self.clients[c];
-        if client.attempt != attempt {
+        if client.attempt_id != attempt_id {
             return Ok(());
         }
         let Some(process) = &mut self.nodes[n].process else {
@@ -150,28 +153,31 @@ impl World {
         match client.operation {
             None => Ok(()),
             Some(Operation::Write(command)) => {
-                let padding = self.padding();
+                let padding = self.random_padding_bytes();
                 let commands = vec![command.encode(padding)];
-                let context = Origin::Write { client: c, attempt };
+                let context = Origin::Write {
+                    client_index: c,
+                    attempt_id,
+                };
                 self.step(n, Input::Propose(commands), context)
             }
             Some(Operation::Read) => {
-                process.next_read += 1;
-                let read = ReadId(process.next_read);
+                process.last_read_id += 1;
+                let read = ReadId(process.last_read_id);
                 process.reads.push(PendingRead {
                     read,
-                    client: c,
-                    attempt,
-                    min_index: self.history.highest_observed,
+                    client_index: c,
+                    attempt_id,
+                    min_visible_index: self.history.highest_observed_index,
                     start_tick: process.ticks,
                 });
-                self.step_without_context(n, Input::ReadIndex(read))
+                self.step_without_origin(n, Input::ReadIndex(read))
             }
         }
     }
 
-    fn padding(&mut self) -> usize {
-        match self.random.permille(self.params.padded_permille) {
+    fn random_padding_bytes(&mut self) -> usize {
+        match self.random.permille(self.params.padded_command_permille) {
             true => 300,
             false => 0,
         }
@@ -182,7 +188,7 @@ impl World {
         let count = self.random.between(1, 5);
         let mut commands = Vec::new();
         for _ in 0..count {
-            let padding = self.padding();
+            let padding = self.random_padding_bytes();
             let key = self.random.below(KEY_COUNT as u64) as u8;
             let (session, sequence, delta) = (SESSION_COUNT as u8, 0, 1);
             let command = Command {
@@ -197,14 +203,18 @@ impl World {
     }
 
     /// Records the index at which a leader has appended a client's write.
-    pub(crate) fn appended(&mut self, n: usize, info: &StepInfo, index: LogIndex, term: Term) {
-        let Origin::Write { client, attempt } = info.context else {
+    pub(crate) fn track_write(&mut self, n: usize, info: &StepInfo, index: LogIndex, term: Term) {
+        let Origin::Write {
+            client_index,
+            attempt_id,
+        } = info.origin
+        else {
             return;
         };
         let process = self.nodes[n].process.as_mut().unwrap();
-        process.proposals.push(PendingWrite {
-            client,
-            attempt,
+        process.pending_writes.push(PendingWrite {
+            client_index,
+            attempt_id,
             index,
             term,
         });
@@ -218,30 +228,30 @@ impl World {
         response: Option<Response>,
     ) -> Check {
         let process = self.nodes[n].process.as_mut().unwrap();
-        if process.proposals.is_empty() {
+        if process.pending_writes.is_empty() {
             return Ok(());
         }
         let index = entry.id.index;
         let due = process
-            .proposals
+            .pending_writes
             .extract_if(.., |proposal| proposal.index == index);
         for proposal in due.collect::<Vec<_>>() {
-            let (client, attempt) = (proposal.client, proposal.attempt);
+            let (client, attempt) = (proposal.client_index, proposal.attempt_id);
             if proposal.term != entry.id.term {
                 self.count(Event::WriteLost);
                 self.retry_soon(client, attempt, None);
                 continue;
             }
-            self.check_answer(n, entry, response)?;
-            self.history.highest_observed = self.history.highest_observed.max(index);
-            self.finish(client, attempt);
+            self.check_response(n, entry, response)?;
+            self.history.highest_observed_index = self.history.highest_observed_index.max(index);
+            self.finish_operation(client, attempt);
         }
         Ok(())
     }
 
-    fn check_answer(&self, n: usize, entry: &Entry, response: Option<Response>) -> Check {
+    fn check_response(&self, n: usize, entry: &Entry, response: Option<Response>) -> Check {
         let command = Command::decode(&entry.data);
-        let first = command.and_then(|c| self.history.answer(c.session, c.sequence));
+        let first = command.and_then(|c| self.history.first_result(c.session, c.sequence));
         ensure!(
             first.is_some() && first == response.map(|response| response.value),
             "answered-before-committed",
@@ -252,17 +262,22 @@ impl World {
         Ok(())
     }
 
-    fn finish(&mut self, c: usize, attempt: u64) {
+    fn finish_operation(&mut self, c: usize, attempt_id: u64) {
         let client = &mut self.clients[c];
-        if client.attempt != attempt {
+        if client.attempt_id != attempt_id {
             return;
         }
         client.operation = None;
-        client.attempt += 1;
-        let attempt = client.attempt;
+        client.attempt_id += 1;
+        let attempt_id = client.attempt_id;
         let at = self.now + self.random.below(self.params.max_think_ticks * TICK) + 1;
-        self.queue
-            .at(at, SimEvent::ClientTimer { client: c, attempt });
+        self.queue.push(
+            at,
+            SimEvent::ClientTimer {
+                client_index: c,
+                attempt_id,
+            },
+        );
     }
 
     /// Retries a rejected operation: at once if the rejection names a leader, otherwise later on any node.
@@ -276,19 +291,24 @@ impl World {
         self.retry_soon(c, attempt, leader);
     }
 
-    fn retry_soon(&mut self, c: usize, attempt: u64, hint: Option<usize>) {
+    fn retry_soon(&mut self, c: usize, attempt_id: u64, hint: Option<usize>) {
         let client = &mut self.clients[c];
-        if client.attempt != attempt {
+        if client.attempt_id != attempt_id {
             return;
         }
         if let Some(leader) = hint {
             return self.send_request(c, leader);
         }
-        client.attempt += 1;
-        let attempt = client.attempt;
+        client.attempt_id += 1;
+        let attempt_id = client.attempt_id;
         let at = self.now + self.random.between(1, 6) * TICK;
-        self.queue
-            .at(at, SimEvent::ClientTimer { client: c, attempt });
+        self.queue.push(
+            at,
+            SimEvent::ClientTimer {
+                client_index: c,
+                attempt_id,
+            },
+        );
     }
 
     fn take_pending_read(&mut self, n: usize, read: ReadId) -> Result<PendingRead, Violation> {
@@ -306,16 +326,21 @@ impl World {
         }
     }
 
-    pub(crate) fn on_reads_ready(&mut self, n: usize, ready: &ReadReady, on_leader: bool) -> Check {
+    pub(crate) fn on_reads_ready(
+        &mut self,
+        n: usize,
+        ready: &ReadReady,
+        is_on_leader: bool,
+    ) -> Check {
         for read in &ready.reads {
-            let reading = self.take_pending_read(n, *read)?;
-            let (index, lease_until) = (ready.index, ready.lease_until_ticks);
+            let request = self.take_pending_read(n, *read)?;
+            let (read_index, lease_expiry_tick) = (ready.index, ready.lease_until_ticks);
             let process = self.nodes[n].process.as_mut().unwrap();
-            process.ready.push(ReadyRead {
-                reading,
-                index,
-                lease_until,
-                on_leader,
+            process.ready_reads.push(ReadyRead {
+                request,
+                read_index,
+                lease_expiry_tick,
+                is_on_leader,
             });
         }
         self.answer_ready_reads(n);
@@ -335,7 +360,7 @@ impl World {
                 Rejection::Transferring { .. } => self.count(Event::ReadRefusedInTransfer),
                 _ => {}
             }
-            self.on_rejection(reading.client, reading.attempt, n, reason);
+            self.on_rejection(reading.client_index, reading.attempt_id, n, reason);
         }
         Ok(())
     }
@@ -343,29 +368,32 @@ impl World {
     /// Answers a read from the current state, unless its lease has expired on the node's clock.
     pub(crate) fn answer_read(&mut self, n: usize, ready: ReadyRead) -> Check {
         let node = &self.nodes[n];
-        let (clock, process) = (node.clock(self.now), node.process.as_ref().unwrap());
-        let (id, applied, reading) = (node.id, process.machine.applied, ready.reading);
-        if ready.lease_until.is_some_and(|until| clock >= until) {
+        let (clock, process) = (
+            node.clock_ticks_at(self.now),
+            node.process.as_ref().unwrap(),
+        );
+        let (id, applied, reading) = (node.id, process.machine.applied_index, ready.request);
+        if ready.lease_expiry_tick.is_some_and(|until| clock >= until) {
             self.count(Event::LeaseExpired);
-            self.retry_soon(reading.client, reading.attempt, None);
+            self.retry_soon(reading.client_index, reading.attempt_id, None);
             return Ok(());
         }
         ensure!(
-            applied >= ready.index && applied >= reading.min_index,
+            applied >= ready.read_index && applied >= reading.min_visible_index,
             "linearizable-reads",
             "node {id} answers a read at {applied} (read index {}, lease until {:?}, clock {clock}), but {} \
              had been seen when the read started",
-            ready.index,
-            ready.lease_until,
-            reading.min_index
+            ready.read_index,
+            ready.lease_expiry_tick,
+            reading.min_visible_index
         );
-        self.history.highest_observed = self.history.highest_observed.max(applied);
-        self.count(match (ready.lease_until, ready.on_leader) {
+        self.history.highest_observed_index = self.history.highest_observed_index.max(applied);
+        self.count(match (ready.lease_expiry_tick, ready.is_on_leader) {
             (Some(_), _) => Event::ReadByLease,
             (None, true) => Event::ReadByQuorum,
             (None, false) => Event::ReadOnFollower,
         });
-        self.finish(reading.client, reading.attempt);
+        self.finish_operation(reading.client_index, reading.attempt_id);
         Ok(())
     }
 }

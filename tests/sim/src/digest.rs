@@ -5,15 +5,15 @@ use std::hash::{Hash, Hasher};
 use raft_core::{Effect, Input};
 
 use crate::hasher::FastHasher;
-use crate::machine::chain;
+use crate::machine::mix;
 
-pub(crate) fn input(digest: u64, now: u64, node: usize, input: &Input) -> u64 {
+pub(crate) fn hash_input(digest: u64, now: u64, node: usize, input: &Input) -> u64 {
     let mut hasher = FastHasher::default();
     input.hash(&mut hasher);
-    chain(chain(digest, now ^ ((node as u64) << 48)), hasher.finish())
+    mix(mix(digest, now ^ ((node as u64) << 48)), hasher.finish())
 }
 
-pub(crate) fn effects(digest: u64, effects: &[Effect]) -> u64 {
+pub(crate) fn hash_effects(digest: u64, effects: &[Effect]) -> u64 {
     let mut hasher = FastHasher::default();
     for effect in effects {
         std::mem::discriminant(effect).hash(&mut hasher);
@@ -35,5 +35,5 @@ pub(crate) fn effects(digest: u64, effects: &[Effect]) -> u64 {
             Effect::Rejected(_) | Effect::Halt(_) => {}
         }
     }
-    chain(digest, hasher.finish())
+    mix(digest, hasher.finish())
 }

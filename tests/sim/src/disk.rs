@@ -19,10 +19,10 @@ use crate::violation::{Check, Violation, ensure};
 /// The result of one sync.
 #[derive(Debug)]
 pub(crate) struct SyncResult {
-    pub(crate) through: WriteId,
-    pub(crate) released: Vec<(NodeId, DurableMessage)>,
+    pub(crate) last_synced_write: WriteId,
+    pub(crate) released_messages: Vec<(NodeId, DurableMessage)>,
     /// The number of messages that were dropped because the same batch removed the entries they report.
-    pub(crate) dropped: usize,
+    pub(crate) dropped_message_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -30,24 +30,24 @@ pub(crate) struct Disk {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log: Log,
-    pending: VecDeque<Persist>,
+    pending_writes: VecDeque<Persist>,
     /// The write that a crash left incomplete. Its checksum is invalid, so recovery discards it.
-    torn: Option<WriteId>,
+    torn_write: Option<WriteId>,
 }
 
 impl Disk {
     /// Queues a write after the pending ones.
     pub(crate) fn write(&mut self, persist: Persist) {
-        self.pending.push_back(persist);
+        self.pending_writes.push_back(persist);
     }
 
-    pub(crate) fn pending(&self) -> &VecDeque<Persist> {
-        &self.pending
+    pub(crate) fn pending_writes(&self) -> &VecDeque<Persist> {
+        &self.pending_writes
     }
 
     /// Makes the first `count` of the pending writes durable as one batch.
     pub(crate) fn sync(&mut self, count: usize) -> Result<Option<SyncResult>, Violation> {
-        let mut batch = self.take(count);
+        let mut batch = self.take_pending_writes(count);
         let Some(through) = batch.last().map(|persist| persist.write) else {
             return Ok(None);
         };
@@ -57,30 +57,34 @@ impl Disk {
         drop_outdated_messages(&mut batch);
         let dropped = before - message_count(&batch);
         for persist in &batch {
-            self.apply(persist)?;
+            self.apply_write(persist)?;
         }
-        let released = batch.into_iter().flat_map(|p| p.then.release()).collect();
+        let released_messages = batch.into_iter().flat_map(|p| p.then.release()).collect();
         Ok(Some(SyncResult {
-            through,
-            released,
-            dropped,
+            last_synced_write: through,
+            released_messages,
+            dropped_message_count: dropped,
         }))
     }
 
     /// Simulates a power failure. The first `keep` pending writes survive without being acknowledged. With `tear`, the
     /// next one is left incomplete.
     pub(crate) fn crash(&mut self, keep: usize, tear: bool) -> Check {
-        for persist in self.take(keep) {
-            self.apply(&persist)?;
+        for persist in self.take_pending_writes(keep) {
+            self.apply_write(&persist)?;
         }
-        self.torn = self.pending.front().filter(|_| tear).map(|p| p.write);
-        self.pending.clear();
+        self.torn_write = self
+            .pending_writes
+            .front()
+            .filter(|_| tear)
+            .map(|p| p.write);
+        self.pending_writes.clear();
         Ok(())
     }
 
     /// Discards a torn record at the end of the log, as a restart does. Returns whether there was one.
     pub(crate) fn drop_torn_record(&mut self) -> bool {
-        self.torn.take().is_some()
+        self.torn_write.take().is_some()
     }
 
     /// Returns the state from which the node restarts, with the last `tail` entries in memory.
@@ -89,7 +93,7 @@ impl Disk {
         self.log.recover(self.hard_state, snapshot, applied, tail)
     }
 
-    pub(crate) fn last(&self) -> LogId {
+    pub(crate) fn last_log_id(&self) -> LogId {
         self.log.last()
     }
 
@@ -98,9 +102,9 @@ impl Disk {
         self.log.id_at(index).map(|id| id.term)
     }
 
-    /// Whether the entry is durable on this disk. Also `true` for a compacted index, as snapshots are checked
-    /// separately.
-    pub(crate) fn holds(&self, id: LogId) -> bool {
+    /// Whether the entry is durable on this disk. Also returns `true` for a compacted index, because snapshots are
+    /// checked separately.
+    pub(crate) fn contains(&self, id: LogId) -> bool {
         id.index < self.log.start.index || self.term_at(id.index) == Some(id.term)
     }
 
@@ -111,12 +115,12 @@ impl Disk {
             .map_or(LogIndex::ZERO, |s| s.last.index)
     }
 
-    fn take(&mut self, count: usize) -> Vec<Persist> {
-        let count = count.min(self.pending.len());
-        self.pending.drain(..count).collect()
+    fn take_pending_writes(&mut self, count: usize) -> Vec<Persist> {
+        let count = count.min(self.pending_writes.len());
+        self.pending_writes.drain(..count).collect()
     }
 
-    fn apply(&mut self, persist: &Persist) -> Check {
+    fn apply_write(&mut self, persist: &Persist) -> Check {
         if let Some(new) = persist.hard_state {
             let old = std::mem::replace(&mut self.hard_state, new);
             let kept = old.term < new.term
@@ -125,7 +129,7 @@ impl Disk {
             ensure!(kept, "vote-once", "{old:?} on disk becomes {new:?}");
         }
         if let Some(write) = &persist.snapshot {
-            self.replace_start(write)?;
+            self.apply_snapshot_write(write)?;
         }
         if let Some(from) = persist.truncate_from {
             let start = self.log.start.index;
@@ -137,7 +141,7 @@ impl Disk {
             self.log.entries.truncate((from.0 - start.0 - 1) as usize);
         }
         for entry in persist.append.iter() {
-            let last = self.last();
+            let last = self.last_log_id();
             let fits = entry.id.index == last.index.next() && entry.id.term >= last.term;
             ensure!(
                 fits,
@@ -150,7 +154,7 @@ impl Disk {
         Ok(())
     }
 
-    fn replace_start(&mut self, write: &SnapshotWrite) -> Check {
+    fn apply_snapshot_write(&mut self, write: &SnapshotWrite) -> Check {
         let SnapshotWrite {
             snapshot,
             log_start,
@@ -164,10 +168,10 @@ impl Disk {
             snapshot.last
         );
         ensure!(
-            *replaces_log || self.holds(*log_start) && self.holds(snapshot.last),
+            *replaces_log || self.contains(*log_start) && self.contains(snapshot.last),
             "snapshot-of-own-log",
             "the log starts after {log_start} and ends at {}",
-            self.last()
+            self.last_log_id()
         );
         let log = &mut self.log;
         if *replaces_log {

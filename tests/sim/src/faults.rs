@@ -9,9 +9,9 @@ use crate::events::Event;
 use crate::machine::Machine;
 use crate::node::Lifecycle;
 use crate::params::TICK;
+use crate::simulation::World;
 use crate::time::SimEvent;
 use crate::violation::Check;
-use crate::world::World;
 
 impl World {
     /// Injects the random faults and operator requests of one tick.
@@ -29,10 +29,10 @@ impl World {
     }
 
     fn inject_node_faults(&mut self, n: usize) -> Check {
-        let timeout = u64::from(self.params.election_ticks.0) * TICK;
+        let timeout = u64::from(self.params.election_tick_range.0) * TICK;
         let process = self.nodes[n].process.as_ref().unwrap();
-        // Faults are more likely where they do most harm: during snapshot installs and joint configurations, and on
-        // leaders.
+        // Faults are more likely where they are most dangerous: during snapshot installs and joint configurations, and
+        // on leaders.
         let joint = process.raft.configuration().is_joint();
         let weight = match process.raft.role() {
             _ if process.install_write.is_some() => 50,
@@ -53,12 +53,13 @@ impl World {
         }
         if self.random.per_100k(self.params.disk_stall_rate * weight) {
             self.count(Event::DiskStalled);
-            self.nodes[n].stalled_until = self.now + self.random.between(timeout, 10 * timeout);
+            self.nodes[n].disk_stalled_until =
+                self.now + self.random.between(timeout, 10 * timeout);
         }
-        self.nodes[n].fsync_fails |= self.random.per_100k(self.params.fsync_failure_rate);
+        self.nodes[n].will_fsync_fail |= self.random.per_100k(self.params.fsync_failure_rate);
         self.nodes[n].is_disk_full |= self.random.per_100k(self.params.disk_full_rate);
         if self.random.per_100k(self.params.wipe_rate) {
-            return self.wipe(n);
+            return self.wipe_disk(n);
         }
         if self.random.per_100k(self.params.link_reset_rate) {
             self.reset_link(n);
@@ -66,13 +67,14 @@ impl World {
         if self.random.per_100k(self.params.snapshot_rate) {
             self.take_snapshot(n)?;
         }
-        if self.random.per_100k(self.params.bulk_proposal_rate) {
+        if self.random.per_100k(self.params.background_proposal_rate) {
             self.propose_bulk(n)?;
         }
         Ok(())
     }
 
-    /// Whether the node may crash between two effects. Always `false` in the final phase.
+    /// Whether the node may crash partway through carrying out the effects of a step. Always `false` once fault
+    /// injection has ended.
     pub(crate) fn may_crash(&self, n: usize) -> bool {
         self.in_fault_phase && self.nodes[n].is_up()
     }
@@ -80,10 +82,10 @@ impl World {
     /// Crashes a node and schedules its restart. Its memory and some of its pending writes are lost.
     pub(crate) fn crash(&mut self, n: usize) -> Check {
         self.end_process(n)?;
-        let timeout = u64::from(self.params.election_ticks.0) * TICK;
+        let timeout = u64::from(self.params.election_tick_range.0) * TICK;
         let longest = self.random.pick(&[TICK, timeout, 5 * timeout]);
         let at = self.now + self.random.between(TICK / 10, longest);
-        self.queue.at(at, SimEvent::Start { node: n });
+        self.queue.push(at, SimEvent::StartNode { node: n });
         Ok(())
     }
 
@@ -96,27 +98,27 @@ impl World {
             process.raft.role() == Role::Leader,
             process.install_write.is_some(),
         );
-        let pending = node.disk.pending().len();
+        let pending = node.disk.pending_writes().len();
         let keep = self.random.below(pending as u64 + 1) as usize;
         let tear = keep < pending && self.random.permille(400);
-        let loses = self.random.permille(self.params.machine_loss_permille);
+        let loses = self.random.permille(self.params.machine_disk_loss_permille);
         let node = &mut self.nodes[n];
         node.process = None;
         node.paused_until = None;
         let deferred_events = std::mem::take(&mut node.deferred_events);
-        node.stalled_until = self.now;
+        node.disk_stalled_until = self.now;
         // Assume that an operator repairs the disk before the restart.
-        (node.fsync_fails, node.is_disk_full) = (false, false);
+        (node.will_fsync_fail, node.is_disk_full) = (false, false);
         node.disk.crash(keep, tear)?;
         let files = node.files.len();
-        node.files.retain(|file| file.durable);
+        node.files.retain(|file| file.is_durable);
         let torn = node.files.len() < files;
         let lost = loses
             && node
-                .machine_disk
+                .persisted_machine
                 .is_some_and(|own| own != Machine::default());
         if lost {
-            node.machine_disk = Some(Machine::default());
+            node.persisted_machine = Some(Machine::default());
         }
         // Snapshot transfers to this node fail, and their senders are notified.
         for what in deferred_events {
@@ -127,13 +129,13 @@ impl World {
             }
         }
         self.record_durable_vote(n)?;
-        self.count_if(joint, Event::CrashInJointConfiguration);
-        self.count_if(leads, Event::LeaderCrashed);
-        self.count_if(installs, Event::CrashDuringInstall);
-        self.count_if(keep < pending, Event::CrashLostWrites);
-        self.count_if(keep > 0, Event::CrashKeptWrites);
-        self.count_if(torn, Event::SnapshotTorn);
-        self.count_if(lost, Event::MachineLost);
+        self.count_event_if(joint, Event::CrashInJointConfiguration);
+        self.count_event_if(leads, Event::LeaderCrashed);
+        self.count_event_if(installs, Event::CrashDuringInstall);
+        self.count_event_if(keep < pending, Event::CrashLostWrites);
+        self.count_event_if(keep > 0, Event::CrashKeptWrites);
+        self.count_event_if(torn, Event::SnapshotTorn);
+        self.count_event_if(lost, Event::MachineLost);
         self.notify_peers_of_crash(n);
         Ok(())
     }
@@ -147,13 +149,13 @@ impl World {
             }
             let at = self.now + self.random.between(100, 2 * TICK);
             self.schedule(at, other, move |world| {
-                world.disconnected(other, peer, false)
+                world.on_disconnect(other, peer, false)
             });
         }
     }
 
     /// Wipes a node's disk permanently, unless that would destroy a quorum. Its id is never used again.
-    fn wipe(&mut self, n: usize) -> Check {
+    fn wipe_disk(&mut self, n: usize) -> Check {
         let mut rest = self.available_nodes();
         rest.remove(self.nodes[n].id);
         if !self.keeps_quorum(rest) {
@@ -165,16 +167,16 @@ impl World {
         Ok(())
     }
 
-    /// Resets a connection, which loses the messages in flight. Sometimes a firewall also refuses the redial, so that
-    /// one node wrongly concludes that its peer's process is gone.
+    /// Resets a connection, which loses the messages in flight. Sometimes a simulated firewall also refuses the attempt
+    /// to reconnect, so that one node wrongly concludes that its peer's process has exited.
     fn reset_link(&mut self, n: usize) {
         let other = self.random.below(self.nodes.len() as u64) as usize;
         if other == n {
             return;
         }
         let (one, two) = (self.nodes[n].id, self.nodes[other].id);
-        self.network.link(one, two).connection += 1;
-        self.network.link(two, one).connection += 1;
+        self.network.link(one, two).reset_count += 1;
+        self.network.link(two, one).reset_count += 1;
         self.count(Event::LinkReset);
         let misled = self.random.permille(200).then_some(n);
         for (node, peer) in [(n, two), (other, one)] {
@@ -182,7 +184,7 @@ impl World {
                 let at = self.now + self.random.between(10, TICK);
                 let refused = misled == Some(node);
                 self.schedule(at, node, move |world| {
-                    world.disconnected(node, peer, refused)
+                    world.on_disconnect(node, peer, refused)
                 });
             }
         }
@@ -202,19 +204,19 @@ impl World {
             let (one, two) = (self.random.pick(&ids), self.random.pick(&ids));
             if one != two {
                 self.count(Event::OneWayCut);
-                self.network.cut(one, two);
+                self.network.cut_link(one, two);
             }
         }
         if self.random.per_100k(self.params.partition_rate) {
-            self.partition(&ids)?;
+            self.inject_partition(&ids)?;
         }
-        if self.random.per_100k(self.params.heal_rate) {
-            self.network.heal();
+        if self.random.per_100k(self.params.network_heal_rate) {
+            self.network.restore_all_links();
         }
         Ok(())
     }
 
-    fn partition(&mut self, ids: &[NodeId]) -> Check {
+    fn inject_partition(&mut self, ids: &[NodeId]) -> Check {
         let kind = match self.params.provokes_stale_reads && self.random.permille(800) {
             true => 4,
             false => self.random.below(5),
@@ -223,7 +225,7 @@ impl World {
             0 => {
                 self.count(Event::BridgePartition);
                 let bridge = self.random.pick(ids);
-                self.split(ids, Some(bridge));
+                self.split_network(ids, Some(bridge));
             }
             1 => {
                 self.count(Event::RingPartition);
@@ -231,31 +233,31 @@ impl World {
                 for (i, one) in ids.iter().enumerate() {
                     for (j, two) in ids.iter().enumerate() {
                         if j != (i + 1) % count && i != (j + 1) % count {
-                            self.network.cut(*one, *two);
+                            self.network.cut_link(*one, *two);
                         }
                     }
                 }
             }
-            2 => self.split(ids, None),
-            _ => self.isolate(ids)?,
+            2 => self.split_network(ids, None),
+            _ => self.isolate_leader(ids)?,
         }
         Ok(())
     }
 
     /// Splits the nodes into two random groups. Only `bridge`, if given, stays connected to both.
-    fn split(&mut self, ids: &[NodeId], bridge: Option<NodeId>) {
+    fn split_network(&mut self, ids: &[NodeId], bridge: Option<NodeId>) {
         let side: Vec<bool> = ids.iter().map(|_| self.random.permille(500)).collect();
         for (one, left) in ids.iter().zip(&side) {
             for (two, right) in ids.iter().zip(&side) {
                 if left != right && Some(*one) != bridge && Some(*two) != bridge {
-                    self.network.cut(*one, *two);
+                    self.network.cut_link(*one, *two);
                 }
             }
         }
     }
 
     /// Isolates a node that considers itself leader, and makes it append entries that will be overwritten.
-    fn isolate(&mut self, ids: &[NodeId]) -> Check {
+    fn isolate_leader(&mut self, ids: &[NodeId]) -> Check {
         let leads = |id: &&NodeId| self.nodes[id.0 as usize - 1].is_leader();
         let leaders: Vec<NodeId> = ids.iter().filter(leads).copied().collect();
         if leaders.is_empty() {
@@ -264,12 +266,12 @@ impl World {
         self.count(Event::LeaderIsolated);
         let leader = self.random.pick(&leaders);
         for id in ids {
-            self.network.cut_both(leader, *id);
+            self.network.cut_both_directions(leader, *id);
         }
         let n = leader.0 as usize - 1;
         self.propose_bulk(n)?;
         if self.random.per_100k(self.params.member_change_rate * 20) {
-            self.change_members(n)?;
+            self.request_membership_change(n)?;
         }
         Ok(())
     }

@@ -12,10 +12,10 @@ use raft_core::membership::{Change, MemberChange};
 use raft_core::{Input, LogIndex, NodeId, Role};
 
 use crate::node::Lifecycle;
-use crate::params::{FinalPhase, TICK};
+use crate::params::{FinalPhaseFaults, TICK};
 use crate::sets::NodeSet;
+use crate::simulation::World;
 use crate::violation::{Check, ensure};
-use crate::world::World;
 
 /// The number of steps during which faults are injected.
 const FAULT_PHASE_STEPS: u64 = 24_000;
@@ -25,32 +25,35 @@ const MIN_STEPS: u64 = 30_000;
 impl World {
     /// Runs the fault phase and then the final phase.
     pub(crate) fn run_to_end(&mut self) -> Check {
-        while self.steps < FAULT_PHASE_STEPS {
+        while self.step_count < FAULT_PHASE_STEPS {
             self.run_next_event()?;
         }
-        self.heal()?;
-        match self.params.final_phase {
-            FinalPhase::AllHealed | FinalPhase::MinorityDown => {
+        self.heal_faults()?;
+        match self.params.final_phase_faults {
+            FinalPhaseFaults::AllHealed | FinalPhaseFaults::MinorityDown => {
                 self.await_convergence()?;
                 self.check_idle_cluster()?;
             }
-            FinalPhase::MinorityLinksCut => {
-                self.cut_minority();
+            FinalPhaseFaults::MinorityLinksCut => {
+                self.cut_minority_links();
                 self.check_progress()?;
             }
         }
-        while self.steps < MIN_STEPS {
+        while self.step_count < MIN_STEPS {
             self.run_next_event()?;
         }
         Ok(())
     }
 
-    fn heal(&mut self) -> Check {
-        self.trace_line(format_args!("=== HEALS: {:?}", self.params.final_phase));
+    fn heal_faults(&mut self) -> Check {
+        self.trace_line(format_args!(
+            "=== HEALS: {:?}",
+            self.params.final_phase_faults
+        ));
         self.in_fault_phase = false;
-        self.params.heal();
-        self.network.heal();
-        if self.params.final_phase == FinalPhase::MinorityDown {
+        self.params.disable_faults();
+        self.network.restore_all_links();
+        if self.params.final_phase_faults == FinalPhaseFaults::MinorityDown {
             self.permanently_down = self.choose_minority();
         }
         for n in 0..self.nodes.len() {
@@ -58,7 +61,7 @@ impl World {
             if named && self.nodes[n].lifecycle == Lifecycle::Retired {
                 self.nodes[n].lifecycle = Lifecycle::Alive;
             }
-            self.nodes[n].stalled_until = self.now;
+            self.nodes[n].disk_stalled_until = self.now;
             if self.nodes[n].paused_until.is_some() {
                 self.nodes[n].paused_until = Some(self.now);
                 self.resume(n)?;
@@ -66,7 +69,7 @@ impl World {
             if self.permanently_down.contains(self.nodes[n].id) && self.nodes[n].is_up() {
                 self.crash(n)?;
             }
-            self.start(n)?;
+            self.start_node(n)?;
         }
         Ok(())
     }
@@ -78,23 +81,23 @@ impl World {
             let id = NodeId(1 + self.random.below(self.nodes.len() as u64));
             let mut more = chosen;
             more.insert(id);
-            if self.keeps_quorum(self.available_nodes().minus(more)) {
+            if self.keeps_quorum(self.available_nodes().difference(more)) {
                 chosen = more;
             }
         }
         chosen
     }
 
-    fn cut_minority(&mut self) {
+    fn cut_minority_links(&mut self) {
         let minority = self.choose_minority();
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         for one in minority.ids() {
             for two in &ids {
                 if self.random.permille(500) {
-                    self.network.cut(one, *two);
+                    self.network.cut_link(one, *two);
                 }
                 if self.random.permille(500) {
-                    self.network.cut(*two, one);
+                    self.network.cut_link(*two, one);
                 }
             }
         }
@@ -102,8 +105,8 @@ impl World {
         self.trace_line(format_args!("=== CUTS links of {minority:?} permanently"));
     }
 
-    /// Acts as a careful operator in the final phase: leaves joint configurations, removes wiped nodes, and proposes
-    /// commands if a check needs them.
+    /// Simulates a careful operator after fault injection has ended: leaves joint configurations, removes nodes whose
+    /// disks were wiped, and proposes commands if a check needs them.
     pub(crate) fn repair_cluster(&mut self) -> Check {
         if !(self.now / TICK).is_multiple_of(3) {
             return Ok(());
@@ -119,9 +122,9 @@ impl World {
                 _ => None,
             };
             if let Some(change) = change {
-                self.step_without_context(n, Input::ChangeMembership(change))?;
+                self.step_without_origin(n, Input::ChangeMembership(change))?;
             }
-            if self.wants_proposals {
+            if self.keeps_proposing {
                 self.propose_bulk(n)?;
             }
         }
@@ -129,14 +132,14 @@ impl World {
     }
 
     /// Returns the virtual time that `count` election timeouts take on the slowest clock.
-    fn election_timeouts(&self, count: u64) -> u64 {
+    fn time_for_election_timeouts(&self, count: u64) -> u64 {
         let slowest = self
             .nodes
             .iter()
-            .map(|node| node.rate)
+            .map(|node| node.clock_rate_permille)
             .min()
             .unwrap_or(1_000);
-        count * u64::from(self.params.election_ticks.0) * TICK * 1_000 / slowest
+        count * u64::from(self.params.election_tick_range.0) * TICK * 1_000 / slowest
     }
 
     /// Returns the time allowed for convergence: 20 election timeouts of the slowest clock, plus the time for the
@@ -148,7 +151,7 @@ impl World {
                 .process
                 .as_ref()
                 .map_or(LogIndex::ZERO, |process| process.shadow.last().index);
-            own.max(node.disk.last().index)
+            own.max(node.disk.last_log_id().index)
         };
         let most = self.nodes.iter().map(last).max().unwrap_or_default();
         let least = self
@@ -159,15 +162,15 @@ impl World {
             .min();
         let lag = most.0 - least.unwrap_or_default().0;
         let limits = &self.params.limits;
-        let single = limits.append_entries == 1 || limits.append_bytes == 1;
+        let single = limits.max_append_entries == 1 || limits.max_append_bytes == 1;
         let messages = if single { lag } else { lag / 3 + 1 };
-        self.election_timeouts(20) + (2 * messages + 150) * TICK
+        self.time_for_election_timeouts(20) + (2 * messages + 150) * TICK
     }
 
     fn await_convergence(&mut self) -> Check {
-        let goal = self.history.committed().next();
+        let goal = self.history.commit_index().next();
         let limit = self.now + self.convergence_timeout();
-        self.wants_proposals = true;
+        self.keeps_proposing = true;
         while !self.has_converged(goal) {
             ensure!(
                 self.now < limit,
@@ -177,9 +180,9 @@ impl World {
             );
             self.run_next_event()?;
         }
-        self.wants_proposals = false;
+        self.keeps_proposing = false;
         // Let pending membership changes and leadership transfers finish.
-        let leader_since = self.now + 30 * u64::from(self.params.election_ticks.0) * TICK;
+        let leader_since = self.now + 30 * u64::from(self.params.election_tick_range.0) * TICK;
         self.run_until(leader_since)
     }
 
@@ -191,14 +194,14 @@ impl World {
     }
 
     /// Returns the running members of the last committed configuration.
-    fn members(&self) -> Vec<usize> {
+    fn running_members(&self) -> Vec<usize> {
         let configuration = self.history.configuration_at(LogIndex::MAX);
         let up = |n: &usize| self.nodes[*n].is_up() && configuration.contains(self.nodes[*n].id);
         (0..self.nodes.len()).filter(up).collect()
     }
 
     fn has_converged(&self, goal: LogIndex) -> bool {
-        let members = self.members();
+        let members = self.running_members();
         let raft = |n: &usize| &self.nodes[*n].process.as_ref().unwrap().raft;
         let leader = members.iter().find(|n| raft(n).role() == Role::Leader);
         let Some(leader) = leader.map(|n| self.nodes[*n].id) else {
@@ -213,11 +216,11 @@ impl World {
         let terms = |world: &Self| {
             let raft = |n: &usize| &world.nodes[*n].process.as_ref().unwrap().raft;
             let of = |n: &usize| (raft(n).id(), raft(n).term(), raft(n).leader());
-            world.members().iter().map(of).collect::<Vec<_>>()
+            world.running_members().iter().map(of).collect::<Vec<_>>()
         };
         let before = terms(self);
         self.trace_line(format_args!("=== RESTS: {before:?}"));
-        self.run_until(self.now + 100 * u64::from(self.params.election_ticks.0) * TICK)?;
+        self.run_until(self.now + 100 * u64::from(self.params.election_tick_range.0) * TICK)?;
         let after = terms(self);
         ensure!(
             before == after,
@@ -235,15 +238,15 @@ impl World {
             "{busy_clients:?} in {}",
             self.format_cluster()
         );
-        for n in self.members() {
+        for n in self.running_members() {
             let process = self.nodes[n].process.as_ref().unwrap();
             ensure!(
-                process.machine.applied == self.history.committed(),
+                process.machine.applied_index == self.history.commit_index(),
                 "convergence",
                 "node {} is stuck at {} of {}: {}",
                 self.nodes[n].id,
-                process.machine.applied,
-                self.history.committed(),
+                process.machine.applied_index,
+                self.history.commit_index(),
                 self.format_cluster()
             );
         }
@@ -251,16 +254,16 @@ impl World {
     }
 
     fn check_progress(&mut self) -> Check {
-        self.wants_proposals = true;
+        self.keeps_proposing = true;
         for window in 0..3 {
-            let before = self.history.committed();
+            let before = self.history.commit_index();
             let limit = match window {
                 0 => self.now + self.convergence_timeout(),
-                _ => self.now + self.election_timeouts(20),
+                _ => self.now + self.time_for_election_timeouts(20),
             };
             self.run_until(limit)?;
             ensure!(
-                self.history.committed() > before,
+                self.history.commit_index() > before,
                 "progress",
                 "nothing was committed in window {window} with links of a minority cut: {}",
                 self.format_cluster()
@@ -272,7 +275,7 @@ impl World {
     /// Formats the status of all nodes for a violation report.
     fn format_cluster(&self) -> String {
         let words = |node: &crate::node::Node| match &node.process {
-            Some(process) => crate::text::status(&process.raft.status()),
+            Some(process) => crate::text::format_status(&process.raft.status()),
             None => format!("n{}: {:?} and down", node.id, node.lifecycle),
         };
         let nodes: Vec<String> = self.nodes.iter().map(words).collect();

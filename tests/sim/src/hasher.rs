@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-use crate::machine::chain;
+use crate::machine::mix;
 
 /// A fast, deterministic hasher for numeric keys. It does not resist deliberate collisions.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl Hasher for FastHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        self.0 = chain(self.0, number);
+        self.0 = mix(self.0, number);
     }
 
     fn write_u8(&mut self, number: u8) {

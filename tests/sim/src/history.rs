@@ -18,105 +18,106 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 
 use crate::hasher::FastMap;
 use crate::machine::{Command, Machine, entry_hash};
-use crate::sets::{NodeSet, Quorums};
+use crate::sets::{NodeSet, VoterSets};
 use crate::shadow::ShadowLog;
 use crate::violation::{Check, Violation, ensure, fail};
 
-/// One entry of the committed sequence.
+/// One entry in the cluster-wide sequence of committed entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CommittedEntry {
     pub(crate) id: LogId,
-    pub(crate) hash: u64,
+    pub(crate) entry_hash: u64,
     /// The digest of all entries up to and including this one.
-    pub(crate) digest: u64,
+    pub(crate) prefix_digest: u64,
     /// A hash of the state machine after this entry.
-    pub(crate) fingerprint: u64,
+    pub(crate) state_machine_hash: u64,
     /// The term of the leader that committed this entry.
-    committed_in: Term,
+    commit_term: Term,
 }
 
 /// An entry that some node has appended, with the id of the entry before it.
 struct AppendedEntry {
-    before: LogId,
-    hash: u64,
+    previous_id: LogId,
+    entry_hash: u64,
     entry: Entry,
 }
 
 /// The log of the leader of one term.
 struct LeaderLog {
     node: NodeId,
-    /// Up to this index, the log equals the committed sequence. `terms` describes the entries after it.
-    base: u64,
-    terms: Vec<Term>,
-    /// Configurations that this leader appended.
-    changes: Vec<LogIndex>,
+    /// Up to this index, the leader's log equals the sequence of committed entries. `entry_terms` describes the entries
+    /// after this index.
+    committed_prefix_end: u64,
+    entry_terms: Vec<Term>,
+    /// The log indexes of the configuration entries that this leader appended.
+    configuration_indexes: Vec<LogIndex>,
 }
 
 /// The candidates and the result of the election in one term.
 #[derive(Clone, Copy, Default)]
 struct Election {
     candidates: NodeSet,
-    elected: bool,
-    split: bool,
+    has_winner: bool,
+    is_split_vote_counted: bool,
 }
 
 /// The entries, votes, leaders and commits of a run so far.
 pub(crate) struct History {
-    entries: FastMap<LogId, AppendedEntry>,
+    appended_entries: FastMap<LogId, AppendedEntry>,
     leader_logs: FastMap<Term, LeaderLog>,
     votes: FastMap<(NodeId, Term), NodeId>,
     elections: FastMap<Term, Election>,
-    chain: Vec<CommittedEntry>,
-    machine: Machine,
-    answers: FastMap<(u8, u32), u64>,
+    committed_entries: Vec<CommittedEntry>,
+    reference_machine: Machine,
+    command_results: FastMap<(u8, u32), u64>,
     /// The committed configurations with their log indexes, starting with the initial configuration.
     configurations: Vec<(LogIndex, Configuration)>,
     /// The configurations that some node has appended and that may still be committed.
-    open_configurations: Vec<(LogId, Configuration)>,
+    pending_configurations: Vec<(LogId, Configuration)>,
     /// The highest index whose effect any client has observed.
-    pub(crate) highest_observed: LogIndex,
+    pub(crate) highest_observed_index: LogIndex,
 }
 
 impl History {
     pub(crate) fn new(initial: Configuration) -> Self {
         Self {
-            entries: FastMap::default(),
+            appended_entries: FastMap::default(),
             leader_logs: FastMap::default(),
             votes: FastMap::default(),
             elections: FastMap::default(),
-            chain: Vec::new(),
-            machine: Machine::default(),
-            answers: FastMap::default(),
+            committed_entries: Vec::new(),
+            reference_machine: Machine::default(),
+            command_results: FastMap::default(),
             configurations: vec![(LogIndex::ZERO, initial)],
-            open_configurations: Vec::new(),
-            highest_observed: LogIndex::ZERO,
+            pending_configurations: Vec::new(),
+            highest_observed_index: LogIndex::ZERO,
         }
     }
 
     /// Returns the highest committed index.
-    pub(crate) fn committed(&self) -> LogIndex {
-        LogIndex(self.chain.len() as u64)
+    pub(crate) fn commit_index(&self) -> LogIndex {
+        LogIndex(self.committed_entries.len() as u64)
     }
 
-    pub(crate) fn at(&self, index: LogIndex) -> Option<&CommittedEntry> {
-        self.chain.get(index.0.checked_sub(1)? as usize)
+    pub(crate) fn get(&self, index: LogIndex) -> Option<&CommittedEntry> {
+        self.committed_entries.get(index.0.checked_sub(1)? as usize)
     }
 
-    fn id_at(&self, index: LogIndex) -> Option<LogId> {
+    fn committed_id_at(&self, index: LogIndex) -> Option<LogId> {
         match index {
             LogIndex::ZERO => Some(LogId::ZERO),
-            index => self.at(index).map(|committed| committed.id),
+            index => self.get(index).map(|committed| committed.id),
         }
     }
 
     pub(crate) fn is_committed(&self, id: LogId) -> bool {
-        self.id_at(id.index) == Some(id)
+        self.committed_id_at(id.index) == Some(id)
     }
 
     /// Whether the leader of `term`, or an earlier one, has committed the entry.
     pub(crate) fn is_committed_by(&self, id: LogId, term: Term) -> bool {
-        self.at(id.index)
-            .is_some_and(|committed| committed.id == id && committed.committed_in <= term)
+        self.get(id.index)
+            .is_some_and(|committed| committed.id == id && committed.commit_term <= term)
     }
 
     pub(crate) fn is_leader_of(&self, node: NodeId, term: Term) -> bool {
@@ -132,43 +133,43 @@ impl History {
     }
 
     /// Returns the last committed configuration, and every configuration that may still be committed after it.
-    pub(crate) fn relevant_configurations(&self) -> impl Iterator<Item = &Configuration> {
+    pub(crate) fn possible_configurations(&self) -> impl Iterator<Item = &Configuration> {
         let last = &self.configurations[self.configurations.len() - 1];
-        let open = self.open_configurations.iter();
+        let open = self.pending_configurations.iter();
         let open = open.filter(|(id, _)| id.index > last.0).map(|(_, c)| c);
         std::iter::once(&last.1).chain(open)
     }
 
     /// Whether the node is in the last committed configuration, or in one that may still follow it.
     pub(crate) fn may_be_member(&self, id: NodeId) -> bool {
-        self.relevant_configurations().any(|c| c.contains(id))
+        self.possible_configurations().any(|c| c.contains(id))
     }
 
     /// Records that `node` appends `entry` after `before`, and checks log matching.
-    pub(crate) fn appended(&mut self, node: NodeId, before: LogId, entry: &Entry) -> Check {
+    pub(crate) fn on_append(&mut self, node: NodeId, before: LogId, entry: &Entry) -> Check {
         let hash = entry_hash(entry);
-        if let Some(known) = self.entries.get(&entry.id) {
+        if let Some(known) = self.appended_entries.get(&entry.id) {
             ensure!(
-                known.before == before && known.hash == hash,
+                known.previous_id == before && known.entry_hash == hash,
                 "log-matching",
                 "node {node} has entry {} after {before}, but another node has it after {} or with other data",
                 entry.id,
-                known.before
+                known.previous_id
             );
             return Ok(());
         }
         let known = AppendedEntry {
-            before,
-            hash,
+            previous_id: before,
+            entry_hash: hash,
             entry: entry.clone(),
         };
-        self.entries.insert(entry.id, known);
+        self.appended_entries.insert(entry.id, known);
         if entry.kind == EntryKind::Configuration {
             let configuration = Configuration::decode(&entry.data).map_err(|error| Violation {
                 invariant: "configuration-in-effect",
                 detail: format!("entry {} of node {node}: {error}", entry.id),
             })?;
-            self.open_configurations.push((entry.id, configuration));
+            self.pending_configurations.push((entry.id, configuration));
         }
         Ok(())
     }
@@ -194,9 +195,11 @@ impl History {
             .insert(node);
         match self.elections.get_mut(&Term(term.0 - 1)) {
             Some(election)
-                if election.candidates.len() > 1 && !election.elected && !election.split =>
+                if election.candidates.len() > 1
+                    && !election.has_winner
+                    && !election.is_split_vote_counted =>
             {
-                election.split = true;
+                election.is_split_vote_counted = true;
                 true
             }
             _ => false,
@@ -213,34 +216,34 @@ impl History {
             );
         }
         let granted = |id: NodeId| self.votes.get(&(id, term)) == Some(&node);
-        let quorums = Quorums::of(log.configuration());
+        let quorums = VoterSets::new(log.configuration());
         let voters: Vec<NodeId> = quorums.voters().ids().filter(|id| granted(*id)).collect();
         ensure!(
-            quorums.is_quorum(NodeSet::of(&voters)),
+            quorums.is_quorum(NodeSet::from_ids(&voters)),
             "election-quorum",
             "node {node} leads term {term} by the votes of {voters:?} among {}",
             log.configuration()
         );
         let base = self
-            .chain
-            .partition_point(|committed| committed.committed_in < term) as u64;
-        let held =
-            log.start().index.0 > base || log.id(LogIndex(base)) == self.id_at(LogIndex(base));
+            .committed_entries
+            .partition_point(|committed| committed.commit_term < term) as u64;
+        let held = log.last_compacted().index.0 > base
+            || log.id_at(LogIndex(base)) == self.committed_id_at(LogIndex(base));
         ensure!(
             held && log.last().index.0 >= base,
             "leader-completeness",
             "node {node} leads term {term} with a log that ends at {} and lacks committed entry {base}",
             log.last()
         );
-        let ids = (base + 1..=log.last().index.0).map(|i| log.id(LogIndex(i)));
+        let ids = (base + 1..=log.last().index.0).map(|i| log.id_at(LogIndex(i)));
         let leader_log = LeaderLog {
             node,
-            base,
-            terms: ids.map(|id| id.map_or(Term(0), |id| id.term)).collect(),
-            changes: Vec::new(),
+            committed_prefix_end: base,
+            entry_terms: ids.map(|id| id.map_or(Term(0), |id| id.term)).collect(),
+            configuration_indexes: Vec::new(),
         };
         self.leader_logs.insert(term, leader_log);
-        self.elections.entry(term).or_default().elected = true;
+        self.elections.entry(term).or_default().has_winner = true;
         Ok(())
     }
 
@@ -249,16 +252,16 @@ impl History {
         let Some(leader_log) = self.leader_logs.get_mut(&term) else {
             return Ok(());
         };
-        let next = leader_log.base + leader_log.terms.len() as u64 + 1;
+        let next = leader_log.committed_prefix_end + leader_log.entry_terms.len() as u64 + 1;
         ensure!(
             entry.id == LogId::new(term, LogIndex(next)),
             "leader-append-only",
             "the leader of term {term} appends {} where entry {next} should be",
             entry.id
         );
-        leader_log.terms.push(term);
+        leader_log.entry_terms.push(term);
         if entry.kind == EntryKind::Configuration {
-            leader_log.changes.push(entry.id.index);
+            leader_log.configuration_indexes.push(entry.id.index);
         }
         Ok(())
     }
@@ -268,12 +271,12 @@ impl History {
         let Some(leader_log) = self.leader_logs.get_mut(&term) else {
             return Ok(());
         };
-        leader_log.changes.retain(|at| *at > commit);
+        leader_log.configuration_indexes.retain(|at| *at > commit);
         ensure!(
-            leader_log.changes.len() <= 1,
+            leader_log.configuration_indexes.len() <= 1,
             "one-change-at-a-time",
             "the leader of term {term} has uncommitted changes at {:?}",
-            leader_log.changes
+            leader_log.configuration_indexes
         );
         Ok(())
     }
@@ -281,12 +284,12 @@ impl History {
     /// The entry at `index` in the log of the leader of `term`.
     pub(crate) fn entry_of_leader(&self, term: Term, index: LogIndex) -> Option<LogId> {
         let leader_log = self.leader_logs.get(&term)?;
-        if index.0 <= leader_log.base {
-            return self.id_at(index);
+        if index.0 <= leader_log.committed_prefix_end {
+            return self.committed_id_at(index);
         }
         let term = leader_log
-            .terms
-            .get((index.0 - leader_log.base - 1) as usize)?;
+            .entry_terms
+            .get((index.0 - leader_log.committed_prefix_end - 1) as usize)?;
         Some(LogId::new(*term, index))
     }
 
@@ -297,7 +300,7 @@ impl History {
         &mut self,
         term: Term,
         through: LogIndex,
-        configurations: &[Quorums],
+        configurations: &[VoterSets],
         holders: impl Fn(LogId) -> NodeSet,
     ) -> Result<bool, Violation> {
         let Some(last) = self.entry_of_leader(term, through) else {
@@ -314,46 +317,46 @@ impl History {
             have.ids().collect::<Vec<_>>()
         );
         let mut earlier = false;
-        while self.committed() < through {
-            let id = self.entry_of_leader(term, self.committed().next());
+        while self.commit_index() < through {
+            let id = self.entry_of_leader(term, self.commit_index().next());
             let id = id.unwrap_or(LogId::ZERO);
             earlier |= id.term < term;
-            self.extend(id, term)?;
+            self.append_committed_entry(id, term)?;
         }
         ensure!(
             self.is_committed(last),
             "committed-never-changes",
             "the leader of term {term} commits {last}, but {:?} is committed there",
-            self.id_at(through)
+            self.committed_id_at(through)
         );
         Ok(earlier)
     }
 
-    fn extend(&mut self, id: LogId, committed_in: Term) -> Check {
-        let Some(known) = self.entries.get(&id) else {
+    fn append_committed_entry(&mut self, id: LogId, committed_in: Term) -> Check {
+        let Some(known) = self.appended_entries.get(&id) else {
             fail!(
                 "log-matching",
                 "{id} is committed in term {committed_in}, but no node appended it"
             );
         };
         let last = self
-            .chain
+            .committed_entries
             .last()
             .map_or(LogId::ZERO, |committed| committed.id);
         ensure!(
-            known.before == last,
+            known.previous_id == last,
             "committed-never-changes",
             "{id}, committed in term {committed_in}, follows {}, but {last} is committed there",
-            known.before
+            known.previous_id
         );
-        let (hash, entry) = (known.hash, known.entry.clone());
-        self.apply(&entry, hash)?;
-        self.chain.push(CommittedEntry {
+        let (entry_hash, entry) = (known.entry_hash, known.entry.clone());
+        self.apply_to_reference_machine(&entry, entry_hash)?;
+        self.committed_entries.push(CommittedEntry {
             id,
-            hash,
-            digest: self.machine.digest,
-            fingerprint: self.machine.fingerprint(),
-            committed_in,
+            entry_hash,
+            prefix_digest: self.reference_machine.digest,
+            state_machine_hash: self.reference_machine.state_hash(),
+            commit_term: committed_in,
         });
         if entry.kind == EntryKind::Configuration {
             self.commit_configuration(id)?;
@@ -361,8 +364,8 @@ impl History {
         Ok(())
     }
 
-    fn apply(&mut self, entry: &Entry, hash: u64) -> Check {
-        let Some(response) = self.machine.apply(entry, hash) else {
+    fn apply_to_reference_machine(&mut self, entry: &Entry, hash: u64) -> Check {
+        let Some(response) = self.reference_machine.apply(entry, hash) else {
             return Ok(());
         };
         let Some(command) = Command::decode(&entry.data) else {
@@ -372,32 +375,33 @@ impl History {
             return Ok(());
         }
         let key = (command.session, command.sequence);
-        let first = self.answers.get(&key).copied();
+        let first = self.command_results.get(&key).copied();
         ensure!(
             first.is_some() == response.is_duplicate && first.is_none_or(|v| v == response.value),
             "sessions-once",
             "{command:?} was answered {first:?}, and now {response:?}"
         );
-        self.answers.insert(key, response.value);
+        self.command_results.insert(key, response.value);
         Ok(())
     }
 
     /// Returns the result of the first execution of a command, if it is committed.
-    pub(crate) fn answer(&self, session: u8, sequence: u32) -> Option<u64> {
-        self.answers.get(&(session, sequence)).copied()
+    pub(crate) fn first_result(&self, session: u8, sequence: u32) -> Option<u64> {
+        self.command_results.get(&(session, sequence)).copied()
     }
 
     fn commit_configuration(&mut self, id: LogId) -> Check {
         let at = self
-            .open_configurations
+            .pending_configurations
             .iter()
             .position(|(other, _)| *other == id);
-        let Some((_, new)) = at.map(|at| self.open_configurations.swap_remove(at)) else {
+        let Some((_, new)) = at.map(|at| self.pending_configurations.swap_remove(at)) else {
             return Ok(());
         };
         let old = &self.configurations[self.configurations.len() - 1].1;
         // A configuration without voters has no quorums that could intersect.
-        let intersects = old.voters.is_empty() || Quorums::of(old).intersects(Quorums::of(&new));
+        let intersects =
+            old.voters.is_empty() || VoterSets::new(old).quorums_intersect(VoterSets::new(&new));
         ensure!(
             intersects,
             "quorums-meet",
@@ -409,7 +413,7 @@ impl History {
             "ids-grow",
             "the highest id is {after} from entry {id} on, but was {before}"
         );
-        self.open_configurations
+        self.pending_configurations
             .retain(|(other, _)| other.index > id.index);
         self.configurations.push((id.index, new));
         Ok(())
@@ -422,7 +426,7 @@ impl History {
             "snapshot-is-committed",
             "node {node} has a snapshot of {}, but {:?} is committed there",
             snapshot.last,
-            self.id_at(snapshot.last.index)
+            self.committed_id_at(snapshot.last.index)
         );
         let expected = self.configuration_at(snapshot.last.index);
         ensure!(
@@ -437,16 +441,19 @@ impl History {
 
     /// Checks state machine safety (§5.4.3): the state equals the result of applying the committed sequence.
     pub(crate) fn check_machine(&self, node: NodeId, machine: &Machine) -> Check {
-        let expected = match machine.applied {
-            LogIndex::ZERO => Some(Machine::default().fingerprint()),
-            index => self.at(index).map(|committed| committed.fingerprint),
+        let expected = match machine.applied_index {
+            LogIndex::ZERO => Some(Machine::default().state_hash()),
+            index => self
+                .get(index)
+                .map(|committed| committed.state_machine_hash),
         };
         ensure!(
-            expected == Some(machine.fingerprint()),
+            expected == Some(machine.state_hash()),
             "state-machine-safety",
             "node {node} has a different state at {}: expected digest {:?}, found {:x}",
-            machine.applied,
-            self.at(machine.applied).map(|committed| committed.digest),
+            machine.applied_index,
+            self.get(machine.applied_index)
+                .map(|committed| committed.prefix_digest),
             machine.digest
         );
         Ok(())

@@ -1,4 +1,5 @@
-//! Shows that each check can fail: feeds the history the behaviour of a faulty core, and expects the right violation.
+//! Tests that each invariant check can fail. Each test records the behaviour of a faulty Raft core in a `History`, and
+//! expects the matching violation.
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;
@@ -8,26 +9,26 @@ use raft_core::{
 };
 
 use super::*;
-use crate::claims::check_release;
+use crate::claims::check_message_is_durable;
 use crate::disk::Disk;
 
-fn voters(ids: &[u64]) -> Configuration {
+fn config(ids: &[u64]) -> Configuration {
     Configuration::of(ids.iter().copied().map(NodeId))
 }
 
-fn noop(term: u64, index: u64) -> Entry {
+fn noop_entry(term: u64, index: u64) -> Entry {
     let (term, index) = (Term(term), LogIndex(index));
     Entry::new(term, index, EntryKind::Noop, Bytes::new())
 }
 
 fn configuration_entry(term: u64, index: u64, ids: &[u64]) -> Entry {
     let (term, index) = (Term(term), LogIndex(index));
-    Entry::new(term, index, EntryKind::Configuration, voters(ids).encode())
+    Entry::new(term, index, EntryKind::Configuration, config(ids).encode())
 }
 
-fn set(ids: &[u64]) -> NodeSet {
+fn node_set(ids: &[u64]) -> NodeSet {
     let ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
-    NodeSet::of(&ids)
+    NodeSet::from_ids(&ids)
 }
 
 /// Returns the name of the violated invariant, or "nothing".
@@ -45,8 +46,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let initial = voters(&[1, 2, 3]);
-        let log = ShadowLog::of(&Disk::default(), &initial);
+        let initial = config(&[1, 2, 3]);
+        let log = ShadowLog::from_disk(&Disk::default(), &initial);
         Self {
             history: History::new(initial),
             logs: vec![log; 3],
@@ -64,7 +65,7 @@ impl Fixture {
         let log = &mut self.logs[node as usize - 1];
         let before = log.last();
         log.push(entry);
-        violated_invariant(self.history.appended(NodeId(node), before, entry))
+        violated_invariant(self.history.on_append(NodeId(node), before, entry))
     }
 
     fn elect(&mut self, node: u64, term: u64, votes: &[u64]) -> &'static str {
@@ -84,8 +85,8 @@ impl Fixture {
     }
 
     fn commit(&mut self, term: u64, index: u64, durable_on: &[u64]) -> &'static str {
-        let quorums = [Quorums::of(&voters(&[1, 2, 3]))];
-        let holders = |_| set(durable_on);
+        let quorums = [VoterSets::new(&config(&[1, 2, 3]))];
+        let holders = |_| node_set(durable_on);
         violated_invariant(self.history.record_leader_commit(
             Term(term),
             LogIndex(index),
@@ -96,11 +97,11 @@ impl Fixture {
 }
 
 /// Returns a fixture in which node 1 leads term 1 and has committed its first entry, which node 2 also has.
-fn with_first_commit() -> Fixture {
+fn fixture_with_first_commit() -> Fixture {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.elect(1, 1, &[1, 2]), "nothing");
-    assert_eq!(fixture.append_as_leader(1, 1, &noop(1, 1)), "nothing");
-    assert_eq!(fixture.append(2, &noop(1, 1)), "nothing");
+    assert_eq!(fixture.append_as_leader(1, 1, &noop_entry(1, 1)), "nothing");
+    assert_eq!(fixture.append(2, &noop_entry(1, 1)), "nothing");
     assert_eq!(fixture.commit(1, 1, &[1, 2]), "nothing");
     fixture
 }
@@ -115,7 +116,7 @@ fn a_double_vote_is_detected_across_restarts() {
 
 #[test]
 fn two_leaders_of_a_term_are_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     assert_eq!(fixture.elect(2, 1, &[]), "election-safety");
 }
 
@@ -131,7 +132,7 @@ fn votes_of_non_voters_do_not_count() {
 
 #[test]
 fn a_leader_without_a_committed_entry_is_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     assert_eq!(fixture.elect(3, 2, &[2, 3]), "leader-completeness");
 }
 
@@ -139,15 +140,15 @@ fn a_leader_without_a_committed_entry_is_detected() {
 fn a_stale_leader_may_lack_entries_committed_in_later_terms() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.elect(1, 2, &[1, 2]), "nothing");
-    fixture.append_as_leader(1, 2, &noop(2, 1));
+    fixture.append_as_leader(1, 2, &noop_entry(2, 1));
     assert_eq!(fixture.commit(2, 1, &[1, 2]), "nothing");
     assert_eq!(fixture.elect(3, 1, &[2, 3]), "nothing");
 }
 
 #[test]
 fn a_leader_that_leaves_a_gap_is_detected() {
-    let mut fixture = with_first_commit();
-    let gap = noop(1, 3);
+    let mut fixture = fixture_with_first_commit();
+    let gap = noop_entry(1, 3);
     assert_eq!(
         violated_invariant(fixture.history.record_leader_append(Term(1), &gap)),
         "leader-append-only"
@@ -156,45 +157,45 @@ fn a_leader_that_leaves_a_gap_is_detected() {
 
 #[test]
 fn an_entry_with_two_different_predecessors_is_detected() {
-    let mut fixture = with_first_commit();
-    fixture.append(1, &noop(1, 2));
-    fixture.append(2, &noop(2, 2));
-    fixture.append(1, &noop(3, 3));
-    assert_eq!(fixture.append(2, &noop(3, 3)), "log-matching");
+    let mut fixture = fixture_with_first_commit();
+    fixture.append(1, &noop_entry(1, 2));
+    fixture.append(2, &noop_entry(2, 2));
+    fixture.append(1, &noop_entry(3, 3));
+    assert_eq!(fixture.append(2, &noop_entry(3, 3)), "log-matching");
 }
 
 #[test]
 fn a_commit_without_a_durable_quorum_is_detected() {
-    let mut fixture = with_first_commit();
-    fixture.append_as_leader(1, 1, &noop(1, 2));
+    let mut fixture = fixture_with_first_commit();
+    fixture.append_as_leader(1, 1, &noop_entry(1, 2));
     assert_eq!(fixture.commit(1, 2, &[1]), "commit-quorum");
 }
 
 #[test]
 fn committing_an_old_term_by_counting_replicas_is_detected() {
-    let mut fixture = with_first_commit();
-    fixture.append(1, &noop(1, 2));
+    let mut fixture = fixture_with_first_commit();
+    fixture.append(1, &noop_entry(1, 2));
     assert_eq!(fixture.elect(1, 3, &[1, 3]), "nothing");
     assert_eq!(fixture.commit(3, 2, &[1, 2, 3]), "commit-quorum");
 }
 
 #[test]
 fn replacing_a_committed_entry_is_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     let leader_log = LeaderLog {
         node: NodeId(3),
-        base: 0,
-        terms: vec![Term(2)],
-        changes: Vec::new(),
+        committed_prefix_end: 0,
+        entry_terms: vec![Term(2)],
+        configuration_indexes: Vec::new(),
     };
-    fixture.append(3, &noop(2, 1));
+    fixture.append(3, &noop_entry(2, 1));
     fixture.history.leader_logs.insert(Term(2), leader_log);
     assert_eq!(fixture.commit(2, 1, &[2, 3]), "committed-never-changes");
 }
 
 #[test]
 fn two_uncommitted_membership_changes_are_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[1, 2]));
     assert_eq!(
         violated_invariant(fixture.history.check_changes(Term(1), LogIndex(1))),
@@ -214,24 +215,24 @@ fn two_uncommitted_membership_changes_are_detected() {
 
 #[test]
 fn configurations_with_disjoint_quorums_are_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[4, 5, 6]));
     assert_eq!(fixture.commit(1, 2, &[1, 2]), "quorums-meet");
 }
 
 #[test]
 fn a_decreasing_highest_node_id_is_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     fixture.append_as_leader(1, 1, &configuration_entry(1, 2, &[1, 2]));
     assert_eq!(fixture.commit(1, 2, &[1, 2]), "ids-grow");
 }
 
 #[test]
 fn a_snapshot_of_uncommitted_entries_is_detected() {
-    let fixture = with_first_commit();
+    let fixture = fixture_with_first_commit();
     let snapshot = |id, ids| SnapshotMeta {
         last: id,
-        configuration: voters(ids).into(),
+        configuration: config(ids).into(),
     };
     let check = |meta| violated_invariant(fixture.history.check_snapshot(NodeId(2), &meta));
     let (committed, other) = (
@@ -248,15 +249,15 @@ fn a_snapshot_of_uncommitted_entries_is_detected() {
 
 #[test]
 fn a_diverged_state_machine_is_detected() {
-    let fixture = with_first_commit();
+    let fixture = fixture_with_first_commit();
     let mut machine = Machine::default();
-    machine.apply(&noop(1, 1), entry_hash(&noop(1, 1)));
+    machine.apply(&noop_entry(1, 1), entry_hash(&noop_entry(1, 1)));
     assert_eq!(
         violated_invariant(fixture.history.check_machine(NodeId(2), &machine)),
         "nothing"
     );
     let mut other = Machine::default();
-    other.apply(&noop(2, 1), entry_hash(&noop(2, 1)));
+    other.apply(&noop_entry(2, 1), entry_hash(&noop_entry(2, 1)));
     assert_eq!(
         violated_invariant(fixture.history.check_machine(NodeId(2), &other)),
         "state-machine-safety"
@@ -265,7 +266,7 @@ fn a_diverged_state_machine_is_detected() {
 
 #[test]
 fn a_message_that_reports_unsynced_state_is_detected() {
-    let mut fixture = with_first_commit();
+    let mut fixture = fixture_with_first_commit();
     let vote: DurableMessage = DurableMessage::VoteResponse(VoteResponse {
         term: Term(2),
         granted: true,
@@ -278,7 +279,7 @@ fn a_message_that_reports_unsynced_state_is_detected() {
     });
     let mut disk = Disk::default();
     let mut check = |disk: &Disk, message: &DurableMessage| {
-        violated_invariant(check_release(
+        violated_invariant(check_message_is_durable(
             &mut fixture.history,
             NodeId(2),
             disk,
@@ -294,7 +295,7 @@ fn a_message_that_reports_unsynced_state_is_detected() {
     assert_eq!(check(&disk, &vote), "claimed-before-durable");
     assert_eq!(check(&disk, &append), "claimed-before-durable");
     disk.hard_state.voted_for = Some(NodeId(3));
-    disk.log.entries.push_back(noop(1, 1));
+    disk.log.entries.push_back(noop_entry(1, 1));
     assert_eq!(check(&disk, &vote), "nothing");
     assert_eq!(check(&disk, &append), "nothing");
 }

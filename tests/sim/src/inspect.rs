@@ -20,10 +20,10 @@
 use raft_core::{Effect, LogIndex, OpenMessage, PeerState, Role};
 
 use crate::node::CoreState;
-use crate::sets::{NodeSet, Quorums};
+use crate::sets::{NodeSet, VoterSets};
+use crate::simulation::World;
 use crate::step::{InputKind, StepInfo};
 use crate::violation::{Check, ensure, fail};
-use crate::world::World;
 
 impl World {
     pub(crate) fn check_node(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
@@ -32,14 +32,14 @@ impl World {
         if let Err(violation) = process.raft.invariants() {
             fail!("core-invariants", "node {id}: {violation}");
         }
-        self.check_order(n, info)?;
+        self.check_index_order(n, info)?;
         let wrote = effects
             .iter()
             .any(|effect| matches!(effect, Effect::Persist(_)));
         if wrote {
-            self.check_log(n)?;
+            self.check_log_matches_writes(n)?;
         }
-        self.check_durable(n)?;
+        self.check_durable_index(n)?;
         ensure!(
             info.kind != InputKind::Persisted || info.awaits_disk || effects.is_empty(),
             "disk-is-awaited",
@@ -56,44 +56,44 @@ impl World {
         Ok(())
     }
 
-    fn check_order(&self, n: usize, info: &StepInfo) -> Check {
+    fn check_index_order(&self, n: usize, info: &StepInfo) -> Check {
         let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let (old, new) = (info.before, CoreState::of(&process.raft));
+        let (old, new) = (info.before, CoreState::from_raft(&process.raft));
         ensure!(
             new.term >= old.term
                 && new.commit >= old.commit
-                && new.handed_out >= old.handed_out
-                && new.snapshot >= old.snapshot
+                && new.delivered_index >= old.delivered_index
+                && new.snapshot_index >= old.snapshot_index
                 && new.log_start >= old.log_start,
             "never-back",
             "node {id} goes from {old:?} to {new:?}"
         );
         let last = process.raft.last().index;
         ensure!(
-            new.log_start <= new.snapshot
-                && (new.snapshot <= new.handed_out
+            new.log_start <= new.snapshot_index
+                && (new.snapshot_index <= new.delivered_index
                     || process.install_write.is_some()
                     || info.kind == InputKind::Persisted)
-                && new.handed_out <= new.commit
+                && new.delivered_index <= new.commit
                 && new.commit <= last
-                && process.machine.applied <= new.handed_out,
+                && process.machine.applied_index <= new.delivered_index,
             "order",
             "node {id}: {new:?}, applied {}, last {last}",
-            process.machine.applied
+            process.machine.applied_index
         );
         Ok(())
     }
 
-    fn check_log(&self, n: usize) -> Check {
+    fn check_log_matches_writes(&self, n: usize) -> Check {
         let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
         let (raft, shadow) = (&process.raft, &process.shadow);
         ensure!(
-            raft.last() == shadow.last() && raft.log_start() == shadow.start(),
+            raft.last() == shadow.last() && raft.log_start() == shadow.last_compacted(),
             "log-as-written",
             "node {id} reports a log from {} to {}, but wrote one from {} to {}",
             raft.log_start(),
             raft.last(),
-            shadow.start(),
+            shadow.last_compacted(),
             shadow.last()
         );
         ensure!(
@@ -106,19 +106,25 @@ impl World {
         Ok(())
     }
 
-    fn check_durable(&self, n: usize) -> Check {
+    fn check_durable_index(&self, n: usize) -> Check {
         let node = &self.nodes[n];
         let process = node.process.as_ref().unwrap();
         let durable = process.raft.durable();
-        let entry = process.shadow.id(durable);
+        let entry = process.shadow.id_at(durable);
         ensure!(
-            durable <= node.disk.last().index.max(process.shadow.start().index)
+            durable
+                <= node
+                    .disk
+                    .last_log_id()
+                    .index
+                    .max(process.shadow.last_compacted().index)
                 && entry
-                    .is_none_or(|entry| node.disk.holds(entry) || entry == process.shadow.start()),
+                    .is_none_or(|entry| node.disk.contains(entry)
+                        || entry == process.shadow.last_compacted()),
             "durable-is-durable",
             "node {} considers {durable} ({entry:?}) durable, but its disk ends at {}",
             node.id,
-            node.disk.last()
+            node.disk.last_log_id()
         );
         Ok(())
     }
@@ -137,7 +143,7 @@ impl World {
             process.raft.role() == Role::PreCandidate && info.before.role != Role::PreCandidate;
         let alone = matches!(
             info.kind,
-            InputKind::Tick | InputKind::Campaign | InputKind::Gone
+            InputKind::Tick | InputKind::Campaign | InputKind::PeerGone
         );
         ensure!(
             same || !(asks && alone),
@@ -156,19 +162,19 @@ impl World {
             && leader.is_some()
             && info.message_term == Some(process.raft.term())
         {
-            process.leader_contact = process.ticks;
+            process.leader_contact_tick = process.ticks;
         }
         let Some(leader_contact) = info.leader.filter(|leader| same_term && *leader != id) else {
             return Ok(());
         };
-        let silent = process.ticks - process.leader_contact;
-        let waits = silent < u64::from(self.params.election_ticks.0);
+        let silent = process.ticks - process.leader_contact_tick;
+        let waits = silent < u64::from(self.params.election_tick_range.0);
         let forgets = leader.is_none();
-        // A follower that was told to campaign is a pre-candidate while it still knows its leader.
+        // After `Input::Campaign`, a follower becomes a pre-candidate while it still knows its leader.
         let is_pre_candidate = before.role == Role::PreCandidate;
         let told = is_pre_candidate
             || info.kind == InputKind::Campaign
-            || info.gone_peer == Some(leader_contact);
+            || info.exited_peer == Some(leader_contact);
         ensure!(
             !(forgets && waits && !told),
             "leader-kept",
@@ -182,7 +188,10 @@ impl World {
             } => m.granted,
             _ => false,
         };
-        let binds = info.kind == InputKind::PreVote { transfer: false };
+        let binds = info.kind
+            == InputKind::PreVote {
+                is_leader_transfer: false,
+            };
         let to_leader =
             |effect: &Effect| matches!(effect, Effect::Send { to, .. } if *to == leader_contact);
         let grants = effects.iter().any(|e| granted(e) && !to_leader(e));
@@ -201,7 +210,9 @@ impl World {
         for peer in &process.raft.status().peers {
             let most = match peer.state {
                 PeerState::Probe => 1,
-                PeerState::Replicate | PeerState::Snapshot => self.params.limits.inflight,
+                PeerState::Replicate | PeerState::Snapshot => {
+                    self.params.limits.max_inflight_messages
+                }
             };
             ensure!(
                 peer.inflight <= most,
@@ -216,8 +227,8 @@ impl World {
             }
         }
         if info.kind == InputKind::Tick {
-            self.check_isolation(n)?;
-            self.check_disk(n)?;
+            self.check_isolated_leader(n)?;
+            self.check_stalled_leader_disk(n)?;
         }
         Ok(())
     }
@@ -232,26 +243,27 @@ impl World {
             "leader {id} of term {term} considers {matched} matched on {peer}, whose disk has term {peer_term}"
         );
         if peer_term == term {
-            let entry = process.shadow.id(matched);
+            let entry = process.shadow.id_at(matched);
             ensure!(
-                entry.is_none_or(|entry| disk.holds(entry)) && disk.last().index >= matched,
+                entry.is_none_or(|entry| disk.contains(entry))
+                    && disk.last_log_id().index >= matched,
                 "match-is-durable",
                 "leader {id} of term {term} considers {entry:?} matched on {peer}, whose disk ends at {}",
-                disk.last()
+                disk.last_log_id()
             );
         }
         Ok(())
     }
 
-    fn check_isolation(&self, n: usize) -> Check {
+    fn check_isolated_leader(&self, n: usize) -> Check {
         let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let max_ticks = 2 * u64::from(self.params.election_ticks.0) + 1;
-        if process.ticks < process.leader_since + max_ticks {
+        let max_ticks = 2 * u64::from(self.params.election_tick_range.0) + 1;
+        if process.ticks < process.leader_since_tick + max_ticks {
             return Ok(());
         }
-        let quorums = Quorums::of(process.raft.configuration());
+        let quorums = VoterSets::new(process.raft.configuration());
         let mut response_ticks = NodeSet::default();
-        for (other, at) in self.nodes.iter().zip(&process.response_ticks) {
+        for (other, at) in self.nodes.iter().zip(&process.last_response_ticks) {
             if *at > 0 && at + max_ticks > process.ticks {
                 response_ticks.insert(other.id);
             }
@@ -266,9 +278,9 @@ impl World {
         Ok(())
     }
 
-    fn check_disk(&self, n: usize) -> Check {
+    fn check_stalled_leader_disk(&self, n: usize) -> Check {
         let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let max_ticks = u64::from(self.params.election_ticks.0) + 1;
+        let max_ticks = u64::from(self.params.election_tick_range.0) + 1;
         let oldest = process.unconfirmed_writes.front().filter(|(_, since)| {
             process.last_confirmed_tick.max(*since) + max_ticks < process.ticks
         });
@@ -283,7 +295,7 @@ impl World {
 
     fn check_request_timeouts(&self, n: usize) -> Check {
         let (id, process) = (self.nodes[n].id, self.nodes[n].process.as_ref().unwrap());
-        let longest = u64::from(self.params.election_ticks.1);
+        let longest = u64::from(self.params.election_tick_range.1);
         let late = |requested: &&crate::node::PendingRead| {
             requested.start_tick + 2 * longest + 2 < process.ticks
         };
@@ -295,7 +307,7 @@ impl World {
             process.ticks
         );
         let late = process
-            .transfer
+            .leader_transfer
             .filter(|(_, since, _)| since + longest + 1 < process.ticks);
         ensure!(
             late.is_none(),

@@ -14,7 +14,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod byzantine;
-mod campaign;
 mod claims;
 mod client;
 mod digest;
@@ -37,21 +36,22 @@ mod params;
 mod process;
 mod random;
 mod run;
+mod seed_runner;
 mod sets;
 mod shadow;
+mod simulation;
 mod snapshots;
 mod step;
 mod text;
 mod time;
 mod violation;
-mod world;
 
 pub use byzantine::run_fuzz_input;
-pub use campaign::{Report, SeedRunner};
 pub use events::{Counts, Event};
-pub use figures::Figures;
+pub use figures::Metrics;
 pub use log::{Log, drop_outdated_messages};
 pub use random::Random;
-pub use run::{Outcome, run, run_traced};
+pub use run::{Outcome, run_seed, run_traced};
+pub use seed_runner::{Report, SeedRunner};
 pub use text::format_message;
 pub use violation::Violation;

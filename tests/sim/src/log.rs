@@ -12,12 +12,12 @@ use raft_core::{
 pub struct Log {
     /// The last entry that was compacted.
     pub start: LogId,
-    /// The entries after `start`, without a gap.
+    /// The entries after `last_compacted`, without a gap.
     pub entries: VecDeque<Entry>,
 }
 
 impl Log {
-    /// Returns the id of the last entry, or `start` if the log is empty.
+    /// Returns the id of the last entry, or `last_compacted` if the log is empty.
     #[must_use]
     pub fn last(&self) -> LogId {
         self.entries.back().map_or(self.start, |entry| entry.id)
@@ -30,7 +30,7 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Returns the id of the entry at `index`, which may also be the index of `start`.
+    /// Returns the id of the entry at `index`. This also works for the last compacted entry.
     #[must_use]
     pub fn id_at(&self, index: LogIndex) -> Option<LogId> {
         if index == self.start.index {
@@ -45,7 +45,7 @@ impl Log {
         entry.id.index <= self.start.index || self.get(entry.id.index) == Some(entry)
     }
 
-    /// Answers an [`Effect::Read`](raft_core::Effect::Read).
+    /// Returns the log entries that an [`Effect::Read`](raft_core::Effect::Read) requests.
     ///
     /// # Errors
     /// Fails if the entry at `from` is compacted or does not exist.

@@ -54,14 +54,14 @@ pub(crate) struct Response {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Session {
-    sequence: u32,
+    last_sequence: u32,
     value: u64,
 }
 
-/// The state of the state machine after applying the entries up to `applied`.
+/// The replicated state machine, with the state after applying the entries up to `applied_index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Machine {
-    pub(crate) applied: LogIndex,
+    pub(crate) applied_index: LogIndex,
     pub(crate) digest: u64,
     counters: [u64; KEY_COUNT],
     sessions: [Session; SESSION_COUNT],
@@ -70,15 +70,15 @@ pub(crate) struct Machine {
 impl Machine {
     /// Applies the next entry. Returns a response if the entry is a command.
     pub(crate) fn apply(&mut self, entry: &Entry, hash: u64) -> Option<Response> {
-        self.applied = entry.id.index;
-        self.digest = chain(self.digest, hash);
+        self.applied_index = entry.id.index;
+        self.digest = mix(self.digest, hash);
         if entry.kind != EntryKind::Command {
             return None;
         }
         let command = Command::decode(&entry.data)?;
         let session = self.sessions.get_mut(usize::from(command.session));
         if let Some(session) = &session
-            && command.sequence <= session.sequence
+            && command.sequence <= session.last_sequence
         {
             let value = session.value;
             return Some(Response {
@@ -90,8 +90,11 @@ impl Machine {
         *counter += u64::from(command.delta);
         let value = *counter;
         if let Some(session) = session {
-            let sequence = command.sequence;
-            *session = Session { sequence, value };
+            let last_sequence = command.sequence;
+            *session = Session {
+                last_sequence,
+                value,
+            };
         }
         Some(Response {
             value,
@@ -100,16 +103,16 @@ impl Machine {
     }
 
     /// Returns a hash of the counters, the sessions and all applied entries.
-    pub(crate) fn fingerprint(&self) -> u64 {
-        let counters = self.counters.iter().fold(self.digest, |d, c| chain(d, *c));
+    pub(crate) fn state_hash(&self) -> u64 {
+        let counters = self.counters.iter().fold(self.digest, |d, c| mix(d, *c));
         self.sessions.iter().fold(counters, |d, session| {
-            chain(d, session.value ^ (u64::from(session.sequence) << 32))
+            mix(d, session.value ^ (u64::from(session.last_sequence) << 32))
         })
     }
 }
 
 /// Extends the digest of a sequence by one element.
-pub(crate) fn chain(digest: u64, element: u64) -> u64 {
+pub(crate) fn mix(digest: u64, element: u64) -> u64 {
     let mut z = digest.rotate_left(23).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ element;
     z = (z ^ (z >> 32)).wrapping_mul(0xd6e8_feb8_6659_fd93);
     z ^ (z >> 29)
@@ -117,15 +120,15 @@ pub(crate) fn chain(digest: u64, element: u64) -> u64 {
 
 /// Returns a hash of an entry's id, kind and data.
 pub(crate) fn entry_hash(entry: &Entry) -> u64 {
-    let head = chain(
+    let head = mix(
         entry.id.term.0,
         entry.id.index.0 ^ ((entry.kind as u64) << 56),
     );
     let (chunks, rest) = entry.data.as_chunks::<8>();
     let body = chunks
         .iter()
-        .fold(head, |d, c| chain(d, u64::from_le_bytes(*c)));
-    rest.iter().fold(body, |d, byte| chain(d, u64::from(*byte)))
+        .fold(head, |d, c| mix(d, u64::from_le_bytes(*c)));
+    rest.iter().fold(body, |d, byte| mix(d, u64::from(*byte)))
 }
 
 #[cfg(test)]

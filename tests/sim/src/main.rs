@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use sim::{Event, Figures, Report, SeedRunner};
+use sim::{Event, Metrics, Report, SeedRunner};
 
 /// Simulates whole clusters of raft-core in virtual time, each from one seed.
 #[derive(Debug, Parser)]
@@ -46,31 +46,31 @@ const QUICK_SEEDS: u64 = 120;
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     if let Some(seed) = arguments.seed {
-        return Ok(run_one(seed));
+        return Ok(run_single_seed(seed));
     }
     let runner = SeedRunner {
-        from: arguments.from,
-        seeds: match (arguments.quick, arguments.twice) {
+        first_seed: arguments.from,
+        seed_count: match (arguments.quick, arguments.twice) {
             (_, Some(seeds)) => seeds,
             (true, None) => QUICK_SEEDS,
             (false, None) => arguments.seeds,
         },
-        threads: arguments.threads,
-        state: arguments.state.clone(),
-        stop_at_first: arguments.stop_at_first,
-        twice: arguments.twice.is_some(),
-        progress: !arguments.silent,
+        thread_count: arguments.threads,
+        resume_folder: arguments.state.clone(),
+        stops_at_first_violation: arguments.stop_at_first,
+        runs_seeds_twice: arguments.twice.is_some(),
+        prints_progress: !arguments.silent,
     };
     let report = runner.run()?;
     let stopped = arguments.stop_at_first && !report.violations.is_empty();
-    if runner.twice && !stopped {
+    if runner.runs_seeds_twice && !stopped {
         report_determinism(&report)?;
     }
     let least = match arguments.quick {
         true => 1,
-        false => runner.seeds * 100 / 2_000,
+        false => runner.seed_count * 100 / 2_000,
     };
-    let well = match stopped || runner.twice {
+    let well = match stopped || runner.runs_seeds_twice {
         true => report.violations.is_empty(),
         false => print_report(&runner, &report, least)?,
     };
@@ -83,9 +83,12 @@ fn main() -> Result<ExitCode> {
     })
 }
 
-fn run_one(seed: u64) -> ExitCode {
+fn run_single_seed(seed: u64) -> ExitCode {
     let outcome = sim::run_traced(seed);
-    println!("{} steps, digest {:016x}", outcome.steps, outcome.digest);
+    println!(
+        "{} steps, digest {:016x}",
+        outcome.step_count, outcome.digest
+    );
     outcome.counts.print(0);
     match outcome.violation {
         None => ExitCode::SUCCESS,
@@ -98,21 +101,21 @@ fn run_one(seed: u64) -> ExitCode {
 
 /// Reports how many seeds gave the same digest in both runs.
 fn report_determinism(report: &Report) -> Result<bool> {
-    let mut figures = Figures::new("sim");
-    let same = report.seeds - report.violations.len() as u64;
-    figures.at_least("same_twice", same, "seeds", report.seeds);
-    figures.write("sim-twice.txt")
+    let mut figures = Metrics::new("sim");
+    let same = report.seed_count - report.violations.len() as u64;
+    figures.add_at_least("same_twice", same, "seeds", report.seed_count);
+    figures.write_file("sim-twice.txt")
 }
 
 /// Prints the event counts and the measurements. Returns whether all measurements are within their limits.
 fn print_report(runner: &SeedRunner, report: &Report, least: u64) -> Result<bool> {
     let (rare, all) = (report.counts.print(least), Event::ALL.len() as u64);
-    let mut figures = Figures::new("sim");
-    figures.at_most("violations", report.violations.len() as u64, "count", 0);
-    figures.at_least("seeds", report.seeds, "count", runner.seeds);
-    figures.at_least("steps_per_seed_min", report.min_steps, "count", 20_000);
-    figures.at_least("steps", report.steps, "count", 0);
-    figures.at_least("steps_per_second", report.steps_per_second(), "1/s", 0);
-    figures.at_least("events_covered", all - rare, "count", all);
-    figures.write("sim.txt")
+    let mut figures = Metrics::new("sim");
+    figures.add_at_most("violations", report.violations.len() as u64, "count", 0);
+    figures.add_at_least("seeds", report.seed_count, "count", runner.seed_count);
+    figures.add_at_least("steps_per_seed_min", report.min_steps, "count", 20_000);
+    figures.add_at_least("steps", report.total_steps, "count", 0);
+    figures.add_at_least("steps_per_second", report.steps_per_second(), "1/s", 0);
+    figures.add_at_least("events_covered", all - rare, "count", all);
+    figures.write_file("sim.txt")
 }

@@ -27,7 +27,7 @@ pub(crate) struct SnapshotFile {
     pub(crate) meta: SnapshotMeta,
     pub(crate) machine: Machine,
     /// Whether the file is complete and synced, so that it survives a crash.
-    pub(crate) durable: bool,
+    pub(crate) is_durable: bool,
 }
 
 /// A simulated node. Everything except `process` survives a crash.
@@ -38,14 +38,14 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     pub(crate) files: Vec<SnapshotFile>,
     /// The state that the state machine has saved to its own disk, if it has such a disk.
-    pub(crate) machine_disk: Option<Machine>,
+    pub(crate) persisted_machine: Option<Machine>,
     pub(crate) process: Option<Process>,
     /// The clock's rate, in ticks per 1,000 ticks of an accurate clock.
-    pub(crate) rate: u64,
+    pub(crate) clock_rate_permille: u64,
     /// The disk completes no sync until this time.
-    pub(crate) stalled_until: u64,
+    pub(crate) disk_stalled_until: u64,
     /// Whether the next sync fails, which crashes the node. `is_disk_full` makes the next write fail in the same way.
-    pub(crate) fsync_fails: bool,
+    pub(crate) will_fsync_fail: bool,
     pub(crate) is_disk_full: bool,
     /// The process is paused until this time. Meanwhile, its events are queued in `deferred_events`.
     pub(crate) paused_until: Option<u64>,
@@ -63,11 +63,11 @@ pub(crate) enum ApplyTask {
     Restore(SnapshotMeta),
 }
 
-/// A client's write that this process has in its log.
+/// A client's write that the node has appended to its log but not answered yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingWrite {
-    pub(crate) client: usize,
-    pub(crate) attempt: u64,
+    pub(crate) client_index: usize,
+    pub(crate) attempt_id: u64,
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
 }
@@ -76,20 +76,20 @@ pub(crate) struct PendingWrite {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) read: ReadId,
-    pub(crate) client: usize,
-    pub(crate) attempt: u64,
+    pub(crate) client_index: usize,
+    pub(crate) attempt_id: u64,
     /// The highest index that any client had observed when the read started.
-    pub(crate) min_index: LogIndex,
+    pub(crate) min_visible_index: LogIndex,
     pub(crate) start_tick: u64,
 }
 
 /// A read that has its read index, and waits until that index is applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadyRead {
-    pub(crate) reading: PendingRead,
-    pub(crate) index: LogIndex,
-    pub(crate) lease_until: Option<u64>,
-    pub(crate) on_leader: bool,
+    pub(crate) request: PendingRead,
+    pub(crate) read_index: LogIndex,
+    pub(crate) lease_expiry_tick: Option<u64>,
+    pub(crate) is_on_leader: bool,
 }
 
 /// The volatile state of a node, which lasts until the next crash.
@@ -97,15 +97,16 @@ pub(crate) struct Process {
     pub(crate) raft: Raft,
     /// The virtual time at which the process started. The node's clock counts from this time.
     pub(crate) started_at: u64,
-    /// The ticks that have been reported to the core, including those during pauses.
+    /// The number of clock ticks that have been reported to the Raft core, including those that passed during pauses.
     pub(crate) clock: u64,
     /// The number of `Input::Tick`s that the core has received. No ticks are delivered during a pause.
     pub(crate) ticks: u64,
     pub(crate) shadow: ShadowLog,
     pub(crate) last_write: WriteId,
-    /// The writes not yet confirmed to the core as durable, each with the value of `ticks` when the write began.
+    /// The writes not yet confirmed to the core as durable, each with the value of `ticks` when the write
+    /// began.
     pub(crate) unconfirmed_writes: VecDeque<(WriteId, u64)>,
-    /// The value of `ticks` when the core was last notified of a durable write.
+    /// The tick at which the core was last notified of a durable write, counted in `ticks`.
     pub(crate) last_confirmed_tick: u64,
     pub(crate) is_sync_scheduled: bool,
     /// The followers with a snapshot transfer in progress.
@@ -114,23 +115,25 @@ pub(crate) struct Process {
     pub(crate) install_write: Option<WriteId>,
 
     pub(crate) machine: Machine,
-    pub(crate) work: VecDeque<ApplyTask>,
+    pub(crate) tasks: VecDeque<ApplyTask>,
     pub(crate) is_apply_scheduled: bool,
-    pub(crate) proposals: Vec<PendingWrite>,
+    pub(crate) pending_writes: Vec<PendingWrite>,
     pub(crate) reads: Vec<PendingRead>,
-    pub(crate) ready: Vec<ReadyRead>,
-    pub(crate) next_read: u64,
+    pub(crate) ready_reads: Vec<ReadyRead>,
+    pub(crate) last_read_id: u64,
 
-    /// For each peer, the value of `ticks` at its last response. Used to check that an isolated leader steps down.
-    pub(crate) response_ticks: Vec<u64>,
-    /// The value of `ticks` when this node became leader or its configuration last changed.
-    pub(crate) leader_since: u64,
-    /// The leadership transfer in progress: its target, its start in `ticks`, and whether an operator requested it.
-    pub(crate) transfer: Option<(NodeId, u64, bool)>,
-    /// The value of `ticks` when the node was notified that its leader's process is gone.
-    pub(crate) leader_gone_tick: Option<u64>,
-    /// The value of `ticks` when the node last received a message from its leader.
-    pub(crate) leader_contact: u64,
+    /// For each peer, the tick of its last response, counted in `ticks`. Used to check that an isolated
+    /// leader steps down.
+    pub(crate) last_response_ticks: Vec<u64>,
+    /// The tick at which this node became leader or its configuration last changed, counted in `ticks`.
+    pub(crate) leader_since_tick: u64,
+    /// The leadership transfer in progress: its target, the tick at which it started, and whether an operator requested
+    /// it.
+    pub(crate) leader_transfer: Option<(NodeId, u64, bool)>,
+    /// The tick at which the node was notified that its leader's process has exited, counted in `ticks`.
+    pub(crate) leader_exit_tick: Option<u64>,
+    /// The tick at which the node last received a message from its leader, counted in `ticks`.
+    pub(crate) leader_contact_tick: u64,
     pub(crate) last_state: CoreState,
 }
 
@@ -140,19 +143,19 @@ pub(crate) struct CoreState {
     pub(crate) term: Term,
     pub(crate) role: Role,
     pub(crate) commit: LogIndex,
-    pub(crate) handed_out: LogIndex,
-    pub(crate) snapshot: LogIndex,
+    pub(crate) delivered_index: LogIndex,
+    pub(crate) snapshot_index: LogIndex,
     pub(crate) log_start: LogIndex,
 }
 
 impl CoreState {
-    pub(crate) fn of(raft: &Raft) -> Self {
+    pub(crate) fn from_raft(raft: &Raft) -> Self {
         Self {
             term: raft.term(),
             role: raft.role(),
             commit: raft.commit(),
-            handed_out: raft.handed_out(),
-            snapshot: raft.snapshot().map_or(LogIndex::ZERO, |s| s.last.index),
+            delivered_index: raft.handed_out(),
+            snapshot_index: raft.snapshot().map_or(LogIndex::ZERO, |s| s.last.index),
             log_start: raft.log_start().index,
         }
     }
@@ -161,7 +164,7 @@ impl CoreState {
 impl Process {
     pub(crate) fn new(raft: Raft, started_at: u64, shadow: ShadowLog, machine: Machine) -> Self {
         Self {
-            last_state: CoreState::of(&raft),
+            last_state: CoreState::from_raft(&raft),
             raft,
             started_at,
             clock: 0,
@@ -174,29 +177,29 @@ impl Process {
             snapshot_receivers: NodeSet::default(),
             install_write: None,
             machine,
-            work: VecDeque::new(),
+            tasks: VecDeque::new(),
             is_apply_scheduled: false,
-            proposals: Vec::new(),
+            pending_writes: Vec::new(),
             reads: Vec::new(),
-            ready: Vec::new(),
-            next_read: 0,
-            response_ticks: Vec::new(),
-            leader_since: 0,
-            transfer: None,
-            leader_gone_tick: None,
-            leader_contact: 0,
+            ready_reads: Vec::new(),
+            last_read_id: 0,
+            last_response_ticks: Vec::new(),
+            leader_since_tick: 0,
+            leader_transfer: None,
+            leader_exit_tick: None,
+            leader_contact_tick: 0,
         }
     }
 }
 
 impl Node {
     /// Returns the node's clock at time `now`, in ticks. The clock keeps running during pauses, as leases require.
-    pub(crate) fn clock(&self, now: u64) -> u64 {
+    pub(crate) fn clock_ticks_at(&self, now: u64) -> u64 {
         let started_at = self
             .process
             .as_ref()
             .map_or(now, |process| process.started_at);
-        (now - started_at) * self.rate / 1_000 / crate::params::TICK
+        (now - started_at) * self.clock_rate_permille / 1_000 / crate::params::TICK
     }
 
     /// Returns the virtual time at which the node's clock reaches `ticks`.
@@ -205,7 +208,7 @@ impl Node {
             .process
             .as_ref()
             .map_or(0, |process| process.started_at);
-        started_at + (ticks * 1_000 * crate::params::TICK).div_ceil(self.rate)
+        started_at + (ticks * 1_000 * crate::params::TICK).div_ceil(self.clock_rate_permille)
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -218,14 +221,14 @@ impl Node {
         process.is_some_and(|process| process.raft.role() == Role::Leader)
     }
 
-    pub(crate) fn file(&self, meta: &SnapshotMeta) -> Option<&SnapshotFile> {
+    pub(crate) fn snapshot_file(&self, meta: &SnapshotMeta) -> Option<&SnapshotFile> {
         self.files.iter().find(|file| file.meta == *meta)
     }
 
     /// Removes snapshot files that are older than the durable snapshot, unless a pending restore needs them.
     pub(crate) fn remove_old_snapshots(&mut self) {
         let pointer = self.disk.snapshot_index();
-        let work = self.process.as_ref().map(|process| &process.work);
+        let work = self.process.as_ref().map(|process| &process.tasks);
         let wanted = |meta: &SnapshotMeta| {
             let restores = |work: &ApplyTask| matches!(work, ApplyTask::Restore(m) if m == meta);
             meta.last.index >= pointer || work.is_some_and(|work| work.iter().any(restores))

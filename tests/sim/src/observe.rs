@@ -1,4 +1,4 @@
-//! Records the effects of a step in the history and in the node's shadow log, and checks them.
+//! Records the effects of a step in the history and in the simulation's copy of the node's log, and checks them.
 //!
 //! Invariants, by name, in addition to those of `history`:
 //! - `committed-never-changes`: no committed entry is truncated.
@@ -11,14 +11,14 @@ use raft_core::{Commit, Effect, EntryKind, LogIndex, OpenMessage, Persist, Role,
 
 use crate::events::Event;
 use crate::machine::entry_hash;
-use crate::sets::{NodeSet, Quorums};
+use crate::sets::{NodeSet, VoterSets};
+use crate::simulation::World;
 use crate::step::{InputKind, StepInfo};
 use crate::violation::{Check, ensure, fail};
-use crate::world::World;
 
 impl World {
     pub(crate) fn record_step(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
-        self.check_bounds(n, effects)?;
+        self.check_effect_limits(n, effects)?;
         self.observe_election(n, info)?;
         for effect in effects {
             match effect {
@@ -34,11 +34,11 @@ impl World {
             }
         }
         self.observe_commit(n, info)?;
-        let mut handed_out = info.before.handed_out;
+        let mut handed_out = info.before.delivered_index;
         for effect in effects {
             match effect {
                 Effect::Commit(commit) => {
-                    self.check_handed_out(n, handed_out, commit)?;
+                    self.check_delivered_entries(n, handed_out, commit)?;
                     handed_out = commit.through;
                 }
                 Effect::Restore(meta) => {
@@ -51,10 +51,10 @@ impl World {
         Ok(())
     }
 
-    fn check_bounds(&self, n: usize, effects: &[Effect]) -> Check {
+    fn check_effect_limits(&self, n: usize, effects: &[Effect]) -> Check {
         let node = &self.nodes[n];
         let limits = &self.params.limits;
-        let bound = 24 + crate::world::MAX_NODES * 2 * (limits.inflight + 4);
+        let bound = 24 + crate::simulation::MAX_NODES * 2 * (limits.max_inflight_messages + 4);
         let (id, count) = (node.id, effects.len());
         ensure!(
             count <= bound,
@@ -72,8 +72,8 @@ impl World {
             let bytes: usize = m.entries.iter().map(|entry| entry.size_bytes()).sum();
             let last = m.entries.last().map_or(0, |entry| entry.size_bytes());
             ensure!(
-                m.entries.len() <= limits.append_entries
-                    && (bytes - last < limits.append_bytes || bytes == last),
+                m.entries.len() <= limits.max_append_entries
+                    && (bytes - last < limits.max_append_bytes || bytes == last),
                 "bounded-work",
                 "node {id} sends {} entries of {bytes} bytes in one message to {to}",
                 m.entries.len()
@@ -96,10 +96,10 @@ impl World {
                 let alone = process.shadow.configuration().members().len() == 1;
                 let rivals = self.leaders().len() > 1;
                 self.count(Event::Elected);
-                self.count_if(alone, Event::SingleVoterElected);
-                self.count_if(rivals, Event::TwoLeaders);
+                self.count_event_if(alone, Event::SingleVoterElected);
+                self.count_event_if(rivals, Event::TwoLeaders);
                 let process = self.nodes[n].process.as_mut().unwrap();
-                process.leader_since = process.ticks;
+                process.leader_since_tick = process.ticks;
             }
             Role::Candidate if self.history.record_candidate(id, term) => {
                 self.count(Event::VoteSplit)
@@ -134,10 +134,11 @@ impl World {
                 "leader {id} replaces its log"
             );
             self.history.check_snapshot(id, &write.snapshot)?;
-            if write.log_start.index > process.shadow.start().index && !write.replaces_log {
+            if write.log_start.index > process.shadow.last_compacted().index && !write.replaces_log
+            {
                 self.counts.add(Event::LogCompacted);
             }
-            process.shadow.install(write);
+            process.shadow.apply_snapshot_write(write);
             if write.replaces_log {
                 process.install_write = Some(persist.write);
             }
@@ -148,11 +149,11 @@ impl World {
                 "leader-append-only",
                 "leader {id} truncates its log from {from}"
             );
-            // A node whose term is older than the term that committed an entry may still truncate that entry, if its
-            // copy did not count towards the quorum.
+            // A node may truncate a committed entry if its own term is older than the term in which the entry was
+            // committed, and its copy did not count towards the quorum.
             let lost = process
                 .shadow
-                .id(from)
+                .id_at(from)
                 .filter(|id| self.history.is_committed_by(*id, term));
             ensure!(
                 lost.is_none() && from > commit.min(info.before.commit),
@@ -174,23 +175,24 @@ impl World {
                 "node {id} appends {} after {before}",
                 entry.id
             );
-            self.history.appended(id, before, entry)?;
+            self.history.on_append(id, before, entry)?;
             process.shadow.push(entry);
             if leads {
                 self.history.record_leader_append(term, entry)?;
                 if entry.kind == EntryKind::Configuration {
-                    process.leader_since = process.ticks;
+                    process.leader_since_tick = process.ticks;
                 }
             }
         }
         if leads && !persist.append.is_empty() {
-            self.observe_changes(n, info, persist);
+            self.count_membership_events(n, info, persist);
         }
         Ok(())
     }
 
-    /// Counts the events for the configurations that a leader appends.
-    fn observe_changes(&mut self, n: usize, info: &StepInfo, persist: &Persist) {
+    /// Updates the event counts for the configuration entries that a leader appends, such as entering a joint
+    /// configuration.
+    fn count_membership_events(&mut self, n: usize, info: &StepInfo, persist: &Persist) {
         for entry in persist.append.iter() {
             if entry.kind != EntryKind::Configuration {
                 continue;
@@ -198,15 +200,15 @@ impl World {
             let process = self.nodes[n].process.as_ref().unwrap();
             let joint = process.raft.configuration().is_joint();
             match (joint, info.kind) {
-                (true, InputKind::Change) => self.count(Event::JointEntered),
+                (true, InputKind::MembershipChange) => self.count(Event::JointEntered),
                 (true, _) => {
                     self.count(Event::JointEntered);
                     self.count(Event::LearnerPromoted);
                 }
-                (false, InputKind::Change) => {}
+                (false, InputKind::MembershipChange) => {}
                 (false, _)
                     if info
-                        .quorums
+                        .voters_before
                         .is_some_and(|q| q.outgoing != NodeSet::default()) =>
                 {
                     self.count(Event::JointLeftAutomatically);
@@ -216,7 +218,8 @@ impl World {
         }
     }
 
-    /// Checks an increased commit index: a leader needs a quorum, and other nodes must not be ahead of the history.
+    /// Checks a commit index that has increased. A leader needs a quorum for it, and any other node may commit only
+    /// entries that a leader has already committed.
     fn observe_commit(&mut self, n: usize, info: &StepInfo) -> Check {
         let node = &self.nodes[n];
         let (id, process) = (node.id, node.process.as_ref().unwrap());
@@ -225,12 +228,12 @@ impl World {
             return Ok(());
         }
         if self.history.is_leader_of(id, term) {
-            let now = Quorums::of(process.raft.configuration());
-            let configurations = [info.quorums.unwrap_or(now), now];
+            let now = VoterSets::new(process.raft.configuration());
+            let configurations = [info.voters_before.unwrap_or(now), now];
             let disks = &self.nodes;
             let holders = |entry| {
-                let has = disks.iter().filter(|node| node.disk.holds(entry));
-                NodeSet::of(has.map(|node| &node.id))
+                let has = disks.iter().filter(|node| node.disk.contains(entry));
+                NodeSet::from_ids(has.map(|node| &node.id))
             };
             let earlier =
                 self.history
@@ -238,8 +241,8 @@ impl World {
             self.counts.add_if(earlier, Event::OldTermCommitted);
             return Ok(());
         }
-        let committed = self.history.at(commit).map(|committed| committed.id);
-        let own = process.shadow.id(commit);
+        let committed = self.history.get(commit).map(|committed| committed.id);
+        let own = process.shadow.id_at(commit);
         ensure!(
             committed.is_some() && (own.is_none() || own == committed),
             "committed-never-changes",
@@ -248,7 +251,7 @@ impl World {
         Ok(())
     }
 
-    fn check_handed_out(&self, n: usize, after: LogIndex, commit: &Commit) -> Check {
+    fn check_delivered_entries(&self, n: usize, after: LogIndex, commit: &Commit) -> Check {
         let node = &self.nodes[n];
         let (id, through) = (node.id, commit.through);
         ensure!(
@@ -264,21 +267,21 @@ impl World {
         );
         for (entry, index) in commit.entries.iter().zip(through.0 - in_memory + 1..) {
             let same = |c: &crate::history::CommittedEntry| {
-                c.id == entry.id && c.hash == entry_hash(entry)
+                c.id == entry.id && c.entry_hash == entry_hash(entry)
             };
             ensure!(
-                entry.id.index.0 == index && self.history.at(LogIndex(index)).is_some_and(same),
+                entry.id.index.0 == index && self.history.get(LogIndex(index)).is_some_and(same),
                 "handed-out",
                 "node {id} delivers {}, but {:?} is committed there",
                 entry.id,
-                self.history.at(LogIndex(index)).map(|c| c.id)
+                self.history.get(LogIndex(index)).map(|c| c.id)
             );
         }
         // By log matching, checking both ends of the range covers the entries between them.
         for index in [LogIndex(after.0 + 1), through] {
-            let committed = self.history.at(index).map(|c| c.id);
+            let committed = self.history.get(index).map(|c| c.id);
             ensure!(
-                committed.is_some_and(|entry| node.disk.holds(entry)),
+                committed.is_some_and(|entry| node.disk.contains(entry)),
                 "handed-out",
                 "node {id} delivers {index} ({committed:?}), but its disk has term {:?} there",
                 node.disk.term_at(index)

@@ -7,10 +7,10 @@ use raft_core::{Input, LogId, NodeId};
 
 use crate::events::Event;
 use crate::node::Lifecycle;
-use crate::sets::{MAX_IDS, possible_quorums};
+use crate::sets::{MAX_NODE_IDS, possible_voter_sets};
+use crate::simulation::World;
 use crate::step::Origin;
 use crate::violation::Check;
-use crate::world::World;
 
 impl World {
     /// Sends the random operator requests of one tick.
@@ -22,16 +22,16 @@ impl World {
             false => self.random.pick(&leaders),
         };
         if self.random.per_100k(self.params.member_change_rate) {
-            self.change_members(n)?;
+            self.request_membership_change(n)?;
         }
         if self.random.per_100k(self.params.leader_transfer_rate) {
             self.request_transfer(n)?;
         }
         if self.random.per_100k(self.params.forced_election_rate) {
-            self.step_without_context(random_node, Input::Campaign)?;
+            self.step_without_origin(random_node, Input::Campaign)?;
         }
         if self.params.member_change_rate > 0 && self.random.permille(20) {
-            self.retire_removed()?;
+            self.shut_down_removed_node()?;
         }
         Ok(())
     }
@@ -48,17 +48,17 @@ impl World {
             0 => None,
             _ => Some(NodeId(1 + self.random.below(count))),
         };
-        self.step(n, Input::TransferLeadership { to }, Origin::Transfer)
+        self.step(n, Input::TransferLeadership { to }, Origin::LeaderTransfer)
     }
 
     /// Requests a random membership change on a node.
-    pub(crate) fn change_members(&mut self, n: usize) -> Check {
+    pub(crate) fn request_membership_change(&mut self, n: usize) -> Check {
         let Some(process) = &self.nodes[n].process else {
             return Ok(());
         };
         let configuration = process.raft.configuration().clone();
         let change = self.random_change(n, &configuration);
-        // Invalid changes are sent too, but not those that would lose the quorum permanently.
+        // Invalid membership changes are requested too, but not changes that would lose the quorum permanently.
         if let Ok(next) = apply(&configuration, &change)
             && !self.is_safe_configuration(&next)
         {
@@ -68,18 +68,19 @@ impl World {
         if leads {
             self.start_added_nodes(&change)?;
         }
-        let removes_itself = steps(&change).contains(&MemberChange::Remove(self.nodes[n].id));
+        let removes_itself =
+            member_changes(&change).contains(&MemberChange::Remove(self.nodes[n].id));
         if leads && removes_itself && configuration.votes(self.nodes[n].id) {
             self.count(Event::LeaderRemoved);
         }
         let joint = configuration.is_joint();
         let leaves = change == Change::LeaveJoint;
-        self.step(n, Input::ChangeMembership(change), Origin::Change)?;
+        self.step(n, Input::ChangeMembership(change), Origin::MembershipChange)?;
         let left = self.nodes[n]
             .process
             .as_ref()
             .is_some_and(|process| !process.raft.configuration().is_joint());
-        self.count_if(joint && leaves && left, Event::JointLeftByOperator);
+        self.count_event_if(joint && leaves && left, Event::JointLeftByOperator);
         Ok(())
     }
 
@@ -87,7 +88,7 @@ impl World {
     fn is_safe_configuration(&self, next: &Configuration) -> bool {
         let mut present = self.available_nodes();
         present.insert(NodeId(self.nodes.len() as u64 + 1));
-        possible_quorums(next)
+        possible_voter_sets(next)
             .iter()
             .all(|quorums| quorums.is_quorum(present))
     }
@@ -138,7 +139,7 @@ impl World {
         }
     }
 
-    /// Returns a step that adds a non-member: a removed node, or a new one with an empty disk.
+    /// Returns a membership change that adds a removed node, or a new node with an empty disk.
     fn random_new_member(&mut self, configuration: &Configuration) -> MemberChange {
         let outside = |node: &&crate::node::Node| {
             node.lifecycle != Lifecycle::Wiped && !configuration.contains(node.id)
@@ -158,7 +159,7 @@ impl World {
 
     /// Starts the nodes that a change adds, if they are new or were shut down.
     fn start_added_nodes(&mut self, change: &Change) -> Check {
-        for step in steps(change) {
+        for step in member_changes(change) {
             let (MemberChange::AddVoter(id)
             | MemberChange::AddLearner(id)
             | MemberChange::Join(id)) = step
@@ -166,32 +167,32 @@ impl World {
                 continue;
             };
             let n = id.0 as usize - 1;
-            if n == self.nodes.len() && n < MAX_IDS {
+            if n == self.nodes.len() && n < MAX_NODE_IDS {
                 self.add_node(Configuration::default());
                 self.count(Event::FreshNodeAdded);
-                self.start(n)?;
+                self.start_node(n)?;
             } else if let Some(node) = self.nodes.get_mut(n) {
                 let back = node.was_removed;
                 node.was_removed = false;
                 if node.lifecycle == Lifecycle::Retired {
                     node.lifecycle = Lifecycle::Alive;
-                    self.start(n)?;
+                    self.start_node(n)?;
                 }
-                self.count_if(back, Event::RemovedNodeAddedAgain);
+                self.count_event_if(back, Event::RemovedNodeAddedAgain);
             }
         }
         Ok(())
     }
 
     /// Sometimes shuts down a node that is in neither the committed configuration nor a pending one.
-    fn retire_removed(&mut self) -> Check {
+    fn shut_down_removed_node(&mut self) -> Check {
         for n in 0..self.nodes.len() {
             let id = self.nodes[n].id;
             let named = self.history.may_be_member(id);
             if named || self.nodes[n].lifecycle != Lifecycle::Alive || !self.nodes[n].is_up() {
                 continue;
             }
-            self.nodes[n].was_removed = self.nodes[n].disk.last() != LogId::ZERO;
+            self.nodes[n].was_removed = self.nodes[n].disk.last_log_id() != LogId::ZERO;
             if self.random.permille(300) {
                 self.nodes[n].lifecycle = Lifecycle::Retired;
                 return self.crash(n);
@@ -201,7 +202,7 @@ impl World {
     }
 }
 
-fn steps(change: &Change) -> &[MemberChange] {
+fn member_changes(change: &Change) -> &[MemberChange] {
     match change {
         Change::Auto(steps) | Change::Simple(steps) | Change::EnterJoint { steps, .. } => steps,
         Change::LeaveJoint => &[],

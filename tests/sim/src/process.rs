@@ -5,19 +5,19 @@ use raft_core::{
     RequestId, WriteId,
 };
 
-use crate::claims::check_release;
+use crate::claims::check_message_is_durable;
 use crate::events::Event;
 use crate::machine::{Machine, entry_hash};
 use crate::node::{ApplyTask, Lifecycle, Process};
 use crate::params::TICK;
 use crate::shadow::ShadowLog;
+use crate::simulation::World;
 use crate::time::SimEvent;
 use crate::violation::{Check, Violation, ensure, fail};
-use crate::world::World;
 
 impl World {
     /// Starts a node from the contents of its disks.
-    pub(crate) fn start(&mut self, n: usize) -> Check {
+    pub(crate) fn start_node(&mut self, n: usize) -> Check {
         let held_down = self.permanently_down.contains(self.nodes[n].id);
         if self.nodes[n].is_up() || self.nodes[n].lifecycle != Lifecycle::Alive || held_down {
             return Ok(());
@@ -30,8 +30,8 @@ impl World {
         let (machine, behind) = self.restore_machine(n)?;
         self.remove_orphaned_snapshots(n);
         let node = &mut self.nodes[n];
-        let recovered = node.disk.recover(machine.applied, tail);
-        let shadow = ShadowLog::of(&node.disk, &node.config.initial);
+        let recovered = node.disk.recover(machine.applied_index, tail);
+        let shadow = ShadowLog::from_disk(&node.disk, &node.config.initial);
         let raft = match Raft::new(node.config.clone(), recovered) {
             Ok(raft) => raft,
             Err(error) => fail!("restart", "node {} does not start: {error}", node.id),
@@ -48,8 +48,8 @@ impl World {
         let (id, start) = (node.id, node.config.start);
         self.schedule_tick(n);
         self.trace_line(format_args!("n{id} STARTS, run {start}"));
-        self.count_if(torn, Event::TornRecord);
-        self.count_if(behind, Event::MachineBehind);
+        self.count_event_if(torn, Event::TornRecord);
+        self.count_event_if(behind, Event::MachineBehind);
         Ok(())
     }
 
@@ -59,8 +59,8 @@ impl World {
         let (id, node) = (self.nodes[n].id, &self.nodes[n]);
         let of_snapshot = match &node.disk.snapshot {
             None => Machine::default(),
-            Some(meta) => match node.file(meta) {
-                Some(file) if file.durable => file.machine,
+            Some(meta) => match node.snapshot_file(meta) {
+                Some(file) if file.is_durable => file.machine,
                 _ => fail!(
                     "snapshot-file",
                     "node {id} starts without the file of {}",
@@ -69,10 +69,11 @@ impl World {
             },
         };
         let own = node
-            .machine_disk
-            .filter(|own| own.applied >= of_snapshot.applied);
+            .persisted_machine
+            .filter(|own| own.applied_index >= of_snapshot.applied_index);
         let machine = own.unwrap_or(of_snapshot);
-        let behind = node.machine_disk.is_some() && machine.applied < node.disk.last().index;
+        let behind = node.persisted_machine.is_some()
+            && machine.applied_index < node.disk.last_log_id().index;
         self.history.check_machine(node.id, &machine)?;
         Ok((machine, behind))
     }
@@ -84,19 +85,27 @@ impl World {
         node.files
             .retain(|file| Some(&file.meta) == pointer.as_ref());
         let removed = node.files.len() < before;
-        self.count_if(removed, Event::SnapshotOrphan);
+        self.count_event_if(removed, Event::SnapshotOrphan);
     }
 
     /// Schedules the next tick of a node's clock.
     fn schedule_tick(&mut self, n: usize) {
         let node = &self.nodes[n];
-        let clock = node.process.as_ref().map_or(0, |process| process.clock) + 1;
-        let (start, at) = (node.config.start, node.time_of_tick(clock));
+        let tick_number = node.process.as_ref().map_or(0, |process| process.clock) + 1;
+        let (start_count, at) = (node.config.start, node.time_of_tick(tick_number));
         let node = n;
-        self.queue.at(at, SimEvent::Tick { node, start, clock });
+        self.queue.push(
+            at,
+            SimEvent::Tick {
+                node,
+                start_count,
+                tick_number,
+            },
+        );
     }
 
-    /// Passes a tick to the core, unless it was already reported as part of a pause.
+    /// Passes a clock tick to the Raft core, unless that tick fell into a pause and was already reported with
+    /// `Input::Paused`.
     pub(crate) fn tick(&mut self, n: usize, clock: u64) -> Check {
         let process = self.nodes[n].process.as_mut().unwrap();
         if clock != process.clock + 1 {
@@ -105,7 +114,7 @@ impl World {
         process.clock = clock;
         process.ticks += 1;
         self.schedule_tick(n);
-        self.step_without_context(n, Input::Tick)
+        self.step_without_origin(n, Input::Tick)
     }
 
     /// Pauses a node's process. Its clock keeps running.
@@ -115,8 +124,14 @@ impl World {
             return;
         }
         node.paused_until = Some(until);
-        let start = node.config.start;
-        self.queue.at(until, SimEvent::Resume { node: n, start });
+        let start_count = node.config.start;
+        self.queue.push(
+            until,
+            SimEvent::Resume {
+                node: n,
+                start_count,
+            },
+        );
         self.trace_line(format_args!("n{} PAUSES", self.nodes[n].id));
     }
 
@@ -139,22 +154,22 @@ impl World {
         if !self.is_same_process(n, start) {
             return Ok(());
         }
-        let clock = self.nodes[n].clock(self.now);
+        let clock = self.nodes[n].clock_ticks_at(self.now);
         let process = self.nodes[n].process.as_mut().unwrap();
         let ticks = clock - process.clock;
         process.clock = clock;
         self.schedule_tick(n);
         match ticks {
             0 => Ok(()),
-            ticks => self.step_without_context(n, Input::Paused { ticks }),
+            ticks => self.step_without_origin(n, Input::Paused { ticks }),
         }
     }
 
     pub(crate) fn receive(&mut self, n: usize, envelope: Envelope) -> Check {
         let process = self.nodes[n].process.as_mut().unwrap();
         let from = envelope.from.0 as usize - 1;
-        if process.response_ticks.len() <= from {
-            process.response_ticks.resize(from + 1, 0);
+        if process.last_response_ticks.len() <= from {
+            process.last_response_ticks.resize(from + 1, 0);
         }
         // Only a response in the leader's own term shows that a peer still follows it.
         let answers = matches!(
@@ -163,14 +178,14 @@ impl World {
                 | Message::Durable(DurableMessage::AppendResponse(_))
         );
         if answers && envelope.message.term() == process.raft.term() {
-            process.response_ticks[from] = process.ticks + 1;
+            process.last_response_ticks[from] = process.ticks + 1;
         }
-        self.step_without_context(n, Input::Received(envelope))
+        self.step_without_origin(n, Input::Received(envelope))
     }
 
     /// Notifies a node of a broken connection. The peer is reported as gone if reconnecting is refused, either because
     /// the peer's process is down or because a firewall rejects the connection (`refused`).
-    pub(crate) fn disconnected(&mut self, n: usize, peer: NodeId, refused: bool) -> Check {
+    pub(crate) fn on_disconnect(&mut self, n: usize, peer: NodeId, refused: bool) -> Check {
         let (id, other) = (self.nodes[n].id, peer.0 as usize - 1);
         let reachable = !self.network.is_cut(id, peer) && !self.network.is_cut(peer, id);
         let is_up = self.nodes[other].is_up();
@@ -182,46 +197,49 @@ impl World {
             true => Input::PeerGone(peer),
             false => Input::PeerUnreachable(peer),
         };
-        self.step_without_context(n, input)
+        self.step_without_origin(n, input)
     }
 
     /// Schedules the next sync, if writes are pending.
     pub(crate) fn schedule_sync(&mut self, n: usize) {
-        let (least, most) = self.params.sync_duration;
+        let (least, most) = self.params.sync_duration_range;
         let delay = self.random.between(least, most);
         let node = &mut self.nodes[n];
         let Some(process) = &mut node.process else {
             return;
         };
-        if process.is_sync_scheduled || node.disk.pending().is_empty() {
+        if process.is_sync_scheduled || node.disk.pending_writes().is_empty() {
             return;
         }
         process.is_sync_scheduled = true;
-        let at = self.now.max(node.stalled_until) + delay;
-        self.schedule(at, n, move |world| world.sync(n));
+        let at = self.now.max(node.disk_stalled_until) + delay;
+        self.schedule(at, n, move |world| world.sync_disk(n));
     }
 
     /// Makes some pending writes durable and sends the messages that waited for them, unless the disk fails.
-    pub(crate) fn sync(&mut self, n: usize) -> Check {
+    pub(crate) fn sync_disk(&mut self, n: usize) -> Check {
         let node = &mut self.nodes[n];
         node.process.as_mut().unwrap().is_sync_scheduled = false;
-        if node.stalled_until > self.now {
+        if node.disk_stalled_until > self.now {
             self.schedule_sync(n);
             return Ok(());
         }
-        if node.fsync_fails {
+        if node.will_fsync_fail {
             self.count(Event::FsyncFailed);
             return self.crash(n);
         }
-        let count = 1 + self.random.below(node.disk.pending().len() as u64) as usize;
+        let count = 1 + self.random.below(node.disk.pending_writes().len() as u64) as usize;
         let Some(synced) = node.disk.sync(count)? else {
             return Ok(());
         };
-        self.count_if(synced.dropped > 0, Event::OutdatedMessageDropped);
+        self.count_event_if(
+            synced.dropped_message_count > 0,
+            Event::OutdatedMessageDropped,
+        );
         self.record_durable_vote(n)?;
-        for (to, message) in synced.released {
+        for (to, message) in synced.released_messages {
             let node = &mut self.nodes[n];
-            check_release(&mut self.history, node.id, &node.disk, to, &message)?;
+            check_message_is_durable(&mut self.history, node.id, &node.disk, to, &message)?;
             node.highest_sent_term = node.highest_sent_term.max(message.term());
             let from = node.id;
             let votes = node
@@ -234,15 +252,17 @@ impl World {
             if !votes && matches!(&message, DurableMessage::VoteResponse(m) if m.granted) {
                 self.count(Event::VoteByUnawareLearner);
             }
-            if self.trace {
-                let words = crate::text::format_durable(&message);
+            if self.prints_trace {
+                let words = crate::text::format_durable_message(&message);
                 self.trace_line(format_args!("n{from} releases ->{to} {words}"));
             }
-            self.transmit(from, to, message.into());
+            self.send_message(from, to, message.into());
         }
         self.nodes[n].remove_old_snapshots();
-        let at = self.now + self.random.below(self.params.sync_duration.0 + 1);
-        self.schedule(at, n, move |world| world.persisted(n, synced.through));
+        let at = self.now + self.random.below(self.params.sync_duration_range.0 + 1);
+        self.schedule(at, n, move |world| {
+            world.confirm_writes(n, synced.last_synced_write)
+        });
         self.schedule_sync(n);
         Ok(())
     }
@@ -256,7 +276,7 @@ impl World {
         }
     }
 
-    pub(crate) fn persisted(&mut self, n: usize, through: WriteId) -> Check {
+    pub(crate) fn confirm_writes(&mut self, n: usize, through: WriteId) -> Check {
         let process = self.nodes[n].process.as_mut().unwrap();
         while process
             .unconfirmed_writes
@@ -269,7 +289,7 @@ impl World {
         if process.install_write.is_some_and(|write| write <= through) {
             process.install_write = None;
         }
-        self.step_without_context(n, Input::Persisted { through })
+        self.step_without_origin(n, Input::Persisted { through })
     }
 
     pub(crate) fn on_entries_read(
@@ -283,7 +303,7 @@ impl World {
             Err(ReadFailure::Compacted) => self.count(Event::ReadCompacted),
             Err(_) => {}
         }
-        self.step_without_context(n, Input::EntriesRead { request, result })
+        self.step_without_origin(n, Input::EntriesRead { request, result })
     }
 
     pub(crate) fn schedule_apply(&mut self, n: usize) {
@@ -292,23 +312,23 @@ impl World {
         let Some(process) = &mut node.process else {
             return;
         };
-        if process.is_apply_scheduled || process.work.is_empty() {
+        if process.is_apply_scheduled || process.tasks.is_empty() {
             return;
         }
         process.is_apply_scheduled = true;
-        self.schedule(self.now + delay, n, move |world| world.apply(n));
+        self.schedule(self.now + delay, n, move |world| world.run_apply_tasks(n));
     }
 
     /// Applies a random number of queued tasks to the state machine, and answers the clients that waited for them.
-    pub(crate) fn apply(&mut self, n: usize) -> Check {
-        let task_count = self.nodes[n].process.as_ref().unwrap().work.len();
+    pub(crate) fn run_apply_tasks(&mut self, n: usize) -> Check {
+        let task_count = self.nodes[n].process.as_ref().unwrap().tasks.len();
         let count = 1 + self.random.below(task_count as u64);
         for _ in 0..count {
             let process = self.nodes[n].process.as_mut().unwrap();
-            match process.work.pop_front() {
+            match process.tasks.pop_front() {
                 None => break,
                 Some(ApplyTask::Apply(entry)) => self.apply_entry(n, &entry)?,
-                Some(ApplyTask::Restore(meta)) => self.restore(n, &meta)?,
+                Some(ApplyTask::Restore(meta)) => self.restore_snapshot(n, &meta)?,
             }
         }
         let flushed = self.random.permille(200);
@@ -316,7 +336,7 @@ impl World {
         let process = node.process.as_mut().unwrap();
         process.is_apply_scheduled = false;
         self.history.check_machine(node.id, &process.machine)?;
-        if flushed && let Some(own) = &mut node.machine_disk {
+        if flushed && let Some(own) = &mut node.persisted_machine {
             *own = process.machine;
         }
         node.remove_old_snapshots();
@@ -328,8 +348,8 @@ impl World {
     fn apply_entry(&mut self, n: usize, entry: &Entry) -> Check {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().unwrap();
-        let fits = process.machine.applied.next() == entry.id.index;
-        let (id, applied) = (node.id, process.machine.applied);
+        let fits = process.machine.applied_index.next() == entry.id.index;
+        let (id, applied) = (node.id, process.machine.applied_index);
         ensure!(
             fits,
             "applied-in-order",
@@ -337,11 +357,11 @@ impl World {
             entry.id
         );
         ensure!(
-            node.disk.holds(entry.id) && self.history.is_committed(entry.id),
+            node.disk.contains(entry.id) && self.history.is_committed(entry.id),
             "applied-is-durable",
             "node {id} applies {}, but its disk ends at {}",
             entry.id,
-            node.disk.last()
+            node.disk.last_log_id()
         );
         let response = process.machine.apply(entry, entry_hash(entry));
         if response.is_some_and(|response| response.is_duplicate) {
@@ -350,9 +370,9 @@ impl World {
         self.answer_writes(n, entry, response)
     }
 
-    fn restore(&mut self, n: usize, meta: &raft_core::SnapshotMeta) -> Check {
+    fn restore_snapshot(&mut self, n: usize, meta: &raft_core::SnapshotMeta) -> Check {
         let node = &mut self.nodes[n];
-        let Some(file) = node.file(meta).cloned() else {
+        let Some(file) = node.snapshot_file(meta).cloned() else {
             let (id, last) = (node.id, meta.last);
             fail!(
                 "snapshot-file",
@@ -360,7 +380,7 @@ impl World {
             );
         };
         let process = node.process.as_mut().unwrap();
-        let applied = process.machine.applied;
+        let applied = process.machine.applied_index;
         ensure!(
             meta.last.index > applied,
             "applied-never-back",
@@ -371,7 +391,7 @@ impl World {
         process.machine = file.machine;
         // The outcome of proposals that the snapshot covers is unknown, so their clients time out and retry.
         process
-            .proposals
+            .pending_writes
             .retain(|proposal| proposal.index > meta.last.index);
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
 use crate::events::Counts;
+use crate::simulation::World;
 use crate::violation::{Check, Violation, fail};
-use crate::world::World;
 
 /// The result of running one seed.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +14,7 @@ pub struct Outcome {
     /// The seed that repeats this run.
     pub seed: u64,
     /// The total number of steps of all nodes.
-    pub steps: u64,
+    pub step_count: u64,
     /// A hash of all inputs and effects. Every run of the same seed has the same digest.
     pub digest: u64,
     /// How often each event happened.
@@ -29,27 +29,27 @@ thread_local! {
 
 /// Installs a panic hook that stores the message for the report instead of printing it.
 fn install_panic_hook() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
+    static PANIC_HOOK_INSTALLED: Once = Once::new();
+    PANIC_HOOK_INSTALLED.call_once(|| {
         std::panic::set_hook(Box::new(|info| {
             PANIC_MESSAGE.with(|panic| *panic.borrow_mut() = Some(info.to_string()));
         }));
     });
 }
 
-/// Runs a seed.
+/// Runs the simulation with one seed, and returns the outcome.
 #[must_use]
-pub fn run(seed: u64) -> Outcome {
-    run_one(seed, false)
+pub fn run_seed(seed: u64) -> Outcome {
+    run_simulation(seed, false)
 }
 
-/// Runs a seed and prints every step.
+/// Runs the simulation with one seed, and prints every step.
 #[must_use]
 pub fn run_traced(seed: u64) -> Outcome {
-    run_one(seed, true)
+    run_simulation(seed, true)
 }
 
-fn run_one(seed: u64, trace: bool) -> Outcome {
+fn run_simulation(seed: u64, trace: bool) -> Outcome {
     install_panic_hook();
     let mut outcome = Outcome {
         seed,
@@ -57,9 +57,9 @@ fn run_one(seed: u64, trace: bool) -> Outcome {
     };
     let result = catch_panic(|| {
         let mut world = World::new(seed, trace)?;
-        // Catch a panic here too, so that the outcome includes the counts up to the panic.
+        // Catch a panic here too, so that the outcome includes the event counts up to the panic.
         let result = catch_panic(|| world.run_to_end());
-        (outcome.steps, outcome.digest) = (world.steps, world.digest);
+        (outcome.step_count, outcome.digest) = (world.step_count, world.run_digest);
         outcome.counts = world.counts;
         result
     });
@@ -67,7 +67,7 @@ fn run_one(seed: u64, trace: bool) -> Outcome {
     outcome
 }
 
-/// Turns a panic into a violation of `no-panic`.
+/// Runs `check`, and reports a panic as a violation of the `no-panic` invariant.
 fn catch_panic(check: impl FnOnce() -> Check) -> Check {
     catch_unwind(AssertUnwindSafe(check)).unwrap_or_else(|_| {
         let message = PANIC_MESSAGE.take().unwrap_or_default();

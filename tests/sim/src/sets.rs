@@ -7,14 +7,14 @@ use raft_core::NodeId;
 use raft_core::membership::Configuration;
 
 /// The maximum number of node ids in one run. Each id is one bit of a [`NodeSet`].
-pub(crate) const MAX_IDS: usize = 60;
+pub(crate) const MAX_NODE_IDS: usize = 60;
 
 /// A set of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeSet(pub(crate) u64);
 
 impl NodeSet {
-    pub(crate) fn of<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Self {
+    pub(crate) fn from_ids<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Self {
         let mut set = Self::default();
         for id in ids {
             set.insert(*id);
@@ -22,23 +22,23 @@ impl NodeSet {
         set
     }
 
-    fn bit(id: NodeId) -> u64 {
+    fn bit_mask(id: NodeId) -> u64 {
         1 << (id.0 - 1)
     }
 
     pub(crate) fn insert(&mut self, id: NodeId) {
-        self.0 |= Self::bit(id);
+        self.0 |= Self::bit_mask(id);
     }
 
     pub(crate) fn remove(&mut self, id: NodeId) {
-        self.0 &= !Self::bit(id);
+        self.0 &= !Self::bit_mask(id);
     }
 
     pub(crate) fn contains(self, id: NodeId) -> bool {
-        self.0 & Self::bit(id) != 0
+        self.0 & Self::bit_mask(id) != 0
     }
 
-    pub(crate) fn minus(self, other: Self) -> Self {
+    pub(crate) fn difference(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
@@ -47,7 +47,7 @@ impl NodeSet {
     }
 
     pub(crate) fn ids(self) -> impl Iterator<Item = NodeId> {
-        (1..=MAX_IDS as u64)
+        (1..=MAX_NODE_IDS as u64)
             .map(NodeId)
             .filter(move |id| self.contains(*id))
     }
@@ -55,16 +55,16 @@ impl NodeSet {
 
 /// The incoming and outgoing voters of a configuration. A quorum needs a majority of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Quorums {
+pub(crate) struct VoterSets {
     pub(crate) incoming: NodeSet,
     pub(crate) outgoing: NodeSet,
 }
 
-impl Quorums {
-    pub(crate) fn of(configuration: &Configuration) -> Self {
+impl VoterSets {
+    pub(crate) fn new(configuration: &Configuration) -> Self {
         Self {
-            incoming: NodeSet::of(&configuration.voters),
-            outgoing: NodeSet::of(&configuration.voters_outgoing),
+            incoming: NodeSet::from_ids(&configuration.voters),
+            outgoing: NodeSet::from_ids(&configuration.voters_outgoing),
         }
     }
 
@@ -79,7 +79,7 @@ impl Quorums {
     }
 
     /// Whether every quorum of `self` intersects every quorum of `other`. Tries all subsets of the voters.
-    pub(crate) fn intersects(self, other: Self) -> bool {
+    pub(crate) fn quorums_intersect(self, other: Self) -> bool {
         let all = self.voters().0 | other.voters().0;
         let mut subset = all;
         loop {
@@ -94,12 +94,12 @@ impl Quorums {
     }
 }
 
-/// Returns the quorums that may follow `configuration` without an operator request. The configuration may stay
+/// Returns the voter sets that may follow `configuration` without an operator request. The configuration may stay
 /// unchanged or leave the joint state, and joining learners may be promoted or replace a voter.
-pub(crate) fn possible_quorums(configuration: &Configuration) -> Vec<Quorums> {
-    let now = Quorums::of(configuration);
-    let with = |joining: &BTreeSet<NodeId>| Quorums {
-        incoming: NodeSet(now.incoming.0 | NodeSet::of(joining).0),
+pub(crate) fn possible_voter_sets(configuration: &Configuration) -> Vec<VoterSets> {
+    let now = VoterSets::new(configuration);
+    let with = |joining: &BTreeSet<NodeId>| VoterSets {
+        incoming: NodeSet(now.incoming.0 | NodeSet::from_ids(joining).0),
         outgoing: NodeSet::default(),
     };
     let one = |id: &NodeId| with(&BTreeSet::from([*id]));
@@ -119,34 +119,36 @@ pub(crate) fn possible_quorums(configuration: &Configuration) -> Vec<Quorums> {
 mod tests {
     use super::*;
 
-    fn simple_quorums(ids: &[u64]) -> Quorums {
+    fn non_joint_voters(ids: &[u64]) -> VoterSets {
         let ids: Vec<NodeId> = ids.iter().copied().map(NodeId).collect();
-        Quorums {
-            incoming: NodeSet::of(&ids),
+        VoterSets {
+            incoming: NodeSet::from_ids(&ids),
             outgoing: NodeSet::default(),
         }
     }
 
     #[test]
     fn quorums_intersect_after_changing_one_voter_but_not_two() {
-        assert!(simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[1, 2, 3, 4])));
-        assert!(simple_quorums(&[1, 2, 3, 4]).intersects(simple_quorums(&[1, 2, 3])));
-        assert!(!simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[1, 2, 3, 4, 5])));
-        assert!(!simple_quorums(&[1]).intersects(simple_quorums(&[2])));
+        assert!(non_joint_voters(&[1, 2, 3]).quorums_intersect(non_joint_voters(&[1, 2, 3, 4])));
+        assert!(non_joint_voters(&[1, 2, 3, 4]).quorums_intersect(non_joint_voters(&[1, 2, 3])));
+        assert!(
+            !non_joint_voters(&[1, 2, 3]).quorums_intersect(non_joint_voters(&[1, 2, 3, 4, 5]))
+        );
+        assert!(!non_joint_voters(&[1]).quorums_intersect(non_joint_voters(&[2])));
     }
 
     #[test]
     fn joint_quorums_intersect_those_of_both_voter_sets() {
-        let joint = Quorums {
-            incoming: simple_quorums(&[4, 5, 6]).incoming,
-            outgoing: simple_quorums(&[1, 2, 3]).incoming,
+        let joint = VoterSets {
+            incoming: non_joint_voters(&[4, 5, 6]).incoming,
+            outgoing: non_joint_voters(&[1, 2, 3]).incoming,
         };
         assert!(
-            joint.intersects(simple_quorums(&[1, 2, 3]))
-                && joint.intersects(simple_quorums(&[4, 5, 6]))
+            joint.quorums_intersect(non_joint_voters(&[1, 2, 3]))
+                && joint.quorums_intersect(non_joint_voters(&[4, 5, 6]))
         );
-        assert!(!simple_quorums(&[1, 2, 3]).intersects(simple_quorums(&[4, 5, 6])));
-        assert!(!joint.is_quorum(simple_quorums(&[1, 2, 4]).incoming));
-        assert!(joint.is_quorum(simple_quorums(&[1, 2, 4, 5]).incoming));
+        assert!(!non_joint_voters(&[1, 2, 3]).quorums_intersect(non_joint_voters(&[4, 5, 6])));
+        assert!(!joint.is_quorum(non_joint_voters(&[1, 2, 4]).incoming));
+        assert!(joint.is_quorum(non_joint_voters(&[1, 2, 4, 5]).incoming));
     }
 }

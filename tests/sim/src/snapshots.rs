@@ -9,9 +9,9 @@ use raft_core::{Input, InstallSnapshot, NodeId, SnapshotMeta};
 use crate::events::Event;
 use crate::node::SnapshotFile;
 use crate::params::TICK;
-use crate::time::{SimEvent, Transfer};
+use crate::simulation::World;
+use crate::time::{SimEvent, SnapshotTransfer};
 use crate::violation::{Check, ensure, fail};
-use crate::world::World;
 
 impl World {
     /// Starts writing a snapshot of a node's applied state.
@@ -21,18 +21,18 @@ impl World {
             return Ok(());
         };
         let machine = process.machine;
-        let Some(meta) = process.raft.snapshot_at(machine.applied) else {
+        let Some(meta) = process.raft.snapshot_at(machine.applied_index) else {
             return Ok(());
         };
         self.history.check_snapshot(node.id, &meta)?;
-        if node.file(&meta).is_some() {
+        if node.snapshot_file(&meta).is_some() {
             return Ok(());
         }
-        let durable = false;
+        let is_durable = false;
         node.files.push(SnapshotFile {
             meta: meta.clone(),
             machine,
-            durable,
+            is_durable,
         });
         let at = self.now + self.random.between(100, 4 * TICK);
         self.schedule(at, n, move |world| world.on_snapshot_written(n, meta));
@@ -44,8 +44,8 @@ impl World {
         let Some(file) = node.files.iter_mut().find(|file| file.meta == meta) else {
             return Ok(());
         };
-        file.durable = true;
-        self.step_without_context(n, Input::SnapshotTaken(meta.clone()))?;
+        file.is_durable = true;
+        self.step_without_origin(n, Input::SnapshotTaken(meta.clone()))?;
         self.remove_declined_snapshot(n, &meta);
         Ok(())
     }
@@ -56,7 +56,7 @@ impl World {
         let Some(process) = &node.process else { return };
         let current =
             process.raft.snapshot() == Some(meta) || node.disk.snapshot.as_ref() == Some(meta);
-        let pending = node.disk.pending().iter();
+        let pending = node.disk.pending_writes().iter();
         let named = pending
             .filter_map(|p| p.snapshot.as_ref())
             .any(|s| s.snapshot == *meta);
@@ -82,8 +82,10 @@ impl World {
         );
         process.snapshot_receivers.insert(to);
         let start = node.config.start;
-        let file = node.file(&message.snapshot).filter(|file| file.durable);
-        let Some(machine) = file.map(|file| file.machine) else {
+        let file = node
+            .snapshot_file(&message.snapshot)
+            .filter(|file| file.is_durable);
+        let Some(snapshot_state) = file.map(|file| file.machine) else {
             let last = message.snapshot.last;
             fail!(
                 "snapshot-file",
@@ -91,46 +93,52 @@ impl World {
             );
         };
         let receiver = to.0 as usize - 1;
-        let transfer = Box::new(Transfer {
-            from: n,
-            from_start: start,
+        let transfer = Box::new(SnapshotTransfer {
+            sender_index: n,
+            sender_start_count: start,
             to: receiver,
-            to_start: self.nodes[receiver].config.start,
+            receiver_start_count: self.nodes[receiver].config.start,
             message,
-            machine,
+            snapshot_state,
         });
         let longest = self.random.pick(&[2, 10, 40]) * TICK;
-        let at = self.now + self.random.between(self.params.message_delay.0, longest);
-        self.queue.at(at, SimEvent::SnapshotArrives(transfer));
+        let at = self.now
+            + self
+                .random
+                .between(self.params.message_delay_range.0, longest);
+        self.queue.push(at, SimEvent::SnapshotArrives(transfer));
         Ok(())
     }
 
-    pub(crate) fn on_snapshot_arrived(&mut self, transfer: Box<Transfer>) -> Check {
-        let (from, to) = (self.nodes[transfer.from].id, self.nodes[transfer.to].id);
+    pub(crate) fn on_snapshot_arrived(&mut self, transfer: Box<SnapshotTransfer>) -> Check {
+        let (from, to) = (
+            self.nodes[transfer.sender_index].id,
+            self.nodes[transfer.to].id,
+        );
         let violation = self.network.is_cut(from, to)
             || self.in_fault_phase && self.random.permille(self.params.snapshot_loss_permille)
-            || !self.is_same_process(transfer.to, transfer.to_start)
-            || !self.is_same_process(transfer.from, transfer.from_start);
+            || !self.is_same_process(transfer.to, transfer.receiver_start_count)
+            || !self.is_same_process(transfer.sender_index, transfer.sender_start_count);
         if violation {
             self.count(Event::SnapshotFailed);
             self.report_snapshot_result(&transfer, false);
             return Ok(());
         }
         let node = &mut self.nodes[transfer.to];
-        if node.file(&transfer.message.snapshot).is_none() {
+        if node.snapshot_file(&transfer.message.snapshot).is_none() {
             node.files.push(SnapshotFile {
                 meta: transfer.message.snapshot.clone(),
-                machine: transfer.machine,
-                durable: false,
+                machine: transfer.snapshot_state,
+                is_durable: false,
             });
         }
         let at = self.now + self.random.between(100, TICK);
-        self.queue.at(at, SimEvent::SnapshotStored(transfer));
+        self.queue.push(at, SimEvent::SnapshotStored(transfer));
         Ok(())
     }
 
-    pub(crate) fn on_snapshot_stored(&mut self, transfer: Transfer) -> Check {
-        if !self.is_same_process(transfer.to, transfer.to_start) {
+    pub(crate) fn on_snapshot_stored(&mut self, transfer: SnapshotTransfer) -> Check {
+        if !self.is_same_process(transfer.to, transfer.receiver_start_count) {
             self.count(Event::SnapshotFailed);
             self.report_snapshot_result(&transfer, false);
             return Ok(());
@@ -138,36 +146,44 @@ impl World {
         let meta = transfer.message.snapshot.clone();
         let node = &mut self.nodes[transfer.to];
         if let Some(file) = node.files.iter_mut().find(|file| file.meta == meta) {
-            file.durable = true;
+            file.is_durable = true;
         } else {
             node.files.push(SnapshotFile {
                 meta: meta.clone(),
-                machine: transfer.machine,
-                durable: true,
+                machine: transfer.snapshot_state,
+                is_durable: true,
             });
         }
         self.report_snapshot_result(&transfer, true);
-        let from = self.nodes[transfer.from].id;
+        let from = self.nodes[transfer.sender_index].id;
         let message = transfer.message;
-        self.step_without_context(transfer.to, Input::SnapshotReceived { from, message })?;
+        self.step_without_origin(transfer.to, Input::SnapshotReceived { from, message })?;
         self.remove_declined_snapshot(transfer.to, &meta);
         Ok(())
     }
 
-    pub(crate) fn report_snapshot_result(&mut self, transfer: &Transfer, arrived: bool) {
-        let (node, start) = (transfer.from, transfer.from_start);
+    pub(crate) fn report_snapshot_result(&mut self, transfer: &SnapshotTransfer, arrived: bool) {
+        let (node, start_count) = (transfer.sender_index, transfer.sender_start_count);
         let to = self.nodes[transfer.to].id;
         let at = self.now
-            + self
-                .random
-                .between(self.params.message_delay.0, self.params.message_delay.1);
-        let call = Box::new(move |world: &mut Self| world.on_snapshot_sent(node, to, arrived));
-        self.queue.at(at, SimEvent::Call { node, start, call });
+            + self.random.between(
+                self.params.message_delay_range.0,
+                self.params.message_delay_range.1,
+            );
+        let callback = Box::new(move |world: &mut Self| world.on_snapshot_sent(node, to, arrived));
+        self.queue.push(
+            at,
+            SimEvent::Call {
+                node,
+                start_count,
+                callback,
+            },
+        );
     }
 
     pub(crate) fn on_snapshot_sent(&mut self, n: usize, to: NodeId, arrived: bool) -> Check {
         let process = self.nodes[n].process.as_mut().unwrap();
         process.snapshot_receivers.remove(to);
-        self.step_without_context(n, Input::SnapshotSent { to, arrived })
+        self.step_without_origin(n, Input::SnapshotSent { to, arrived })
     }
 }

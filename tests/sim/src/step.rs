@@ -1,4 +1,5 @@
-//! One step of one core: passes the input, records the result, runs the checks and carries out the effects.
+//! Runs one step of a node's Raft core: passes the input, records the result, runs the checks and carries out the
+//! effects.
 //!
 //! The order matters. First, all changes to the node's own view of its state are recorded at once, because the core
 //! already assumes them. Then the checks run. Only then are the effects carried out one by one, and the node may die
@@ -11,24 +12,25 @@ use raft_core::{
 
 use crate::events::Event;
 use crate::node::CoreState;
-use crate::sets::Quorums;
+use crate::sets::VoterSets;
+use crate::simulation::World;
 use crate::violation::Check;
-use crate::world::World;
 
-/// The request that caused an input, so that `Appended` and `Rejected` can be attributed to it.
+/// The request that caused an input, so that the resulting `Effect::Appended` or `Effect::Rejected` can be attributed
+/// to that request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     None,
     /// A client's write.
     Write {
-        client: usize,
-        attempt: u64,
+        client_index: usize,
+        attempt_id: u64,
     },
     /// A batch of commands without a client.
     Bulk,
     /// An operator's membership change.
-    Change,
-    Transfer,
+    MembershipChange,
+    LeaderTransfer,
 }
 
 /// The kinds of input that the checks distinguish.
@@ -36,7 +38,7 @@ pub(crate) enum Origin {
 pub(crate) enum InputKind {
     Tick,
     PreVote {
-        transfer: bool,
+        is_leader_transfer: bool,
     },
     PreVoteGranted,
     PreVoteRefused,
@@ -45,10 +47,10 @@ pub(crate) enum InputKind {
     AppendRefused,
     TimeoutNow,
     SnapshotReceived,
-    Change,
+    MembershipChange,
     Persisted,
     SnapshotTaken,
-    Gone,
+    PeerGone,
     Campaign,
     Other,
 }
@@ -58,17 +60,17 @@ pub(crate) enum InputKind {
 pub(crate) struct StepInfo {
     pub(crate) kind: InputKind,
     pub(crate) before: CoreState,
-    /// The leader that the node knew.
+    /// The leader that the node knew before the step.
     pub(crate) leader: Option<NodeId>,
-    /// The peer whose process the input reports as gone.
-    pub(crate) gone_peer: Option<NodeId>,
+    /// If the input is `Input::PeerGone`, the peer whose process has exited.
+    pub(crate) exited_peer: Option<NodeId>,
     /// The term of the message, if the input is a message.
     pub(crate) message_term: Option<Term>,
     /// Whether the core reported that it was waiting for its disk.
     pub(crate) awaits_disk: bool,
     /// The voters before the step, if this node was the leader.
-    pub(crate) quorums: Option<Quorums>,
-    pub(crate) context: Origin,
+    pub(crate) voters_before: Option<VoterSets>,
+    pub(crate) origin: Origin,
 }
 
 impl StepInfo {
@@ -81,12 +83,12 @@ impl StepInfo {
     }
 }
 
-fn kind(input: &Input) -> InputKind {
+fn classify_input(input: &Input) -> InputKind {
     match input {
         Input::Tick => InputKind::Tick,
         Input::Received(envelope) => match &envelope.message {
             Message::Open(OpenMessage::PreVote(m)) => InputKind::PreVote {
-                transfer: m.transfer,
+                is_leader_transfer: m.transfer,
             },
             Message::Open(OpenMessage::PreVoteResponse(PreVoteResponse { granted, .. })) => {
                 match granted {
@@ -105,10 +107,10 @@ fn kind(input: &Input) -> InputKind {
             _ => InputKind::Other,
         },
         Input::SnapshotReceived { .. } => InputKind::SnapshotReceived,
-        Input::ChangeMembership(_) => InputKind::Change,
+        Input::ChangeMembership(_) => InputKind::MembershipChange,
         Input::Persisted { .. } => InputKind::Persisted,
         Input::SnapshotTaken(_) => InputKind::SnapshotTaken,
-        Input::PeerGone(_) => InputKind::Gone,
+        Input::PeerGone(_) => InputKind::PeerGone,
         Input::Campaign => InputKind::Campaign,
         _ => InputKind::Other,
     }
@@ -116,18 +118,18 @@ fn kind(input: &Input) -> InputKind {
 
 impl World {
     /// Passes `input` to a running node's core, checks the invariants and carries out the effects.
-    pub(crate) fn step(&mut self, n: usize, input: Input, context: Origin) -> Check {
+    pub(crate) fn step(&mut self, n: usize, input: Input, origin: Origin) -> Check {
         let node = &mut self.nodes[n];
         let (id, Some(process)) = (node.id, node.process.as_mut()) else {
             return Ok(());
         };
-        self.steps += 1;
+        self.step_count += 1;
         let leads = process.last_state.role == Role::Leader;
         let info = StepInfo {
-            kind: kind(&input),
+            kind: classify_input(&input),
             before: process.last_state,
             leader: process.raft.leader(),
-            gone_peer: match &input {
+            exited_peer: match &input {
                 Input::PeerGone(peer) => Some(*peer),
                 _ => None,
             },
@@ -137,43 +139,43 @@ impl World {
                 _ => None,
             },
             awaits_disk: process.raft.awaits_disk(),
-            quorums: leads.then(|| Quorums::of(process.raft.configuration())),
-            context,
+            voters_before: leads.then(|| VoterSets::new(process.raft.configuration())),
+            origin,
         };
-        self.digest = crate::digest::input(self.digest, self.now, n, &input);
-        if self.trace {
+        self.run_digest = crate::digest::hash_input(self.run_digest, self.now, n, &input);
+        if self.prints_trace {
             println!(
                 "{:9.3}  n{id} <- {}",
                 self.now as f64 / crate::params::TICK as f64,
-                crate::text::input(&input)
+                crate::text::format_input(&input)
             );
         }
         let effects = process.raft.step(input);
-        self.digest = crate::digest::effects(self.digest, &effects);
-        if self.trace {
-            for line in effects.iter().flat_map(crate::text::effect) {
+        self.run_digest = crate::digest::hash_effects(self.run_digest, &effects);
+        if self.prints_trace {
+            for line in effects.iter().flat_map(crate::text::format_effect) {
                 println!("           |  {line}");
             }
         }
         self.record_step(n, &info, &effects)?;
         self.check_node(n, &info, &effects)?;
-        self.count_events(n, &info, &effects);
+        self.count_step_events(n, &info, &effects);
         let process = self.nodes[n].process.as_mut().unwrap();
-        process.last_state = CoreState::of(&process.raft);
-        self.carry_out_all(n, &info, effects)
+        process.last_state = CoreState::from_raft(&process.raft);
+        self.execute_effects(n, &info, effects)
     }
 
-    fn carry_out_all(&mut self, n: usize, info: &StepInfo, effects: Vec<Effect>) -> Check {
+    fn execute_effects(&mut self, n: usize, info: &StepInfo, effects: Vec<Effect>) -> Check {
         let several = effects.len() > 1;
         let dies = several
             && self.in_fault_phase
-            && self.random.per_100k(self.params.crash_between_effects);
+            && self.random.per_100k(self.params.mid_step_crashes_per_100k);
         let last = match dies {
             true => self.random.below(effects.len() as u64 - 1) as usize + 1,
             false => effects.len(),
         };
         for effect in effects.into_iter().take(last) {
-            self.carry_out(n, info, effect)?;
+            self.execute_effect(n, info, effect)?;
             if !self.nodes[n].is_up() {
                 return Ok(());
             }
@@ -186,10 +188,10 @@ impl World {
     }
 
     /// Counts the events that this step caused.
-    fn count_events(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) {
+    fn count_step_events(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) {
         let process = self.nodes[n].process.as_ref().unwrap();
         let (role, ticks, leader_gone_tick) =
-            (process.raft.role(), process.ticks, process.leader_gone_tick);
+            (process.raft.role(), process.ticks, process.leader_exit_tick);
         let (term, leader) = (process.raft.term(), process.raft.leader());
         let CoreState {
             role: old_role,
@@ -206,8 +208,8 @@ impl World {
             InputKind::FromLeader(_) if of_own_term && old_role == Role::Candidate => {
                 self.count(Event::CandidateSawLeader);
             }
-            InputKind::Gone if info.leader.is_some() && leader.is_none() => {
-                self.nodes[n].process.as_mut().unwrap().leader_gone_tick = Some(ticks);
+            InputKind::PeerGone if info.leader.is_some() && leader.is_none() => {
+                self.nodes[n].process.as_mut().unwrap().leader_exit_tick = Some(ticks);
             }
             InputKind::Campaign if role != old_role || term != old_term => {
                 self.count(Event::OperatorCampaign);
@@ -217,8 +219,8 @@ impl World {
         let stands = matches!(role, Role::PreCandidate | Role::Candidate);
         let stood = matches!(old_role, Role::PreCandidate | Role::Candidate);
         let soon = leader_gone_tick.is_some_and(|at| ticks <= at + 4);
-        if stands && !stood && (soon || info.kind == InputKind::Gone) {
-            self.nodes[n].process.as_mut().unwrap().leader_gone_tick = None;
+        if stands && !stood && (soon || info.kind == InputKind::PeerGone) {
+            self.nodes[n].process.as_mut().unwrap().leader_exit_tick = None;
             self.count(Event::EarlyCampaign);
         }
         let taken = |effect: &Effect| matches!(effect, Effect::Persist(p) if p.snapshot.is_some());

@@ -7,7 +7,7 @@ use raft_core::{
 
 use crate::machine::Command;
 
-fn entry(entry: &Entry) -> String {
+fn format_entry(entry: &Entry) -> String {
     match entry.kind {
         EntryKind::Noop => format!("{} noop", entry.id),
         EntryKind::Birth => format!("{} birth", entry.id),
@@ -25,18 +25,18 @@ fn entry(entry: &Entry) -> String {
 }
 
 /// Formats up to four entries in full, and a longer list as a range.
-fn entries(entries: &[Entry]) -> String {
+fn format_entries(entries: &[Entry]) -> String {
     match entries {
         [] => "nothing".into(),
         [first, .., last] if entries.len() > 4 => {
             format!(
                 "{} .. {} ({} entries)",
-                entry(first),
-                entry(last),
+                format_entry(first),
+                format_entry(last),
                 entries.len()
             )
         }
-        few => few.iter().map(entry).collect::<Vec<_>>().join(", "),
+        few => few.iter().map(format_entry).collect::<Vec<_>>().join(", "),
     }
 }
 
@@ -44,22 +44,22 @@ fn entries(entries: &[Entry]) -> String {
 #[must_use]
 pub fn format_message(message: &Message) -> String {
     match message {
-        Message::Open(message) => format_open(message),
-        Message::Durable(message) => format_durable(message),
+        Message::Open(message) => format_open_message(message),
+        Message::Durable(message) => format_durable_message(message),
     }
 }
 
-fn vote_result(granted: bool) -> &'static str {
+fn format_vote_result(granted: bool) -> &'static str {
     if granted { "granted" } else { "refused" }
 }
 
-fn format_open(message: &OpenMessage) -> String {
+fn format_open_message(message: &OpenMessage) -> String {
     let term = message.term();
     match message {
         OpenMessage::AppendEntries(m) => format!(
             "AppendEntries t{term} after {}: {}; commit {}",
             m.prev,
-            entries(&m.entries),
+            format_entries(&m.entries),
             m.commit
         ),
         OpenMessage::Heartbeat(m) => {
@@ -72,7 +72,7 @@ fn format_open(message: &OpenMessage) -> String {
             format!("PreVote t{term} last {}{transfer}", m.last)
         }
         OpenMessage::PreVoteResponse(m) => {
-            format!("PreVoteResponse t{term} {}", vote_result(m.granted))
+            format!("PreVoteResponse t{term} {}", format_vote_result(m.granted))
         }
         OpenMessage::TimeoutNow(_) => format!("TimeoutNow t{term}"),
         OpenMessage::ReadIndex(m) => format!(
@@ -87,7 +87,7 @@ fn format_open(message: &OpenMessage) -> String {
 }
 
 /// Formats a message that is sent only after a sync.
-pub(crate) fn format_durable(message: &DurableMessage) -> String {
+pub(crate) fn format_durable_message(message: &DurableMessage) -> String {
     let term = message.term();
     match message {
         DurableMessage::RequestVote(m) => {
@@ -95,7 +95,7 @@ pub(crate) fn format_durable(message: &DurableMessage) -> String {
             format!("RequestVote t{term} last {}{transfer}", m.last)
         }
         DurableMessage::VoteResponse(m) => {
-            format!("VoteResponse t{term} {}", vote_result(m.granted))
+            format!("VoteResponse t{term} {}", format_vote_result(m.granted))
         }
         DurableMessage::AppendResponse(m) => match m.outcome {
             AppendOutcome::Accepted { matched } => {
@@ -109,7 +109,7 @@ pub(crate) fn format_durable(message: &DurableMessage) -> String {
 }
 
 /// Formats an input in one line.
-pub(crate) fn input(input: &Input) -> String {
+pub(crate) fn format_input(input: &Input) -> String {
     match input {
         Input::Received(e) => format!("from n{}: {}", e.from, format_message(&e.message)),
         Input::SnapshotReceived { from, message } => {
@@ -122,12 +122,12 @@ pub(crate) fn input(input: &Input) -> String {
         Input::EntriesRead {
             request,
             result: Ok(read),
-        } => format!("read #{request} gave {}", entries(read)),
+        } => format!("read #{request} gave {}", format_entries(read)),
         other => format!("{other:?}"),
     }
 }
 
-fn write(persist: &Persist) -> String {
+fn format_write(persist: &Persist) -> String {
     let mut parts = Vec::new();
     if let Some(hard_state) = persist.hard_state {
         let vote = hard_state
@@ -148,7 +148,7 @@ fn write(persist: &Persist) -> String {
         parts.push(format!("cut from {from}"));
     }
     if !persist.append.is_empty() {
-        parts.push(format!("append {}", entries(&persist.append)));
+        parts.push(format!("append {}", format_entries(&persist.append)));
     }
     if parts.is_empty() {
         parts.push("nothing".into());
@@ -157,15 +157,17 @@ fn write(persist: &Persist) -> String {
 }
 
 /// Formats an effect in one or more lines.
-pub(crate) fn effect(effect: &Effect) -> Vec<String> {
+pub(crate) fn format_effect(effect: &Effect) -> Vec<String> {
     vec![match effect {
         Effect::Persist(persist) => {
             let withheld = persist.then.peek().iter();
-            let withheld =
-                withheld.map(|(to, m)| format!("  withholds ->n{to} {}", format_durable(m)));
-            return std::iter::once(write(persist)).chain(withheld).collect();
+            let withheld = withheld
+                .map(|(to, m)| format!("  withholds ->n{to} {}", format_durable_message(m)));
+            return std::iter::once(format_write(persist))
+                .chain(withheld)
+                .collect();
         }
-        Effect::Send { to, message } => format!("->n{to} {}", format_open(message)),
+        Effect::Send { to, message } => format!("->n{to} {}", format_open_message(message)),
         Effect::SendSnapshot { to, message } => {
             format!(
                 "->n{to} snapshot of {} t{}",
@@ -176,7 +178,7 @@ pub(crate) fn effect(effect: &Effect) -> Vec<String> {
             format!(
                 "commits through {}: {}",
                 commit.through,
-                entries(&commit.entries)
+                format_entries(&commit.entries)
             )
         }
         Effect::Restore(meta) => format!("restores the snapshot of {}", meta.last),
@@ -208,7 +210,7 @@ pub(crate) fn effect(effect: &Effect) -> Vec<String> {
 }
 
 /// Formats a node's status in one line, followed on a leader by one line for each peer.
-pub(crate) fn status(status: &Status) -> String {
+pub(crate) fn format_status(status: &Status) -> String {
     let name = |id: Option<NodeId>| id.map_or("nobody".into(), |id: NodeId| format!("n{id}"));
     let mut words = format!(
         "n{}: {}, term {}, vote {}, leader {}, log {} to {}, snapshot {}, durable {}, commit {}, handed out {}, [{}]",

@@ -8,10 +8,10 @@ use anyhow::Result;
 use bench_common::{MeasurementWindow, Responses};
 
 /// The pause after a failed request, because an immediate retry would probably fail too.
-const ERROR_PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 
 /// Runs `clients` clients in the current task until `window` ends. Only responses received during `window` count.
-pub(super) async fn run<F>(
+pub(super) async fn run_closed_loop<F>(
     send: impl Fn() -> F,
     clients: usize,
     window: MeasurementWindow,
@@ -19,10 +19,11 @@ pub(super) async fn run<F>(
 where
     F: Future<Output = Result<(), String>>,
 {
-    // The clients share one task, and never hold a borrow across an await.
+    // A `RefCell` is enough, because all clients run in one task and never hold a borrow across an await.
     let responses = RefCell::new(Responses::new()?);
     let loops = (0..clients).map(|_| run_client(&send, window, &responses));
-    // With tokio's cooperative budget, most clients would be polled without making progress.
+    // Disable tokio's cooperative scheduling budget. With the budget, most clients would be polled without making
+    // progress.
     tokio::task::unconstrained(futures_util::future::join_all(loops)).await;
     Ok(responses.into_inner())
 }
@@ -48,7 +49,7 @@ async fn run_client<F>(
         // The next request follows immediately, so the clock need not be read again.
         sent_at = now;
         if failed {
-            tokio::time::sleep(ERROR_PAUSE).await;
+            tokio::time::sleep(PAUSE_AFTER_ERROR).await;
             sent_at = Instant::now();
         }
     }

@@ -24,7 +24,7 @@ const MIN_SLEEP: Duration = Duration::from_micros(50);
 
 /// Sends `rate` requests per second until `window` ends, with at most `in_flight` outstanding, and waits for all
 /// responses.
-pub(super) fn run<F>(
+pub(super) fn run_open_loop<F>(
     send: impl Fn() -> F + Send + 'static,
     rate: u64,
     in_flight: usize,
@@ -33,11 +33,12 @@ pub(super) fn run<F>(
 where
     F: Future<Output = Result<(), String>> + Send + 'static,
 {
-    // Half of `in_flight` is for the channel, and half for the requests that `collect` polls.
+    // The `in_flight` limit is split: half of the requests may wait in the channel, and `collect` polls the
+    // other half.
     let (sent, pending) = mpsc::channel(in_flight.div_ceil(2));
     let max_outstanding = (in_flight / 2).max(1);
     let pacer = thread::Builder::new().name("pacer".into());
-    let pacer = pacer.spawn(move || pace(&send, rate, window, &sent))?;
+    let pacer = pacer.spawn(move || send_on_schedule(&send, rate, window, &sent))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .context("cannot start a runtime")?;
@@ -53,7 +54,7 @@ where
 }
 
 /// Returns the times at which requests are due, beginning at `start`.
-fn schedule(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
+fn due_times(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
     let rate = u128::from(rate.max(1));
     (0u128..).map(move |n| {
         let nanos = n * 1_000_000_000 / rate;
@@ -61,14 +62,15 @@ fn schedule(start: Instant, rate: u64) -> impl Iterator<Item = Instant> {
     })
 }
 
-/// Sends each request when it is due, or as soon as the limit allows. Returns the due times of the unsent requests.
-fn pace<F>(
+/// Sends each request at its scheduled time, or later if too many requests are in flight. Returns the scheduled times
+/// of the requests that were never sent.
+fn send_on_schedule<F>(
     send: &impl Fn() -> F,
     rate: u64,
     window: MeasurementWindow,
     sent: &mpsc::Sender<(Instant, F)>,
 ) -> Vec<Instant> {
-    let mut moments = schedule(Instant::now(), rate).take_while(|due| *due < window.end);
+    let mut moments = due_times(Instant::now(), rate).take_while(|due| *due < window.end);
     let mut unsent = Vec::new();
     for due in moments.by_ref() {
         loop {
@@ -78,7 +80,8 @@ fn pace<F>(
             }
             thread::sleep((due - now).max(MIN_SLEEP));
         }
-        // Reserve a slot first, so that every request that is sent can be awaited.
+        // Reserve room in the channel before sending the request, so that the response to every sent request can be
+        // awaited.
         let Some(slot) = reserve_slot(sent, window.end) else {
             unsent.push(due);
             break;
@@ -114,7 +117,7 @@ async fn collect<F>(
     while more || !outstanding.is_empty() {
         tokio::select! {
             biased;
-            Some((due, outcome)) = outstanding.next() => record(due, outcome, window, responses),
+            Some((due, outcome)) = outstanding.next() => record_response(due, outcome, window, responses),
             request = pending.recv(), if more && outstanding.len() < max_outstanding => match request {
                 Some((due, answer)) => outstanding.push(async move { (due, answer.await) }),
                 None => more = false,
@@ -123,7 +126,7 @@ async fn collect<F>(
     }
 }
 
-fn record(
+fn record_response(
     due: Instant,
     outcome: Result<(), String>,
     window: MeasurementWindow,
@@ -145,10 +148,10 @@ fn record(
 mod tests {
     use super::*;
 
-    const RATE: u64 = 2_000;
+    const REQUESTS_PER_SECOND: u64 = 2_000;
 
-    fn window() -> MeasurementWindow {
-        // Long enough for a thread to start on a busy machine.
+    fn upcoming_window() -> MeasurementWindow {
+        // The delay before the measurement starts is long enough for a thread to start on a busy machine.
         let start = Instant::now() + Duration::from_millis(500);
         MeasurementWindow {
             start,
@@ -159,7 +162,7 @@ mod tests {
     #[test]
     fn the_schedule_follows_the_rate_without_drift() {
         let start = Instant::now();
-        let mut moments = schedule(start, 3);
+        let mut moments = due_times(start, 3);
         assert_eq!(moments.next(), Some(start));
         assert_eq!(
             moments.next(),
@@ -167,15 +170,15 @@ mod tests {
         );
         assert_eq!(moments.nth(1), Some(start + Duration::from_secs(1)));
         assert_eq!(
-            schedule(start, 7).nth(7_000_000),
+            due_times(start, 7).nth(7_000_000),
             Some(start + Duration::from_secs(1_000_000))
         );
     }
 
     #[test]
     fn a_stall_delays_every_request_that_was_due_during_it() {
-        let window = window();
-        // Responds immediately, except during a stall of 200 ms in the middle of the window.
+        let window = upcoming_window();
+        // The fake system responds immediately, except during a stall of 200 ms in the middle of the measurement.
         let stall = window.start + Duration::from_millis(150);
         let over = stall + Duration::from_millis(200);
         let send = move || async move {
@@ -185,8 +188,8 @@ mod tests {
             }
             Ok(())
         };
-        let responses = run(send, RATE, 10_000, window).unwrap();
-        let measured = responses.summarize(Duration::from_millis(500), Some(RATE));
+        let responses = run_open_loop(send, REQUESTS_PER_SECOND, 10_000, window).unwrap();
+        let measured = responses.summarize(Duration::from_millis(500), Some(REQUESTS_PER_SECOND));
         // Two fifths of the requests were due during the stall, and waited 100 ms on average. A closed loop with one
         // client would record only one such latency in a thousand.
         assert!(measured.p90_us > 120_000, "{measured:?}");
@@ -196,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn unsent_requests_count_and_the_rate_is_not_sustained() {
-        let window = window();
+    fn unsent_requests_are_recorded_and_the_rate_is_not_sustained() {
+        let window = upcoming_window();
         let end = window.end;
         // No request completes before the measurement ends, and only two may be in flight.
         let send = move || async move {
@@ -205,8 +208,8 @@ mod tests {
             thread::sleep(left + Duration::from_millis(1));
             Ok(())
         };
-        let responses = run(send, RATE, 2, window).unwrap();
-        let measured = responses.summarize(Duration::from_millis(500), Some(RATE));
+        let responses = run_open_loop(send, REQUESTS_PER_SECOND, 2, window).unwrap();
+        let measured = responses.summarize(Duration::from_millis(500), Some(REQUESTS_PER_SECOND));
         assert!(!measured.held, "{measured:?}");
         assert_eq!(measured.commits, 0);
         // A thousand requests were due during the measurement, and the first ones waited until its end.

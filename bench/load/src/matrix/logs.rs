@@ -6,7 +6,7 @@ use anyhow::Result;
 use bench_common::{ClientLocation, Workload, median};
 use raft_storage::StoreKind;
 
-use super::Matrix;
+use super::MatrixRunner;
 use super::plan::PAYLOAD_BYTES;
 use super::ratios::{
     LENGTH_RATIO_KEY, MEMORY_GROWTH_KEY, OPEN_RATIO_KEY, REPLAY_RATE_KEY, RESTART_TIME_KEY,
@@ -21,7 +21,7 @@ type NamedValues = Vec<(&'static str, f64)>;
 
 /// Measures how fast a new subscriber receives the log from disk, and how long a killed node without a snapshot takes
 /// to apply the log again.
-pub(super) fn replay_and_restart(
+pub(super) fn measure_replay_and_restart(
     store: StoreKind,
     entries: u64,
     data: &Path,
@@ -29,10 +29,10 @@ pub(super) fn replay_and_restart(
     let mut setup = Setup::three_voters(store);
     (setup.subscribers, setup.tally) = (0, true);
     let mut cluster = Cluster::start(setup, data)?;
-    cluster.fill(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
+    cluster.fill_log(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
     let (mut replays, mut restarts) = (Vec::new(), Vec::new());
     for _ in 0..REPETITIONS {
-        let (deliveries, seconds) = (cluster.committed, cluster.replay()?);
+        let (deliveries, seconds) = (cluster.committed_count, cluster.measure_replay()?);
         println!("           replay: {deliveries} deliveries in {seconds:.2} s");
         replays.push(deliveries as f64 / seconds);
         let (took, applied) = cluster.restart_follower()?;
@@ -46,19 +46,19 @@ pub(super) fn replay_and_restart(
 }
 
 /// Measures the throughput with a log of `long` entries, divided by the throughput with a log of `short` entries.
-pub(super) fn compare_lengths(
-    matrix: &mut Matrix,
+pub(super) fn compare_log_lengths(
+    matrix: &mut MatrixRunner,
     store: StoreKind,
     short: u64,
     long: u64,
 ) -> Result<NamedValues> {
-    let mut cluster = Cluster::start(Setup::three_voters(store), &matrix.data)?;
+    let mut cluster = Cluster::start(Setup::three_voters(store), &matrix.data_folder)?;
     let mut workload = Workload::proposals(1_024, PAYLOAD_BYTES, matrix.window_ms);
     workload.warm_up_ms = 500;
     let mut rate = |entries| -> Result<f64> {
-        cluster.fill(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
+        cluster.fill_log(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
         let measure = || cluster.measure(ClientLocation::Leader, workload);
-        let rate = matrix.repeater.row(measure)?.commits_per_s;
+        let rate = matrix.retry_policy.measure_row(measure)?.commits_per_s;
         println!("           {rate}/s with at least {entries} entries");
         Ok(rate as f64)
     };
@@ -68,7 +68,7 @@ pub(super) fn compare_lengths(
 }
 
 /// Measures how the time and memory needed to open a log grow with its length.
-pub(super) fn opening(store: StoreKind, entries: u64, data: &Path) -> Result<NamedValues> {
+pub(super) fn time_open(store: StoreKind, entries: u64, data: &Path) -> Result<NamedValues> {
     let folder = tempfile::tempdir_in(data)?;
     let path = folder.path().join("store");
     let (time, memory) = measure_growth(&Folder { path, store }, entries)?;

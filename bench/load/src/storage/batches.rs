@@ -1,31 +1,31 @@
 //! Measures synced batches, alternating between the store and a plain file.
 
 use anyhow::Result;
-use processes::Figures;
+use processes::Metrics;
 
 use super::Folder;
 use super::median;
-use super::writer::{PlainFile, Store, WriteStats, Writer};
+use super::writer::{BatchWriter, PlainFile, StoreWriter, WriteStats};
 
-/// Pairs of (entries per batch, batches per turn). The store and the plain file take turns of about 0.1 s, so other
-/// disk activity affects them equally.
-const SIZES: [(usize, usize); 3] = [(1, 200), (64, 512), (1_024, 64)];
+/// Pairs of (entries per batch, batches per time slice). The benchmark alternates between the store and the plain file
+/// in slices of about 0.1 s, so that other disk activity affects both equally.
+const BATCH_SIZES_AND_COUNTS: [(usize, usize); 3] = [(1, 200), (64, 512), (1_024, 64)];
 
-/// How many turns each writer takes per round. This is enough for RocksDB to flush its memtable more than once, so the
-/// cost of flushing is included. A flush slows down both writers.
-const TURNS_PER_ROUND: usize = 16;
+/// The number of time slices per round in which each writer (the store and the plain file) runs. This is enough for
+/// RocksDB to flush its memtable more than once, so the cost of flushing is included. A flush slows down both writers.
+const SLICES_PER_ROUND: usize = 16;
 
 /// The number of entries written before the measurement, to reach the steady state in which the store reuses its log
 /// files. The printed table also shows the performance of a new store.
 const WARM_UP_ENTRIES: u64 = 1_000_000;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     println!(
         "\n  batch    writer         entries/s   median µs      p99 µs   (medians of rounds; ratios: ours to plain)"
     );
-    for (entries, batches) in SIZES {
+    for (entries, batches) in BATCH_SIZES_AND_COUNTS {
         let rounds = if quick { 3 } else { 9 };
-        let mut store = Store::open(&folder.join("store"))?;
+        let mut store = StoreWriter::open(&folder.join("store"))?;
         let mut plain = PlainFile::create(&folder.path.join("plain"))?;
         let (fresh, _) = measure_round(&mut store, &mut plain, entries, batches)?;
         store.fill(WARM_UP_ENTRIES, 1_024)?;
@@ -56,13 +56,13 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 
 /// Alternates between the store and the plain file for one round, and returns their results in that order.
 fn measure_round(
-    store: &mut Store,
+    store: &mut StoreWriter,
     plain: &mut PlainFile,
     entries: usize,
     batches: usize,
 ) -> Result<(WriteStats, WriteStats)> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS_PER_ROUND {
+    for _ in 0..SLICES_PER_ROUND {
         ours.extend(store.write_batches(entries, batches)?);
         theirs.extend(plain.write_batches(entries, batches)?);
     }

@@ -9,11 +9,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bench_common::proc_field;
-use processes::{Figures, Process, run};
+use bench_common::read_proc_field;
+use processes::{Metrics, Process, run};
 use raft_storage::open_folder;
 
-use super::writer::{NODE, Store};
+use super::writer::{NODE_ID, StoreWriter};
 use super::{Folder, PAYLOAD_BYTES, median};
 
 /// Options of the child process that fills a store.
@@ -33,8 +33,8 @@ pub(crate) struct FillOptions {
 }
 
 /// Runs in a child process: fills a store, and then closes it or waits to be killed.
-pub(crate) fn fill(options: &FillOptions) -> Result<()> {
-    let mut store = Store::open(&options.folder)?;
+pub(crate) fn fill_store(options: &FillOptions) -> Result<()> {
+    let mut store = StoreWriter::open(&options.folder)?;
     store.fill(options.entries, options.batch)?;
     if options.close {
         store.close()?;
@@ -48,7 +48,7 @@ pub(crate) fn fill(options: &FillOptions) -> Result<()> {
     }
 }
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure_open_time(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     let rounds = if quick { 3 } else { 5 };
     println!("\n  opening                                     seconds (median)   slowest");
     let mut slowest_kind: f64 = 0.0;
@@ -64,7 +64,7 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
             let copied = folder.join("copy");
             copy_folder(&original.path, &copied.path)?;
             let before = Instant::now();
-            let opened = open_folder(&copied.path, Some(NODE), copied.store)?;
+            let opened = open_folder(&copied.path, Some(NODE_ID), copied.store)?;
             times.push(before.elapsed().as_secs_f64());
             let found = opened.recovered.last.index.0;
             ensure!(found == entries, "found {found} of {entries} entries");
@@ -87,11 +87,11 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 }
 
 /// Runs in a child process: opens a store, and prints the duration in seconds and the memory use in bytes.
-pub(crate) fn open(folder: &Folder) -> Result<()> {
+pub(crate) fn open_and_print_cost(folder: &Folder) -> Result<()> {
     let before = Instant::now();
-    let mut opened = open_folder(&folder.path, Some(NODE), folder.store)?;
+    let mut opened = open_folder(&folder.path, Some(NODE_ID), folder.store)?;
     let seconds = before.elapsed().as_secs_f64();
-    let memory = 1024 * proc_field("/proc/self/status", "RssAnon:")?;
+    let memory = 1024 * read_proc_field("/proc/self/status", "RssAnon:")?;
     println!("[{seconds}, {memory}]");
     Ok(opened.store.close()?)
 }
@@ -102,8 +102,9 @@ pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)
     let grow_and_open = |more| -> Result<(f64, f64)> {
         fill_in_child(folder, more, 1_024, true)?;
         let open = |_| -> Result<(f64, f64)> {
-            let mut command = folder.command("storage-open")?;
-            // The allocator must return large buffers when they are freed.
+            let mut command = folder.child_command("storage-open")?;
+            // Use an allocator that returns large buffers to the operating system when they are freed, so that they do
+            // not count as used memory.
             command.env_remove("LD_PRELOAD");
             command.env("MALLOC_MMAP_THRESHOLD_", "65536");
             let ended = run(
@@ -114,9 +115,9 @@ pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)
             ensure!(
                 ended.status.success(),
                 "cannot open the store: {}",
-                ended.errors
+                ended.stderr
             );
-            Ok(serde_json::from_str(&ended.output)?)
+            Ok(serde_json::from_str(&ended.stdout)?)
         };
         let (seconds, memory): (Vec<_>, Vec<_>) = (0..3).map(open).collect::<Result<_>>()?;
         Ok((median(seconds), median(memory)))
@@ -132,7 +133,7 @@ pub(crate) fn measure_growth(folder: &Folder, entries: u64) -> Result<(f64, f64)
 
 /// Fills a store in a child process. Unless `close` is set, the child is then killed.
 fn fill_in_child(folder: &Folder, entries: u64, batch: u64, close: bool) -> Result<()> {
-    let mut command = folder.command("storage-fill")?;
+    let mut command = folder.child_command("storage-fill")?;
     command
         .args(["--entries", &entries.to_string()])
         .args(["--batch", &batch.to_string()])

@@ -6,26 +6,26 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use processes::Figures;
+use processes::Metrics;
 use raft_core::LogIndex;
 use raft_storage::LogReader;
 
 use super::Folder;
 use super::median;
-use super::writer::{Store, WriteStats, Writer, print_comparison};
+use super::writer::{BatchWriter, StoreWriter, WriteStats, print_comparison};
 
 /// The number of entries per batch.
 const BATCH_SIZE: usize = 64;
 /// The number of batches written before the benchmark switches between writing alone and writing with the reader.
 const BATCHES_PER_SAMPLE: usize = 512;
-/// How often per round the benchmark writes alone and then with the reader.
+/// The number of sample pairs per round. Each pair measures the writer alone and then with a concurrent reader.
 const SAMPLES_PER_ROUND: usize = 12;
 /// The maximum size of one read.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     let (rounds, before) = if quick { (3, 200_000) } else { (9, 1_000_000) };
-    let mut store = Store::open(&folder.join("store"))?;
+    let mut store = StoreWriter::open(&folder.join("store"))?;
     store.fill(before, 1_024)?;
     let (mut alone, mut contended, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
@@ -51,10 +51,10 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 }
 
 /// Writes batches while another thread reads. Returns the duration of each write, and the bytes read per second.
-fn write_while_reading(store: &mut Store) -> Result<(Vec<Duration>, f64)> {
+fn write_while_reading(store: &mut StoreWriter) -> Result<(Vec<Duration>, f64)> {
     let reader = store.reader();
     let stop = Arc::new(AtomicBool::new(false));
-    let end = store.last().index;
+    let end = store.last_log_id().index;
     let reading = thread::spawn({
         let stop = Arc::clone(&stop);
         move || read_repeatedly(&*reader, end, &stop)

@@ -4,19 +4,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use processes::Figures;
+use processes::Metrics;
 use raft_core::LogId;
 
 use super::Folder;
 use super::median;
-use super::writer::{Store, WriteStats, Writer, print_comparison, write_snapshot};
+use super::writer::{BatchWriter, StoreWriter, WriteStats, print_comparison, write_snapshot};
 
 /// The number of entries per batch.
 const BATCH_SIZE: usize = 64;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     let (rounds, bytes) = if quick { (3, 64 << 20) } else { (7, 256 << 20) };
-    let mut store = Store::open(&folder.join("store"))?;
+    let mut store = StoreWriter::open(&folder.join("store"))?;
     store.fill(1_000_000, 1_024)?;
     let (mut alone, mut meanwhile, mut speed) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
@@ -46,8 +46,8 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 
 /// Writes batches while another thread writes a snapshot, and then records the snapshot in the store. Returns the
 /// duration of each batch, and the time to write the snapshot in seconds.
-fn write_during_snapshot(store: &mut Store, bytes: usize) -> Result<(Vec<Duration>, f64)> {
-    let last = store.last();
+fn write_during_snapshot(store: &mut StoreWriter, bytes: usize) -> Result<(Vec<Duration>, f64)> {
+    let last = store.last_log_id();
     let snapshots = store.snapshots();
     let before = Instant::now();
     let writing = thread::spawn(move || {

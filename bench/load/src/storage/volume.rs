@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use bench_common::proc_field;
-use processes::{Figures, run};
+use bench_common::read_proc_field;
+use processes::{Metrics, run};
 use raft_core::LogId;
 use serde::{Deserialize, Serialize};
 
-use super::writer::{Store, write_snapshot};
+use super::writer::{StoreWriter, write_snapshot};
 use super::{Folder, PAYLOAD_BYTES};
 
 /// Options of the child process that writes the entries.
@@ -39,30 +39,30 @@ struct VolumeResult {
 }
 
 const BATCH_SIZE: u64 = 64;
-/// The time limit for the child, long enough for a slow disk.
-const TIMEOUT: Duration = Duration::from_secs(3600);
+/// The time limit for the child process, which is long enough for a slow disk.
+const CHILD_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The number of entries between compactions. Each compaction also keeps this many entries.
-const COMPACT_EVERY: u64 = 100_000;
-/// Snapshots are small, so that the results reflect the log itself.
+const ENTRIES_PER_COMPACTION: u64 = 100_000;
+/// The size of each snapshot. It is small, so that the results reflect the cost of the log and not of the snapshots.
 const SNAPSHOT_BYTES: usize = 64 << 10;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
     let entries: u64 = if quick { 1_000_000 } else { 10_000_000 };
-    let mut command = folder.join("store").command("storage-volume")?;
+    let mut command = folder.join("store").child_command("storage-volume")?;
     command.args(["--entries", &entries.to_string()]);
-    let ended = run("the writer", command, TIMEOUT)?;
+    let ended = run("the writer", command, CHILD_TIMEOUT)?;
     ensure!(
         ended.status.success(),
         "the writer failed: {}",
-        ended.errors
+        ended.stderr
     );
-    let result: VolumeResult = serde_json::from_str(&ended.output)?;
+    let result: VolumeResult = serde_json::from_str(&ended.stdout)?;
     let payload = (entries * PAYLOAD_BYTES as u64) as f64;
     let amplification = result.written as f64 / payload;
     let per_s = entries as f64 / result.seconds;
     let mb = |bytes: u64| bytes as f64 / 1e6;
     println!(
-        "\n  {entries} entries, {BATCH_SIZE} per batch, compacted every {COMPACT_EVERY}: {per_s:.0} entries/s, \
+        "\n  {entries} entries, {BATCH_SIZE} per batch, compacted every {ENTRIES_PER_COMPACTION}: {per_s:.0} entries/s, \
          {amplification:.2} bytes to the device per byte, \
          memory {:.0} MB at its peak and {:.0} MB at the end, disk {:.0} MB at its peak and {:.0} MB at the end, \
          the slowest compaction {:.1} ms",
@@ -80,18 +80,18 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Figures) -> Re
 }
 
 /// Runs in a child process: writes and compacts the log, and prints the results.
-pub(crate) fn volume(options: &VolumeOptions) -> Result<()> {
-    let written_before = proc_field("/proc/self/io", "write_bytes:")?;
+pub(crate) fn write_and_compact(options: &VolumeOptions) -> Result<()> {
+    let written_before = read_proc_field("/proc/self/io", "write_bytes:")?;
     let before = Instant::now();
-    let mut store = Store::open(&options.folder)?;
+    let mut store = StoreWriter::open(&options.folder)?;
     let mut rest = options.entries;
     let mut start = LogId::ZERO;
     let (mut disk_peak, mut slowest) = (0, Duration::ZERO);
     while rest > 0 {
-        let entries = rest.min(COMPACT_EVERY);
+        let entries = rest.min(ENTRIES_PER_COMPACTION);
         store.fill(entries, BATCH_SIZE)?;
         rest -= entries;
-        let last = store.last();
+        let last = store.last_log_id();
         write_snapshot(&*store.snapshots(), last, SNAPSHOT_BYTES)?;
         let compaction = Instant::now();
         store.compact(last, start)?;
@@ -100,12 +100,12 @@ pub(crate) fn volume(options: &VolumeOptions) -> Result<()> {
         disk_peak = disk_peak.max(folder_size(&options.folder.path)?);
     }
     let seconds = before.elapsed().as_secs_f64();
-    let rss = 1024 * proc_field("/proc/self/status", "VmRSS:")?;
+    let rss = 1024 * read_proc_field("/proc/self/status", "VmRSS:")?;
     store.close()?;
     let result = VolumeResult {
         seconds,
-        written: proc_field("/proc/self/io", "write_bytes:")? - written_before,
-        peak_rss: 1024 * proc_field("/proc/self/status", "VmHWM:")?,
+        written: read_proc_field("/proc/self/io", "write_bytes:")? - written_before,
+        peak_rss: 1024 * read_proc_field("/proc/self/status", "VmHWM:")?,
         rss,
         disk_peak,
         disk: folder_size(&options.folder.path)?,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use processes::Commands;
+use processes::CommandGenerator;
 use raft_core::membership::Configuration;
 use raft_core::{
     Entry, EntryKind, HardState, LogId, LogIndex, NodeId, SnapshotMeta, SnapshotWrite, Term,
@@ -18,12 +18,12 @@ use raft_storage::{Batch, LogReader, LogStore, Snapshots, open_folder};
 
 use super::{Folder, PAYLOAD_BYTES, median};
 
-pub(crate) const NODE: NodeId = NodeId(1);
+pub(crate) const NODE_ID: NodeId = NodeId(1);
 /// The term changes after this many batches, which is far more often than in production.
 const BATCHES_PER_TERM: u64 = 256;
 
 /// A destination for synced batches.
-pub(crate) trait Writer {
+pub(crate) trait BatchWriter {
     /// Writes and syncs one batch of `entries` entries, and returns how long that took.
     fn write(&mut self, entries: usize) -> Result<Duration>;
 
@@ -35,7 +35,7 @@ pub(crate) trait Writer {
 
 /// Writes a snapshot of `bytes` bytes in pieces of a megabyte.
 pub(crate) fn write_snapshot(snapshots: &dyn Snapshots, last: LogId, bytes: usize) -> Result<()> {
-    let pieces = Commands::new(1 << 20, false);
+    let pieces = CommandGenerator::new(1 << 20, false);
     let mut sink = snapshots.create(&snapshot_meta(last))?;
     for written in (0..bytes).step_by(1 << 20) {
         let piece = pieces.next();
@@ -48,29 +48,29 @@ pub(crate) fn write_snapshot(snapshots: &dyn Snapshots, last: LogId, bytes: usiz
 fn snapshot_meta(last: LogId) -> SnapshotMeta {
     SnapshotMeta {
         last,
-        configuration: Configuration::of([NODE]).into(),
+        configuration: Configuration::of([NODE_ID]).into(),
     }
 }
 
 /// Writes batches to a log store.
-pub(crate) struct Store {
+pub(crate) struct StoreWriter {
     store: Box<dyn LogStore>,
     term: Term,
-    last: LogIndex,
-    batches: u64,
-    commands: Commands,
+    last_index: LogIndex,
+    batch_count: u64,
+    commands: CommandGenerator,
 }
 
-impl Store {
+impl StoreWriter {
     /// Opens the store in `folder`, and creates it if it is missing.
     pub(crate) fn open(folder: &Folder) -> Result<Self> {
-        let opened = open_folder(&folder.path, Some(NODE), folder.store)?;
+        let opened = open_folder(&folder.path, Some(NODE_ID), folder.store)?;
         Ok(Self {
             store: opened.store,
             term: opened.recovered.hard_state.term,
-            last: opened.recovered.last.index,
-            batches: 0,
-            commands: Commands::new(PAYLOAD_BYTES, false),
+            last_index: opened.recovered.last.index,
+            batch_count: 0,
+            commands: CommandGenerator::new(PAYLOAD_BYTES, false),
         })
     }
 
@@ -86,8 +86,8 @@ impl Store {
     }
 
     /// Returns the id of the last entry.
-    pub(crate) fn last(&self) -> LogId {
-        LogId::new(self.term, self.last)
+    pub(crate) fn last_log_id(&self) -> LogId {
+        LogId::new(self.term, self.last_index)
     }
 
     /// Removes the entries up to `start`. The snapshot must already be written, and must cover them.
@@ -114,22 +114,22 @@ impl Store {
     }
 }
 
-impl Writer for Store {
+impl BatchWriter for StoreWriter {
     fn write(&mut self, entries: usize) -> Result<Duration> {
         let mut hard_state = None;
-        if self.batches.is_multiple_of(BATCHES_PER_TERM) {
+        if self.batch_count.is_multiple_of(BATCHES_PER_TERM) {
             self.term = Term(self.term.0 + 1);
             hard_state = Some(HardState {
                 term: self.term,
-                voted_for: Some(NODE),
+                voted_for: Some(NODE_ID),
             });
         }
-        self.batches += 1;
-        let indexes = (self.last.0 + 1..).take(entries).map(LogIndex);
+        self.batch_count += 1;
+        let indexes = (self.last_index.0 + 1..).take(entries).map(LogIndex);
         let new_entries: Arc<[Entry]> = indexes
             .map(|index| Entry::new(self.term, index, EntryKind::Command, self.commands.next()))
             .collect();
-        self.last = LogIndex(self.last.0 + entries as u64);
+        self.last_index = LogIndex(self.last_index.0 + entries as u64);
         let mut batch = Batch::new();
         batch.push(hard_state, None, new_entries);
         let before = Instant::now();
@@ -138,11 +138,11 @@ impl Writer for Store {
     }
 }
 
-/// A file that grows by one write for each batch.
+/// A plain file to which each batch is appended with one write, as a baseline for the log store.
 #[derive(Debug)]
 pub(crate) struct PlainFile {
     file: File,
-    commands: Commands,
+    commands: CommandGenerator,
     buffer: Vec<u8>,
 }
 
@@ -151,13 +151,13 @@ impl PlainFile {
         let file = File::create_new(path);
         Ok(Self {
             file: file.with_context(|| format!("cannot create {}", path.display()))?,
-            commands: Commands::new(PAYLOAD_BYTES, false),
+            commands: CommandGenerator::new(PAYLOAD_BYTES, false),
             buffer: Vec::new(),
         })
     }
 }
 
-impl Writer for PlainFile {
+impl BatchWriter for PlainFile {
     fn write(&mut self, entries: usize) -> Result<Duration> {
         self.buffer.clear();
         for _ in 0..entries {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use d_engine::{EmbeddedClient, EmbeddedEngine, FileStateMachine, FileStorageEngine};
-use processes::Commands;
+use processes::CommandGenerator;
 
 use super::{MeasurementFuture, START_TIMEOUT, System, locked_version};
-use crate::load::{Client, Job, closed_loop};
+use crate::load::{Client, Job, run_closed_loop};
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 
 pub(super) struct DEngine;
 
@@ -38,11 +38,11 @@ impl System for DEngine {
     }
 
     fn ports(&self) -> usize {
-        NODES
+        NODE_COUNT
     }
 
     fn members(&self) -> usize {
-        NODES
+        NODE_COUNT
     }
 
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
@@ -53,7 +53,7 @@ impl System for DEngine {
             fs::create_dir_all(&folder)?;
             let file = folder.join("config.toml");
             let data = folder.to_string_lossy();
-            fs::write(&file, configuration(job.member, &job.ports, &data))?;
+            fs::write(&file, config_file_text(job.member, &job.ports, &data))?;
             let storage = FileStorageEngine::new(folder.join("storage"))?;
             let machine = FileStateMachine::new(folder.join("machine")).await?;
             let file = file
@@ -64,7 +64,7 @@ impl System for DEngine {
                     .await?;
             engine.wait_ready(START_TIMEOUT).await?;
             if !engine.is_leader() {
-                // A follower runs no clients. It keeps running until the runner kills it.
+                // A follower runs no clients. Its process keeps running until the main benchmark process kills it.
                 std::future::pending::<()>().await;
             }
             let commands = job.load.commands();
@@ -75,13 +75,13 @@ impl System for DEngine {
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, job).await
+            run_closed_loop(clients, job).await
         })
     }
 }
 
 /// Returns the configuration file of a member.
-fn configuration(member: usize, ports: &[u16], data: &str) -> String {
+fn config_file_text(member: usize, ports: &[u16], data: &str) -> String {
     // In d-engine's protocol, role 1 and status 3 denote an initial voter.
     let mut members = String::new();
     for (member, port) in ports.iter().enumerate() {
@@ -106,7 +106,7 @@ fn configuration(member: usize, ports: &[u16], data: &str) -> String {
 struct PutClient {
     engine: Arc<EmbeddedClient>,
     key: Bytes,
-    commands: Commands,
+    commands: CommandGenerator,
 }
 
 impl Client for PutClient {
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_configuration_lists_the_local_address_and_all_members() {
-        let config = configuration(2, &[11, 12, 13], "/data");
+        let config = config_file_text(2, &[11, 12, 13], "/data");
         assert!(config.contains("node_id = 3\nlisten_address = \"127.0.0.1:13\""));
         for (id, port) in [(1, 11), (2, 12), (3, 13)] {
             assert!(config.contains(&format!("id = {id}, address = \"127.0.0.1:{port}\"")));

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 use etcd_client::KvClient;
-use processes::{Commands, command};
+use processes::{CommandGenerator, command};
 
-use super::{MeasurementFuture, System, retry, version};
-use crate::load::{Client, Job, closed_loop};
+use super::{MeasurementFuture, System, program_version, retry};
+use crate::load::{Client, Job, run_closed_loop};
 
 const NODES: usize = 3;
 
@@ -22,7 +22,7 @@ impl System for Etcd {
     }
 
     fn description(&self) -> String {
-        let version = version("etcd").unwrap_or_default();
+        let version = program_version("etcd").unwrap_or_default();
         format!("etcd {version}, three processes, fsync, gRPC to the leader")
     }
 
@@ -55,7 +55,8 @@ impl System for Etcd {
                 .args(["--listen-peer-urls", &peer])
                 .args(["--initial-advertise-peer-urls", &peer])
                 .args(["--initial-cluster", &cluster])
-                // This is not tuning: etcd should log only problems, and should not stop at its size quota.
+                // These flags do not tune performance. They make etcd log only problems, and keep it from stopping at
+                // its size quota.
                 .args(["--log-level", "warn", "--quota-backend-bytes", "8589934592"]);
             command
         };
@@ -78,7 +79,7 @@ impl System for Etcd {
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, job).await
+            run_closed_loop(clients, job).await
         })
     }
 }
@@ -101,7 +102,7 @@ async fn find_leader_port(ports: &[u16]) -> Result<u16> {
 struct PutClient {
     kv: KvClient,
     key: Vec<u8>,
-    commands: Commands,
+    commands: CommandGenerator,
 }
 
 impl Client for PutClient {

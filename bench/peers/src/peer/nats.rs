@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream;
 use async_nats::jetstream::stream::{Config, StorageType};
-use processes::{Commands, command};
+use processes::{CommandGenerator, command};
 
-use super::{MeasurementFuture, System, retry, version};
-use crate::load::{Client, Job, closed_loop};
+use super::{MeasurementFuture, System, program_version, retry};
+use crate::load::{Client, Job, run_closed_loop};
 
-const NODES: usize = 3;
-const STREAM: &str = "log";
+const NODE_COUNT: usize = 3;
+const STREAM_NAME: &str = "log";
 const SUBJECT: &str = "log.entry";
 
 const CLIENTS_PER_CONNECTION: usize = 64;
@@ -31,7 +31,7 @@ impl System for Nats {
     }
 
     fn description(&self) -> String {
-        let version = version("nats-server").unwrap_or_default();
+        let version = program_version("nats-server").unwrap_or_default();
         let sync = if self.sync {
             "sync_interval: always"
         } else {
@@ -56,16 +56,16 @@ impl System for Nats {
     }
 
     fn ports(&self) -> usize {
-        2 * NODES
+        2 * NODE_COUNT
     }
 
     fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>> {
-        let (clients, routes) = ports.split_at(NODES);
+        let (clients, routes) = ports.split_at(NODE_COUNT);
         let mut commands = Vec::new();
-        for node in 0..NODES {
+        for node in 0..NODE_COUNT {
             let file = folder.join(format!("nats{node}.conf"));
             let store = folder.join(format!("nats{node}"));
-            let text = configuration(node, &store.to_string_lossy(), clients, routes, self.sync);
+            let text = config_text(node, &store.to_string_lossy(), clients, routes, self.sync);
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             let mut command = command("nats-server");
             command.arg("--config").arg(file);
@@ -76,7 +76,7 @@ impl System for Nats {
 
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
-            let clients = &job.ports[..NODES];
+            let clients = &job.ports[..NODE_COUNT];
             let leader = retry("the stream's leader", || find_leader_port(clients)).await?;
             let commands = job.load.commands();
             let connections = job.load.clients.div_ceil(CLIENTS_PER_CONNECTION);
@@ -90,13 +90,13 @@ impl System for Nats {
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, job).await
+            run_closed_loop(clients, job).await
         })
     }
 }
 
 /// Returns the configuration file of server `node`.
-fn configuration(node: usize, store: &str, clients: &[u16], routes: &[u16], sync: bool) -> String {
+fn config_text(node: usize, store: &str, clients: &[u16], routes: &[u16], sync: bool) -> String {
     let others = routes
         .iter()
         .map(|port| format!("nats://127.0.0.1:{port}"))
@@ -116,7 +116,7 @@ fn configuration(node: usize, store: &str, clients: &[u16], routes: &[u16], sync
     )
 }
 
-/// Returns the name of a server, which the stream reports when that server is its leader.
+/// Returns the name of server `node`. JetStream identifies the leader of a stream by this name.
 fn server_name(node: usize) -> String {
     format!("n{node}")
 }
@@ -131,10 +131,10 @@ async fn connect(port: u16) -> Result<jetstream::Context> {
 /// Creates the stream if it does not exist, and returns the client port of its leader.
 async fn find_leader_port(ports: &[u16]) -> Result<u16> {
     let config = Config {
-        name: STREAM.to_owned(),
+        name: STREAM_NAME.to_owned(),
         subjects: vec![SUBJECT.to_owned()],
         storage: StorageType::File,
-        num_replicas: NODES,
+        num_replicas: NODE_COUNT,
         ..Config::default()
     };
     let mut stream = connect(ports[0])
@@ -143,7 +143,7 @@ async fn find_leader_port(ports: &[u16]) -> Result<u16> {
         .await?;
     let cluster = stream.info().await?.cluster.clone();
     let cluster = cluster.context("the stream is not clustered")?;
-    if cluster.replicas.len() != NODES - 1
+    if cluster.replicas.len() != NODE_COUNT - 1
         || cluster.replicas.iter().any(|replica| !replica.current)
     {
         bail!("not all replicas are ready: {:?}", cluster.replicas);
@@ -157,7 +157,7 @@ async fn find_leader_port(ports: &[u16]) -> Result<u16> {
 
 struct Publisher {
     context: jetstream::Context,
-    commands: Commands,
+    commands: CommandGenerator,
 }
 
 impl Client for Publisher {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn only_the_syncing_variant_sets_sync_interval() {
-        let config = |sync| configuration(1, "/data", &[1, 2, 3], &[4, 5, 6], sync);
+        let config = |sync| config_text(1, "/data", &[1, 2, 3], &[4, 5, 6], sync);
         assert!(config(true).contains("sync_interval: always"));
         assert!(!config(false).contains("sync_interval"));
         assert!(config(true).contains("server_name: n1\nlisten: 127.0.0.1:2\n"));

@@ -26,12 +26,12 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use openraft::{Config, EntryPayload, Raft, RaftLogReader};
-use processes::{Commands, lock};
+use processes::{CommandGenerator, lock};
 
 use super::{MeasurementFuture, START_TIMEOUT, System, locked_version};
-use crate::load::{Client, Job, closed_loop};
+use crate::load::{Client, Job, run_closed_loop};
 
-const NODES: u64 = 3;
+const NODE_COUNT: u64 = 3;
 
 pub(super) struct Openraft;
 
@@ -65,7 +65,7 @@ impl System for Openraft {
                     commands: commands.clone(),
                 })
                 .collect();
-            closed_loop(clients, job).await
+            run_closed_loop(clients, job).await
         })
     }
 }
@@ -85,13 +85,13 @@ async fn start_cluster() -> Result<Node> {
             .validate()
             .context("invalid openraft configuration")?,
     );
-    let nodes = Nodes::default();
-    for id in 0..NODES {
+    let nodes = NodeTable::default();
+    for id in 0..NODE_COUNT {
         let node = Node::new(
             id,
             Arc::clone(&config),
             nodes.clone(),
-            Log::default(),
+            MemoryLog::default(),
             EmptyStateMachine::default(),
         );
         let node = node.await.context("a node failed")?;
@@ -99,7 +99,7 @@ async fn start_cluster() -> Result<Node> {
     }
     let leader = nodes.get(0).context("the first node is missing")?;
     leader
-        .initialize((0..NODES).collect::<BTreeSet<_>>())
+        .initialize((0..NODE_COUNT).collect::<BTreeSet<_>>())
         .await
         .context("cannot initialize the membership")?;
     leader
@@ -112,7 +112,7 @@ async fn start_cluster() -> Result<Node> {
 
 struct WriteClient {
     raft: Node,
-    commands: Commands,
+    commands: CommandGenerator,
 }
 
 impl Client for WriteClient {
@@ -153,43 +153,43 @@ openraft::declare_raft_types!(
 
 type Node = Raft<Types, EmptyStateMachine>;
 
-/// The network: a table of all nodes, which call each other directly.
+/// An in-process replacement for the network: a table of all nodes, which call each other directly.
 #[derive(Clone, Default)]
-struct Nodes(Arc<Mutex<BTreeMap<u64, Node>>>);
+struct NodeTable(Arc<Mutex<BTreeMap<u64, Node>>>);
 
-impl Nodes {
+impl NodeTable {
     fn get(&self, id: u64) -> Option<Node> {
         lock(&self.0).get(&id).cloned()
     }
 }
 
-impl RaftNetworkFactory<Types> for Nodes {
+impl RaftNetworkFactory<Types> for NodeTable {
     type Network = Connection;
 
-    async fn new_client(&mut self, target: u64, _: &()) -> Connection {
+    async fn new_client(&mut self, target_id: u64, _: &()) -> Connection {
         Connection {
             nodes: self.clone(),
-            target,
-            node: None,
+            target_id,
+            target_node: None,
         }
     }
 }
 
 /// A connection to one node, on which each RPC is a function call.
 struct Connection {
-    nodes: Nodes,
-    target: u64,
+    nodes: NodeTable,
+    target_id: u64,
     /// The target node. It is looked up on the first call, because it may not exist when the connection is created.
-    node: Option<Node>,
+    target_node: Option<Node>,
 }
 
 impl Connection {
-    fn node(&mut self) -> Result<&Node, RPCError<Types>> {
-        if self.node.is_none() {
-            self.node = self.nodes.get(self.target);
+    fn target(&mut self) -> Result<&Node, RPCError<Types>> {
+        if self.target_node.is_none() {
+            self.target_node = self.nodes.get(self.target_id);
         }
         let missing = || io::Error::new(io::ErrorKind::NotConnected, "not started yet");
-        self.node
+        self.target_node
             .as_ref()
             .ok_or_else(|| RPCError::Network(NetworkError::new(&missing())))
     }
@@ -203,7 +203,7 @@ impl RaftNetworkV2<Types> for Connection {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let answer = self.node()?.append_entries(request).await;
+        let answer = self.target()?.append_entries(request).await;
         answer.map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -212,7 +212,7 @@ impl RaftNetworkV2<Types> for Connection {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let answer = self.node()?.vote(request).await;
+        let answer = self.target()?.vote(request).await;
         answer.map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -223,32 +223,32 @@ impl RaftNetworkV2<Types> for Connection {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let answer = self.node()?.install_full_snapshot(vote, snapshot).await;
+        let answer = self.target()?.install_full_snapshot(vote, snapshot).await;
         answer.map_err(|error| StreamingError::Network(NetworkError::new(&error)))
     }
 }
 
 /// The in-memory log of a node. Clones share the entries.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Entries>>);
+struct MemoryLog(Arc<Mutex<LogState>>);
 
 #[derive(Default)]
-struct Entries {
+struct LogState {
     vote: Option<VoteOf<Types>>,
-    purged: Option<LogIdOf<Types>>,
+    last_purged: Option<LogIdOf<Types>>,
     /// The index of the first entry in `retained`.
     first_index: u64,
     retained: VecDeque<EntryOf<Types>>,
 }
 
-impl Entries {
+impl LogState {
     /// Returns the number of retained entries before `index`.
     fn count_before(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.first_index))
             .map_or(self.retained.len(), |count| count.min(self.retained.len()))
     }
 
-    fn range(&self, range: impl RangeBounds<u64>) -> Vec<EntryOf<Types>> {
+    fn entries_in_range(&self, range: impl RangeBounds<u64>) -> Vec<EntryOf<Types>> {
         let from = match range.start_bound() {
             Bound::Included(index) => self.count_before(*index),
             Bound::Excluded(index) => self.count_before(index + 1),
@@ -278,16 +278,16 @@ impl Entries {
         let gone = self.count_before(through.index() + 1);
         self.retained.drain(..gone);
         self.first_index = self.first_index.max(through.index() + 1);
-        self.purged = Some(through);
+        self.last_purged = Some(through);
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<Types> for MemoryLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
     ) -> Result<Vec<EntryOf<Types>>, io::Error> {
-        Ok(lock(&self.0).range(range))
+        Ok(lock(&self.0).entries_in_range(range))
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {
@@ -295,15 +295,15 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<Types> for MemoryLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
         let entries = lock(&self.0);
         let last = entries.retained.back().map(|entry| entry.log_id);
         Ok(LogState {
-            last_purged_log_id: entries.purged,
-            last_log_id: last.or(entries.purged),
+            last_purged_log_id: entries.last_purged,
+            last_log_id: last.or(entries.last_purged),
         })
     }
 
@@ -343,14 +343,14 @@ impl RaftLogStorage<Types> for Log {
 /// A state machine that only tracks the last applied entry and the membership. A snapshot contains only these.
 #[derive(Clone, Default)]
 struct EmptyStateMachine {
-    applied: Option<LogIdOf<Types>>,
+    last_applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
 }
 
 impl EmptyStateMachine {
-    fn meta(&self) -> SnapshotMetaOf<Types> {
+    fn snapshot_meta(&self) -> SnapshotMetaOf<Types> {
         SnapshotMetaOf::<Types> {
-            last_log_id: self.applied,
+            last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
         }
     }
@@ -361,7 +361,7 @@ impl RaftSnapshotBuilder<Types> for EmptyStateMachine {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, ()>, io::Error> {
         Ok(SnapshotOf::<Types, ()> {
-            meta: self.meta(),
+            meta: self.snapshot_meta(),
             snapshot: (),
         })
     }
@@ -374,7 +374,7 @@ impl RaftStateMachine<Types> for EmptyStateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
-        Ok((self.applied, self.membership.clone()))
+        Ok((self.last_applied, self.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -382,9 +382,9 @@ impl RaftStateMachine<Types> for EmptyStateMachine {
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + Send,
     {
         while let Some((entry, waiter)) = entries.try_next().await? {
-            self.applied = Some(entry.log_id);
+            self.last_applied = Some(entry.log_id);
             if let EntryPayload::Membership(membership) = entry.payload {
-                self.membership = StoredMembershipOf::<Types>::new(self.applied, membership);
+                self.membership = StoredMembershipOf::<Types>::new(self.last_applied, membership);
             }
             if let Some(waiter) = waiter {
                 waiter.send(EmptyResponse);
@@ -402,16 +402,19 @@ impl RaftStateMachine<Types> for EmptyStateMachine {
         meta: &SnapshotMetaOf<Types>,
         (): (),
     ) -> Result<(), io::Error> {
-        self.applied = meta.last_log_id;
+        self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, ()>>, io::Error> {
-        Ok(self.applied.is_some().then(|| SnapshotOf::<Types, ()> {
-            meta: self.meta(),
-            snapshot: (),
-        }))
+        Ok(self
+            .last_applied
+            .is_some()
+            .then(|| SnapshotOf::<Types, ()> {
+                meta: self.snapshot_meta(),
+                snapshot: (),
+            }))
     }
 }
 
@@ -419,25 +422,25 @@ impl RaftStateMachine<Types> for EmptyStateMachine {
 mod tests {
     use super::*;
 
-    fn id(index: u64) -> LogIdOf<Types> {
+    fn log_id(index: u64) -> LogIdOf<Types> {
         use openraft::vote::RaftLeaderId as _;
         let leader = openraft::impls::leader_id_adv::LeaderId::<u64, u64>::new(1, 0);
         LogIdOf::<Types>::new(leader.to_committed(), index)
     }
 
-    fn log(indexes: std::ops::Range<u64>) -> Entries {
-        let mut log = Entries::default();
+    fn log_with_indexes(indexes: std::ops::Range<u64>) -> LogState {
+        let mut log = LogState::default();
         for index in indexes {
             log.append(EntryOf::<Types> {
-                log_id: id(index),
+                log_id: log_id(index),
                 payload: EntryPayload::Blank,
             });
         }
         log
     }
 
-    fn indexes(log: &Entries, range: impl RangeBounds<u64>) -> Vec<u64> {
-        log.range(range)
+    fn indexes_in_range(log: &LogState, range: impl RangeBounds<u64>) -> Vec<u64> {
+        log.entries_in_range(range)
             .iter()
             .map(|entry| entry.log_id.index())
             .collect()
@@ -445,48 +448,48 @@ mod tests {
 
     #[test]
     fn ranges_use_log_indexes_even_after_a_purge() {
-        let mut log = log(0..10);
-        assert_eq!(indexes(&log, 3..6), [3, 4, 5]);
-        log.purge(id(4));
-        assert_eq!(indexes(&log, ..), [5, 6, 7, 8, 9]);
-        assert_eq!(indexes(&log, 3..7), [5, 6]);
-        assert_eq!(indexes(&log, 8..=20), [8, 9]);
-        assert_eq!(indexes(&log, 20..), Vec::<u64>::new());
+        let mut log = log_with_indexes(0..10);
+        assert_eq!(indexes_in_range(&log, 3..6), [3, 4, 5]);
+        log.purge(log_id(4));
+        assert_eq!(indexes_in_range(&log, ..), [5, 6, 7, 8, 9]);
+        assert_eq!(indexes_in_range(&log, 3..7), [5, 6]);
+        assert_eq!(indexes_in_range(&log, 8..=20), [8, 9]);
+        assert_eq!(indexes_in_range(&log, 20..), Vec::<u64>::new());
     }
 
     #[test]
     fn truncate_after_keeps_the_given_entry() {
-        let mut log = log(5..10);
+        let mut log = log_with_indexes(5..10);
         log.truncate_after(Some(7));
-        assert_eq!(indexes(&log, ..), [5, 6, 7]);
+        assert_eq!(indexes_in_range(&log, ..), [5, 6, 7]);
         log.truncate_after(None);
-        assert_eq!(indexes(&log, ..), Vec::<u64>::new());
+        assert_eq!(indexes_in_range(&log, ..), Vec::<u64>::new());
     }
 
     #[test]
     fn an_empty_log_continues_at_the_appended_index() {
-        let mut log = log(0..3);
-        log.purge(id(2));
+        let mut log = log_with_indexes(0..3);
+        log.purge(log_id(2));
         log.append(EntryOf::<Types> {
-            log_id: id(3),
+            log_id: log_id(3),
             payload: EntryPayload::Blank,
         });
-        assert_eq!((log.first_index, indexes(&log, ..)), (3, vec![3]));
+        assert_eq!((log.first_index, indexes_in_range(&log, ..)), (3, vec![3]));
     }
 
     #[test]
-    fn three_nodes_commit() {
+    fn a_three_node_cluster_commits_commands() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
             .unwrap();
-        runtime.block_on(commit_ten());
+        runtime.block_on(commit_ten_commands());
     }
 
-    async fn commit_ten() {
+    async fn commit_ten_commands() {
         let mut writer = WriteClient {
             raft: start_cluster().await.unwrap(),
-            commands: Commands::new(1, false),
+            commands: CommandGenerator::new(1, false),
         };
         for _ in 0..10 {
             assert_eq!(writer.commit().await.unwrap(), 1);

@@ -4,21 +4,21 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use processes::{Commands, command};
+use processes::{CommandGenerator, command};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Pipeline};
 
-use super::{MeasurementFuture, START_TIMEOUT, System, version};
-use crate::load::{Client, Job, closed_loop};
+use super::{MeasurementFuture, START_TIMEOUT, System, program_version};
+use crate::load::{Client, Job, run_closed_loop};
 
 pub(super) struct Redis {
-    /// How many commands a client sends before it waits.
-    pub(super) pipeline: usize,
+    /// The number of commands that a client sends before it waits for the responses.
+    pub(super) pipeline_depth: usize,
 }
 
 impl System for Redis {
     fn name(&self) -> &'static str {
-        if self.pipeline > 1 {
+        if self.pipeline_depth > 1 {
             "redis_pipelined"
         } else {
             "redis"
@@ -26,8 +26,8 @@ impl System for Redis {
     }
 
     fn description(&self) -> String {
-        let version = version("redis-server").unwrap_or_default();
-        let pipeline = match self.pipeline {
+        let version = program_version("redis-server").unwrap_or_default();
+        let pipeline = match self.pipeline_depth {
             1 => "one command per round trip".to_owned(),
             count => format!("each client pipelines {count} commands"),
         };
@@ -35,7 +35,7 @@ impl System for Redis {
     }
 
     fn differences(&self) -> &'static str {
-        if self.pipeline > 1 {
+        if self.pipeline_depth > 1 {
             "one node and one copy: losing its disk loses acknowledged writes; each client has 64 commands in \
              flight, ours have one"
         } else {
@@ -55,7 +55,7 @@ impl System for Redis {
         let port = ports[0];
         let mut command = command("redis-server");
         command
-            // Redis has its own allocator.
+            // Do not preload another allocator, because Redis has its own.
             .env_remove("LD_PRELOAD")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"])
             .arg(folder)
@@ -68,7 +68,7 @@ impl System for Redis {
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let redis = redis::Client::open(format!("redis://127.0.0.1:{}", job.ports[0]))?;
-            // `closed_loop` detects requests that get no response.
+            // No response timeout is needed, because `run_closed_loop` detects requests that get no response.
             let config = AsyncConnectionConfig::new()
                 .set_response_timeout(None)
                 .set_connection_timeout(Some(START_TIMEOUT));
@@ -80,17 +80,17 @@ impl System for Redis {
                     connection: redis
                         .get_multiplexed_async_connection_with_config(&config)
                         .await?,
-                    pipeline: pipeline(number, &commands, self.pipeline),
-                    count: self.pipeline as u64,
+                    pipeline: build_pipeline(number, &commands, self.pipeline_depth),
+                    command_count: self.pipeline_depth as u64,
                 });
             }
-            closed_loop(clients, job).await
+            run_closed_loop(clients, job).await
         })
     }
 }
 
 /// Builds the pipeline that a client sends repeatedly. Repeating it is fair, because Redis does not compress its log.
-fn pipeline(client: usize, commands: &Commands, count: usize) -> Pipeline {
+fn build_pipeline(client: usize, commands: &CommandGenerator, count: usize) -> Pipeline {
     let mut pipeline = redis::pipe();
     for _ in 0..count {
         pipeline
@@ -105,13 +105,13 @@ fn pipeline(client: usize, commands: &Commands, count: usize) -> Pipeline {
 struct SetClient {
     connection: MultiplexedConnection,
     pipeline: Pipeline,
-    count: u64,
+    command_count: u64,
 }
 
 impl Client for SetClient {
     async fn commit(&mut self) -> Result<u64> {
         let () = self.pipeline.query_async(&mut self.connection).await?;
-        Ok(self.count)
+        Ok(self.command_count)
     }
 }
 
@@ -121,9 +121,9 @@ mod tests {
 
     #[test]
     fn a_pipeline_has_the_requested_number_of_commands() {
-        let commands = Commands::new(3, true);
+        let commands = CommandGenerator::new(3, true);
         for count in [1, 64] {
-            let packed = pipeline(7, &commands, count).get_packed_pipeline();
+            let packed = build_pipeline(7, &commands, count).get_packed_pipeline();
             let sets = String::from_utf8(packed).unwrap().matches("SET").count();
             assert_eq!(sets, count);
         }

@@ -7,7 +7,7 @@ use raft_core::NodeId;
 use super::Raft;
 use crate::{ChangeMembership, Invite, MemberRole, MembershipError};
 
-/// How long to wait at most for a new leader to determine which nodes are healthy.
+/// The maximum time to wait for a new leader to determine which nodes are healthy.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the list of members is polled while a replacement is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,16 +65,16 @@ impl Raft {
         let since = Instant::now();
         let members = loop {
             let members = self.members().await?;
-            // A new leader does not know yet which nodes are healthy.
+            // Poll until the health of the members is known. A newly elected leader does not know it at first.
             if members.tolerance.is_some() || since.elapsed() >= HEALTH_TIMEOUT {
                 break members.members;
             }
-            self.system.pause(POLL_INTERVAL).await;
+            self.system.sleep(POLL_INTERVAL).await;
         };
         let Some(found) = members.iter().find(|member| member.id == old) else {
             return Err(MembershipError::NotAMember(old));
         };
-        // The leader refuses to replace a member that answers, even if that member is unhealthy.
+        // The leader refuses to replace a member that still responds to it, even if that member is unhealthy.
         let answers = found.progress.as_ref().is_some_and(|peer| peer.active);
         if found.healthy == Some(false) && !answers {
             return self.invite(Invite::new(address).replacing(old)).await;
@@ -91,13 +91,14 @@ impl Raft {
                     self.remove(old).await?;
                     return Ok(new);
                 }
-                // The new node has received the log, so one change makes it a voter and removes `old`.
+                // The new node has received the log, so a single membership change can make it a voter and remove
+                // `old`.
                 Some(Some(MemberRole::Learner)) => {
                     let change = ChangeMembership::new().remove(old).promote(new);
                     self.change(change).await?;
                     return Ok(new);
                 }
-                Some(_) if since.elapsed() < timeout => self.system.pause(POLL_INTERVAL).await,
+                Some(_) if since.elapsed() < timeout => self.system.sleep(POLL_INTERVAL).await,
                 Some(_) => {
                     let waited = since.elapsed();
                     return Err(MembershipError::TimedOut { waited });

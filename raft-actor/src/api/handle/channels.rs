@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - An accepted command is retried until it is committed or the node stops, and is applied only once. Until then,
-//!   [`Unconfirmed`] counts it as pending.
+//!   [`UnconfirmedCommands`] counts it as pending.
 //! - At most [`MAX_QUEUED_COMMANDS`] commands are queued, and at most as many again are being proposed. When the
 //!   queue is full, senders wait.
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::{Event, Events, Position, RETRY_PAUSE, Raft};
-use crate::api::unconfirmed::Unconfirmed;
+use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::message::IdSource;
 use crate::proposals::queue::MAX_TIMEOUT;
 use crate::{Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd};
@@ -31,11 +31,11 @@ pub struct CommandSender {
 #[derive(Debug)]
 pub struct CommandReceiver(Events);
 
-pub(super) async fn channels(
+pub(super) async fn open_channels(
     raft: &Raft,
     from: Position,
 ) -> Result<(CommandSender, CommandReceiver), SubscribeError> {
-    let receiver = CommandReceiver(Events::of(raft, from).await?);
+    let receiver = CommandReceiver(Events::subscribe(raft, from).await?);
     let (commands, waiting) = mpsc::channel(MAX_QUEUED_COMMANDS);
     let raft = raft.clone();
     let proposing = propose_commands(raft.addr().clone(), waiting, raft.unconfirmed.clone());
@@ -67,7 +67,7 @@ impl CommandSender {
             return Err(ProposeError::TooLarge { len, max });
         }
         let permit = self.commands.reserve().await.ok();
-        let permit = permit.filter(|_| self.raft.unconfirmed.accept());
+        let permit = permit.filter(|_| self.raft.unconfirmed.try_accept());
         permit.ok_or(ProposeError::ShuttingDown)?.send(command);
         Ok(())
     }
@@ -96,7 +96,7 @@ impl CommandReceiver {
 async fn propose_commands(
     node: Addr<RaftActor>,
     mut waiting: mpsc::Receiver<Bytes>,
-    unconfirmed: Unconfirmed,
+    unconfirmed: UnconfirmedCommands,
 ) {
     let mut gathered = Vec::new();
     while waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS).await > 0 {
@@ -104,23 +104,24 @@ async fn propose_commands(
         let propose = |command| Propose::new(command).timeout(MAX_TIMEOUT);
         let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
         loop {
-            // Each message uses its own clone of the address. With a shared address, a full mailbox would delay the
-            // remaining messages.
+            // Each proposal is sent through its own clone of the actor's address. With a shared address, a full mailbox
+            // would delay the remaining proposals.
             let send = |propose: &Propose| node.clone().send(propose.clone());
             let sent: Vec<_> = proposals.iter().map(send).collect();
             let mut again = Vec::new();
             for (mut propose, sent) in proposals.into_iter().zip(sent) {
                 let outcome = sent.await.unwrap_or(Err(ProposeError::ShuttingDown));
                 match outcome {
-                    // Receivers also get the commands that the state machine has refused.
+                    // A command that the state machine refused also counts as committed, because receivers still get
+                    // it.
                     Ok(_)
                     | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. }) => {
-                        unconfirmed.finish(true)
+                        unconfirmed.record_outcome(true)
                     }
                     Err(error) if prepare_retry(&mut propose, &error) => again.push(propose),
                     Err(error) => {
                         tracing::warn!("a broadcast command failed and is not retried: {error}");
-                        unconfirmed.finish(false);
+                        unconfirmed.record_outcome(false);
                         if let ProposeError::ShuttingDown | ProposeError::Failed(_) = error {
                             waiting.close();
                         }

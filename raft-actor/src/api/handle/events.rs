@@ -28,15 +28,15 @@ use crate::{
 /// Where a subscription starts in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// At the first command of the cluster; see [`Subscribe::from_start`].
+    /// Starts at the first command of the cluster; see [`Subscribe::from_start`].
     Start,
-    /// At this log index; see [`Subscribe::from_index`].
+    /// Starts at the given log index; see [`Subscribe::from_index`].
     Index(LogIndex),
-    /// At the next command that this node applies. Just after the node has started, this may be an old command; see
-    /// [`Subscribe::from_now`].
+    /// Starts at the next command that this node applies. Just after the node has started, this may be an old command;
+    /// see [`Subscribe::from_now`].
     Now,
-    /// Where the last subscription with this name stopped on this node, or at the first command if the name is new; see
-    /// [`Subscribe::from_cursor`].
+    /// Starts where the last subscription with this name stopped on this node, or at the first command if the name is
+    /// new; see [`Subscribe::from_cursor`].
     Cursor(String),
 }
 
@@ -45,12 +45,12 @@ pub enum Position {
 pub enum Event {
     /// A committed command.
     Delivered(Delivered),
-    /// The next commands were removed from the log. In their place, this reader returns the state that they have
+    /// A snapshot that replaces commands which were removed from the log. The reader returns the state that they have
     /// produced. Pass it to [`StateMachine::restore`](crate::StateMachine::restore) or
     /// [`read_snapshot`](crate::read_snapshot). Delivery continues after the last entry that the snapshot covers.
     Snapshot(SnapshotReader),
-    /// The next commands were removed from the log. No snapshot can replace them, because the node has no state
-    /// machine.
+    /// The next commands were removed from the log, so they are skipped. No snapshot can replace them, because the node
+    /// has no state machine.
     Gap {
         /// The index of the first missing entry.
         from: LogIndex,
@@ -74,14 +74,14 @@ pub enum Event {
 pub struct Events {
     subscription: Subscription,
     batches: mpsc::Receiver<Batch>,
-    current: Option<Batch>,
-    /// Dropped when the application asks for the first event. If the node has many subscriptions, it reads no entries
-    /// for this subscription until then.
-    first_request: Option<oneshot::Sender<()>>,
-    ending: Option<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send + Sync>>>,
-    end: Option<SubscriptionEnd>,
+    current_batch: Option<Batch>,
+    /// This sender is dropped to signal that the application has asked for the first event. A node with many
+    /// subscriptions reads no entries for this subscription until then.
+    first_request_signal: Option<oneshot::Sender<()>>,
+    end_reason_future: Option<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send + Sync>>>,
+    end_reason: Option<SubscriptionEnd>,
     /// Whether the stream has already returned the error that ends it.
-    end_returned: bool,
+    has_returned_end: bool,
     _raft: Raft,
 }
 
@@ -96,9 +96,9 @@ struct Batch {
 }
 
 impl Events {
-    pub(super) async fn of(raft: &Raft, from: Position) -> Result<Self, SubscribeError> {
+    pub(super) async fn subscribe(raft: &Raft, from: Position) -> Result<Self, SubscribeError> {
         let (sender, batches) = mpsc::channel(1);
-        let relay = Relay::start_in_arbiter(&raft.system.arbiter, |_| Relay(sender));
+        let relay = BatchRelay::start_in_arbiter(&raft.system.arbiter, |_| BatchRelay(sender));
         let to = relay.clone().recipient::<DeliveredBatch>();
         let subscribe = match from {
             Position::Start => Subscribe::from_start(to),
@@ -108,16 +108,16 @@ impl Events {
         };
         let mut subscribe = subscribe.or_compacted(relay.recipient());
         let (first_request, requested) = oneshot::channel();
-        subscribe.first_request = Some(requested);
+        subscribe.first_poll_signal = Some(requested);
         let sent = raft.addr().send(subscribe).await;
         Ok(Self {
             subscription: sent.unwrap_or(Err(SubscribeError::NodeEnded))?,
             batches,
-            current: None,
-            first_request: Some(first_request),
-            ending: None,
-            end: None,
-            end_returned: false,
+            current_batch: None,
+            first_request_signal: Some(first_request),
+            end_reason_future: None,
+            end_reason: None,
+            has_returned_end: false,
             _raft: raft.clone(),
         })
     }
@@ -142,20 +142,20 @@ impl Events {
         self.subscription.ended().await;
     }
 
-    /// Ends the subscription. All further calls return `end`.
+    /// Ends the subscription. All further calls to `recv` return `end` as their error.
     pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
         self.subscription.cancel();
-        self.current = None;
-        self.end = Some(end);
+        self.current_batch = None;
+        self.end_reason = Some(end);
     }
 
     fn poll_recv(&mut self, cx: &mut Polling<'_>) -> Poll<Result<Event, SubscriptionEnd>> {
-        if let Some(end) = self.end {
+        if let Some(end) = self.end_reason {
             return Poll::Ready(Err(end));
         }
-        self.first_request = None;
+        self.first_request_signal = None;
         loop {
-            if let Some(batch) = &mut self.current {
+            if let Some(batch) = &mut self.current_batch {
                 if let Some(event) = batch.events.next() {
                     if batch.events.len() == 0 {
                         // Free the batch's memory now, because the application may not ask for another event for a long
@@ -165,30 +165,31 @@ impl Events {
                     return Poll::Ready(Ok(event));
                 }
                 // The application has handled the last event of this batch.
-                if let Some(batch) = self.current.take() {
+                if let Some(batch) = self.current_batch.take() {
                     let _ = batch.handled.send(());
                 }
             }
             if let Some(batch) = ready!(self.batches.poll_recv(cx)) {
-                self.current = Some(batch);
+                self.current_batch = Some(batch);
                 continue;
             }
-            let end = ready!(self.poll_end(cx));
-            self.end = Some(end);
+            let end = ready!(self.poll_end_reason(cx));
+            self.end_reason = Some(end);
             return Poll::Ready(Err(end));
         }
     }
 
     /// Waits for the reason why the subscription has ended. No reason is sent if the actix system's thread has exited.
-    fn poll_end(&mut self, cx: &mut Polling<'_>) -> Poll<SubscriptionEnd> {
+    fn poll_end_reason(&mut self, cx: &mut Polling<'_>) -> Poll<SubscriptionEnd> {
         let ending = &self.subscription.ending;
-        let wait = self.ending.get_or_insert_with(|| {
+        let wait = self.end_reason_future.get_or_insert_with(|| {
             let ending = ending.clone();
             ending.cancel();
-            Box::pin(async move { ending.wait().await })
+            Box::pin(async move { ending.wait_for_end().await })
         });
         wait.as_mut().poll(cx).map(|end| match end {
-            // The subscription was cancelled here, or the actor is gone because the system has ended.
+            // Both reasons mean that the node has ended: either this method cancelled the subscription, or the relay
+            // actor stopped with the actix system.
             SubscriptionEnd::Cancelled | SubscriptionEnd::SubscriberGone => {
                 SubscriptionEnd::NodeEnded
             }
@@ -201,11 +202,11 @@ impl Stream for Events {
     type Item = Result<Event, SubscriptionEnd>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Polling<'_>) -> Poll<Option<Self::Item>> {
-        if self.end_returned {
+        if self.has_returned_end {
             return Poll::Ready(None);
         }
         let next = ready!(self.poll_recv(cx));
-        self.end_returned = next.is_err();
+        self.has_returned_end = next.is_err();
         Poll::Ready(Some(next))
     }
 }
@@ -225,13 +226,13 @@ impl std::fmt::Debug for Events {
 }
 
 /// An actor that forwards batches to an [`Events`] stream.
-struct Relay(mpsc::Sender<Batch>);
+struct BatchRelay(mpsc::Sender<Batch>);
 
-impl Actor for Relay {
+impl Actor for BatchRelay {
     type Context = Context<Self>;
 }
 
-impl Relay {
+impl BatchRelay {
     /// Forwards a batch. The future completes when the batch is handled, and never completes if the batch is dropped.
     fn forward(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
         let (handled, wait) = oneshot::channel();
@@ -253,7 +254,7 @@ impl Relay {
     }
 }
 
-impl Handler<DeliveredBatch> for Relay {
+impl Handler<DeliveredBatch> for BatchRelay {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(
@@ -263,7 +264,8 @@ impl Handler<DeliveredBatch> for Relay {
     ) -> Self::Result {
         self.forward(match Arc::try_unwrap(events) {
             Ok(events) => Box::new(events.into_iter().map(Event::Delivered)),
-            // Share the list: with short commands, a copy for each subscriber would be larger than the commands.
+            // Clone the events lazily from the shared batch: with short commands, a copy of the list for each
+            // subscriber would be larger than the commands.
             Err(shared) => {
                 Box::new((0..shared.len()).map(move |at| Event::Delivered(shared[at].clone())))
             }
@@ -271,7 +273,7 @@ impl Handler<DeliveredBatch> for Relay {
     }
 }
 
-impl Handler<Compacted> for Relay {
+impl Handler<Compacted> for BatchRelay {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) -> Self::Result {

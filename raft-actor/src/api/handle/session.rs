@@ -58,8 +58,9 @@ const MAX_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// # Outstanding proposals
 /// A sequence number is outstanding until the outcome of its proposal is known. It stays outstanding if the outcome is
 /// [unknown](ProposeError::Unknown), or if the future is dropped. A session stores up to 65,536 outcomes, counted from
-/// the lowest outstanding number, and refuses higher numbers with [`ProposeError::BeyondWindow`]. So settle every
-/// outstanding number with [`propose_as`](Self::propose_as), [`resolve`](Self::resolve) or [`cancel`](Self::cancel).
+/// the lowest outstanding number, and refuses higher numbers with [`ProposeError::BeyondWindow`]. So determine the
+/// outcome of every outstanding number with [`propose_as`](Self::propose_as), [`resolve`](Self::resolve) or
+/// [`cancel`](Self::cancel).
 #[derive(Clone)]
 pub struct Session(Arc<SessionState>);
 
@@ -69,29 +70,30 @@ struct SessionState {
     numbers: Mutex<SequenceNumbers>,
 }
 
-/// The next sequence number, and the earlier ones whose outcome is not known.
+/// A session's next sequence number, and the earlier numbers whose outcome is not known.
 struct SequenceNumbers {
-    next: u64,
-    /// The outstanding sequence numbers, and whether each may have been sent.
+    next_sequence: u64,
+    /// The sequence numbers whose outcome is not known. The value is `true` if the proposal may have been sent.
     outstanding: BTreeMap<u64, bool>,
-    /// Whether the session was resumed. An earlier process may then have sent any of the numbers.
-    resumed: bool,
+    /// Whether the session was resumed after a client restart. If so, an earlier process may have sent any sequence
+    /// number.
+    is_resumed: bool,
 }
 
 impl SequenceNumbers {
-    fn low(&self) -> u64 {
+    fn lowest_outstanding(&self) -> u64 {
         let first = self.outstanding.first_key_value();
-        first.map_or(self.next, |(sequence, _)| *sequence)
+        first.map_or(self.next_sequence, |(sequence, _)| *sequence)
     }
 
     fn reserve(&mut self) -> u64 {
-        let sequence = self.next;
-        self.next += 1;
-        self.outstanding.insert(sequence, self.resumed);
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        self.outstanding.insert(sequence, self.is_resumed);
         sequence
     }
 
-    /// Releases a reserved sequence number. It stays outstanding if it may have been sent.
+    /// Releases a reserved sequence number. If its proposal may have been sent, the number stays outstanding instead.
     fn release(&mut self, sequence: u64) {
         if self.outstanding.get(&sequence) == Some(&false) {
             self.outstanding.remove(&sequence);
@@ -100,15 +102,15 @@ impl SequenceNumbers {
 
     /// Marks a sequence number as sent. Returns whether it may have been sent before.
     fn mark_sent(&mut self, sequence: u64) -> bool {
-        // An earlier process may have sent proposals with the skipped numbers.
-        for skipped in self.next..sequence {
+        // An earlier client process may have sent proposals with the sequence numbers that are skipped here.
+        for skipped in self.next_sequence..sequence {
             self.outstanding.insert(skipped, true);
         }
-        let given = sequence < self.next;
-        self.next = self.next.max(sequence + 1);
-        // A number that was reserved earlier and is no longer outstanding counts as sent.
+        let given = sequence < self.next_sequence;
+        self.next_sequence = self.next_sequence.max(sequence + 1);
+        // A sequence number that was reserved earlier and is no longer outstanding counts as already sent.
         let before = self.outstanding.insert(sequence, true);
-        before.unwrap_or(given || self.resumed)
+        before.unwrap_or(given || self.is_resumed)
     }
 }
 
@@ -117,15 +119,15 @@ impl Session {
         Self::with_next_sequence(raft, id, 1, false)
     }
 
-    pub(super) fn resumed(raft: Raft, id: SessionId, low: u64) -> Self {
+    pub(super) fn resume(raft: Raft, id: SessionId, low: u64) -> Self {
         Self::with_next_sequence(raft, id, low.max(1), true)
     }
 
-    fn with_next_sequence(raft: Raft, id: SessionId, next: u64, resumed: bool) -> Self {
+    fn with_next_sequence(raft: Raft, id: SessionId, next_sequence: u64, is_resumed: bool) -> Self {
         let numbers = Mutex::new(SequenceNumbers {
-            next,
+            next_sequence,
             outstanding: BTreeMap::new(),
-            resumed,
+            is_resumed,
         });
         Self(Arc::new(SessionState { raft, id, numbers }))
     }
@@ -151,7 +153,7 @@ impl Session {
     /// Save it for [`Raft::resume_session`] after a restart of the client.
     #[must_use]
     pub fn low(&self) -> u64 {
-        self.numbers().low()
+        self.numbers().lowest_outstanding()
     }
 
     /// Returns the sequence numbers that were reserved or proposed and whose outcome is not known, in ascending order.
@@ -192,10 +194,10 @@ impl Session {
     ///
     /// # Errors
     /// The same errors as [`propose`](Self::propose). If the command may have been sent before, errors that do not
-    /// settle its outcome, such as [`ProposeError::Busy`], are returned as [`ProposeError::Unknown`].
+    /// determine its outcome, such as [`ProposeError::Busy`], are returned as [`ProposeError::Unknown`].
     ///
     /// If [`ProposeError::is_certainly_not_applied`] returns `true`, the command has no effect. To propose it again,
-    /// reserve a new number. The session treats the old number as settled, so reusing it can fail with
+    /// reserve a new number. The session treats the old number as done, so reusing it can fail with
     /// [`ProposeError::Done`].
     pub async fn propose_as(
         &self,
@@ -230,7 +232,7 @@ impl Session {
                     unknown.unwrap_or(error)
                 });
             }
-            self.0.raft.system.pause(RETRY_PAUSE).await;
+            self.0.raft.system.sleep(RETRY_PAUSE).await;
         };
         let done = match &outcome {
             Ok(_) => true,
@@ -250,7 +252,7 @@ impl Session {
         &self,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine.check_accepts::<M>()?;
+        self.0.raft.machine_kind.check_accepts::<M>()?;
         let committed = self.propose(codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
@@ -300,7 +302,7 @@ impl Session {
         sequence: u64,
         command: &M::Command,
     ) -> Result<M::Response, CommandError> {
-        self.0.raft.machine.check_accepts::<M>()?;
+        self.0.raft.machine_kind.check_accepts::<M>()?;
         let committed = self.propose_as(sequence, codec::proposal(command)?).await?;
         Ok(committed.response_as()?)
     }
@@ -344,15 +346,15 @@ impl Session {
         self.0.raft.close_session(self.0.id).await
     }
 
-    /// Marks a sequence number as sent. If it may have been sent before, returns the error to report as long as its
-    /// outcome is unknown.
+    /// Marks a sequence number as sent. If its proposal may have been sent before, returns the error that the caller
+    /// must report while the proposal's outcome is unknown.
     fn mark_sent(&self, sequence: u64) -> Result<Option<ProposeError>, ProposeError> {
         let id = self.proposal_id(sequence);
         let mut numbers = self.numbers();
         if sequence == 0 {
             return Err(ProposeError::SequenceZero);
         }
-        match sequence.checked_sub(numbers.low()) {
+        match sequence.checked_sub(numbers.lowest_outstanding()) {
             None => return Err(ProposeError::Done(id)),
             Some(ahead) if ahead >= WINDOW => return Err(ProposeError::BeyondWindow(id)),
             Some(_) => {}
@@ -379,7 +381,7 @@ impl std::fmt::Debug for Session {
     }
 }
 
-/// Whether this error is the final outcome of a proposal in the cluster.
+/// Whether `error` is the cluster's final outcome for the proposal, so that a retry cannot change it.
 fn is_final_outcome(error: &ProposeError) -> bool {
     matches!(
         error,
@@ -389,7 +391,7 @@ fn is_final_outcome(error: &ProposeError) -> bool {
     )
 }
 
-/// Whether the same proposal can succeed if it is sent again.
+/// Whether a proposal that failed with `error` can succeed if it is sent again.
 fn is_retryable(error: &ProposeError) -> bool {
     match error {
         ProposeError::Busy | ProposeError::NoLeader { .. } | ProposeError::Superseded => true,

@@ -14,12 +14,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::group::Ending;
-use crate::node::parts::died;
+use crate::group::StopResult;
+use crate::node::parts::actor_died_error;
 use crate::{NodeFailure, RaftActor, Shutdown, StartError, WaitForEnd};
 
-/// How long to wait at most for a node to stop. The node's components have shorter timeouts, so this one expires only
-/// if the node has a bug or its thread is blocked on disk I/O.
+/// The maximum time to wait for a node to stop. The node's components have shorter timeouts, so this timeout expires
+/// only if the node has a bug or its thread is blocked on disk I/O.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The node and its actor system, shared by all handles. When this is dropped, the system stops.
@@ -27,13 +27,13 @@ pub(super) struct NodeSystem {
     pub(super) node: Addr<RaftActor>,
     /// A handle to the actix system's thread. Timers run there, because the application's executor may have none.
     pub(super) arbiter: ArbiterHandle,
-    stop: CancellationToken,
-    ended: watch::Receiver<Option<Ending>>,
+    stop_token: CancellationToken,
+    final_result: watch::Receiver<Option<StopResult>>,
 }
 
 impl Drop for NodeSystem {
     fn drop(&mut self) {
-        self.stop.cancel();
+        self.stop_token.cancel();
     }
 }
 
@@ -48,7 +48,7 @@ impl NodeSystem {
         let (started, start) = oneshot::channel();
         std::thread::Builder::new()
             .name("raft-system".to_owned())
-            .spawn(move || run(spawn, started))
+            .spawn(move || run_system(spawn, started))
             .map_err(StartError::System)?;
         start.await.unwrap_or_else(|_| {
             let died = io::Error::other("its thread ended, probably because of a panic");
@@ -56,8 +56,8 @@ impl NodeSystem {
         })
     }
 
-    pub(super) async fn ended(&self) -> Ending {
-        let mut ended = self.ended.clone();
+    pub(super) async fn wait_for_end(&self) -> StopResult {
+        let mut ended = self.final_result.clone();
         let ended = ended.wait_for(Option::is_some).await;
         ended
             .ok()
@@ -65,13 +65,13 @@ impl NodeSystem {
             .unwrap_or(Err(NodeFailure::PartStopped("the actor system")))
     }
 
-    pub(super) async fn shutdown(&self) -> Ending {
+    pub(super) async fn shutdown(&self) -> StopResult {
         // The node has its own timeouts, but they cannot fire while its thread is blocked on disk I/O.
         let sent = pin!(self.node.send(Shutdown));
-        let answer = match select(sent, self.timer(SHUTDOWN_TIMEOUT)).await {
+        let answer = match select(sent, self.start_timer(SHUTDOWN_TIMEOUT)).await {
             Either::Left((answer, _)) => answer,
             Either::Right((Ok(()), _)) => {
-                self.stop.cancel();
+                self.stop_token.cancel();
                 return Err(NodeFailure::CloseTimedOut(SHUTDOWN_TIMEOUT));
             }
             // The timer was dropped, because the node has ended or the application stopped the actix system. In both
@@ -80,21 +80,21 @@ impl NodeSystem {
         };
         let ending = match answer {
             Ok(ending) => ending,
-            // The node has already ended, and its result is stored.
-            Err(_) => self.ended().await,
+            // The message was not delivered because the node has already ended, so return the node's stored result.
+            Err(_) => self.wait_for_end().await,
         };
-        self.stop.cancel();
+        self.stop_token.cancel();
         ending
     }
 
     /// Sleeps on the actix system's timer, because the application's executor may have none. Returns early if the
     /// system stops. The caller's next request to the node then fails.
-    pub(super) async fn pause(&self, duration: Duration) {
-        let _ = self.timer(duration).await;
+    pub(super) async fn sleep(&self, duration: Duration) {
+        let _ = self.start_timer(duration).await;
     }
 
     /// Returns a channel that receives a value after `duration`, or is closed if the actix system stops first.
-    fn timer(&self, duration: Duration) -> oneshot::Receiver<()> {
+    fn start_timer(&self, duration: Duration) -> oneshot::Receiver<()> {
         let (over, wait) = oneshot::channel();
         self.arbiter.spawn(async move {
             tokio::time::sleep(duration).await;
@@ -104,8 +104,10 @@ impl NodeSystem {
     }
 }
 
-fn run<S>(spawn: impl FnOnce() -> S, mut started: oneshot::Sender<Result<NodeSystem, StartError>>)
-where
+fn run_system<S>(
+    spawn: impl FnOnce() -> S,
+    mut started: oneshot::Sender<Result<NodeSystem, StartError>>,
+) where
     S: Future<Output = Result<Addr<RaftActor>, StartError>>,
 {
     let system = System::new();
@@ -120,23 +122,24 @@ where
         Some(Ok(node)) => node,
         None => return,
         Some(Err(error)) => {
-            // Everything must be dropped before the caller receives the error.
+            // Drop the actix system first, so that the node's resources are released before the caller receives the
+            // error.
             drop(system);
             let _ = started.send(Err(error));
             return;
         }
     };
-    let (result, ended) = watch::channel(None);
+    let (result, final_result) = watch::channel(None);
     let stop = CancellationToken::new();
     let running = NodeSystem {
         node: node.clone(),
         arbiter: Arbiter::current(),
-        stop: stop.clone(),
-        ended,
+        stop_token: stop.clone(),
+        final_result,
     };
     // If the caller is no longer waiting, `running` is dropped here, which stops the system.
     let _ = started.send(Ok(running));
-    system.block_on(serve(&node, &stop, &result));
+    system.block_on(supervise_node(&node, &stop, &result));
     System::current().stop();
     if let Err(error) = system.run() {
         tracing::error!("the actor system failed: {error}");
@@ -144,15 +147,15 @@ where
 }
 
 /// Stores the node's final result, and shuts the node down when the last handle is dropped.
-async fn serve(
+async fn supervise_node(
     node: &Addr<RaftActor>,
     stop: &CancellationToken,
-    result: &watch::Sender<Option<Ending>>,
+    result: &watch::Sender<Option<StopResult>>,
 ) {
     let mut ended = pin!(node.send(WaitForEnd));
     let ending = tokio::select! {
         biased;
-        ending = &mut ended => Some(ending.unwrap_or_else(|_| died())),
+        ending = &mut ended => Some(ending.unwrap_or_else(|_| actor_died_error())),
         () = stop.cancelled() => None,
     };
     let failed = ending.as_ref().is_some_and(Result::is_err);
@@ -161,14 +164,14 @@ async fn serve(
         if !failed {
             return;
         }
-        // Keep the failed node's actors running, so that later callers still receive the reason.
+        // Keep the failed node's actors running, so that later callers can still learn why it failed.
         stop.cancelled().await;
     }
     let shut_down = match timeout(SHUTDOWN_TIMEOUT, node.send(Shutdown)).await {
         Ok(Ok(ending)) => ending,
-        // The node had already ended, and has just sent its result.
-        Ok(Err(_)) if !failed => ended.await.unwrap_or_else(|_| died()),
-        Ok(Err(_)) => died(),
+        // The node had ended before the shutdown request, and has just sent its result to `WaitForEnd`.
+        Ok(Err(_)) if !failed => ended.await.unwrap_or_else(|_| actor_died_error()),
+        Ok(Err(_)) => actor_died_error(),
         Err(_) => Err(NodeFailure::CloseTimedOut(SHUTDOWN_TIMEOUT)),
     };
     if !failed {

@@ -164,12 +164,12 @@ pub enum TypedEvent<C> {
     /// proposed it. Usually, it had no effect, because state machines refuse commands that they cannot decode.
     #[non_exhaustive]
     Unreadable {
-        /// The command as bytes.
+        /// The undecoded command, as it was delivered.
         delivered: Delivered,
-        /// Why it cannot be decoded.
+        /// Why the command cannot be decoded.
         error: CodecError,
     },
-    /// The next commands were removed from the log. In their place, this reader returns the state that they have
+    /// A snapshot that replaces commands which were removed from the log. The reader returns the state that they have
     /// produced. Pass it to [`StateMachine::restore`].
     Snapshot(SnapshotReader),
 }
@@ -183,7 +183,7 @@ impl<M: StateMachine> TypedEvents<M> {
         let delivered = match self.events.recv().await? {
             Event::Delivered(delivered) => delivered,
             Event::Snapshot(snapshot) => return Ok(TypedEvent::Snapshot(snapshot)),
-            // Only a node without a state machine has gaps, and its commands have no type.
+            // A gap occurs only on a node without a state machine, and such a node has no typed commands.
             Event::Gap { first, .. } => {
                 let end = SubscriptionEnd::Compacted { first };
                 self.events.end_with(end);

@@ -8,13 +8,13 @@ use super::*;
 
 const REQUIRED_FLAGS: [&str; 3] = ["--id=1", "--peers=1=h:1,2=h:2", "--data=d"];
 
-fn args(flags: &[&str]) -> ConfigArgs {
+fn parse_args(flags: &[&str]) -> ConfigArgs {
     let command = ConfigArgs::augment_args(Command::new("program").no_binary_name(true));
     ConfigArgs::from_arg_matches(&command.get_matches_from(flags)).unwrap()
 }
 
 /// Reads the configuration from the given flags, variables and file. The required flags are added automatically.
-fn read(
+fn read_config(
     flags: &[&str],
     variables: &[(&str, &str)],
     file: Option<&Path>,
@@ -23,29 +23,29 @@ fn read(
     all.extend(REQUIRED_FLAGS);
     let path = file.map(|path| format!("--config={}", path.display()));
     all.extend(path.as_deref());
-    args(&all).read(Config::without_id(), |name| {
+    parse_args(&all).read_sources(Config::without_id(), |name| {
         let found = variables.iter().find(|(variable, _)| *variable == name)?;
         Some(found.1.into())
     })
 }
 
-fn file(content: &str) -> tempfile::NamedTempFile {
+fn temp_config_file(content: &str) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), content).unwrap();
     file
 }
 
-fn error(flags: &[&str], variables: &[(&str, &str)], file: Option<&Path>) -> String {
-    read(flags, variables, file).unwrap_err().to_string()
+fn config_error_text(flags: &[&str], variables: &[(&str, &str)], file: Option<&Path>) -> String {
+    read_config(flags, variables, file).unwrap_err().to_string()
 }
 
 #[test]
 fn flags_override_variables_which_override_the_file_and_the_defaults() {
-    let file = file("session_timeout = \"11s\"\nmax_pending_proposals = 5");
+    let file = temp_config_file("session_timeout = \"11s\"\nmax_pending_proposals = 5");
     let flags = ["--session-timeout=13s"];
     let variables = [("RAFT_SESSION_TIMEOUT", "12s")];
     let timeout = |flags: &[&str], variables: &[(&str, &str)], file| {
-        let config = read(flags, variables, file).unwrap();
+        let config = read_config(flags, variables, file).unwrap();
         (
             config.session_timeout.as_secs(),
             config.max_pending_proposals,
@@ -78,7 +78,7 @@ fn every_source_overrides_the_application_defaults() {
     };
     let mut flags = REQUIRED_FLAGS.to_vec();
     flags.push("--max-command-bytes=10");
-    let config = args(&flags).config_over(own).unwrap();
+    let config = parse_args(&flags).config_over(own).unwrap();
     assert_eq!(
         (config.max_pending_proposals, config.max_command_bytes),
         (7, 10)
@@ -87,13 +87,15 @@ fn every_source_overrides_the_application_defaults() {
 
 #[test]
 fn all_settings_can_come_from_a_file_named_by_a_variable() {
-    let file = file(
+    let file = temp_config_file(
         "id = 2\ndata = \"dir\"\nsnapshot_every_bytes = \"1MiB\"\nmax_snapshot_bytes_per_second = 65536\n\
          lease_clock_drift = \"30ms\"\n\n[peers]\n1 = \"h:1\"\n2 = \"[::1]:2\"",
     );
     let path = file.path().to_str().unwrap();
     let environment = |name: &str| (name == "RAFT_CONFIG").then(|| path.into());
-    let config = args(&[]).read(Config::without_id(), environment).unwrap();
+    let config = parse_args(&[])
+        .read_sources(Config::without_id(), environment)
+        .unwrap();
     assert_eq!(config.id, Some(NodeId(2)));
     assert_eq!(config.peers.len(), 2);
     assert_eq!(config.peers[1], (NodeId(2), "[::1]:2".to_owned()));
@@ -104,27 +106,27 @@ fn all_settings_can_come_from_a_file_named_by_a_variable() {
 }
 
 #[test]
-fn the_store_can_be_set_in_every_source() {
+fn the_store_can_be_set_by_flag_variable_or_file() {
     use crate::StoreKind::{RocksDb, Segments};
-    let file = file("store = \"segments\"");
+    let file = temp_config_file("store = \"segments\"");
     let (path, variables) = (Some(file.path()), [("RAFT_STORE", "rocksdb")]);
     let store = |read: Result<Config, _>| read.unwrap().store_kind;
-    assert_eq!(store(read(&[], &[], None)), None);
-    assert_eq!(store(read(&[], &[], path)), Some(Segments));
-    assert_eq!(store(read(&[], &variables, path)), Some(RocksDb));
+    assert_eq!(store(read_config(&[], &[], None)), None);
+    assert_eq!(store(read_config(&[], &[], path)), Some(Segments));
+    assert_eq!(store(read_config(&[], &variables, path)), Some(RocksDb));
     let flags = ["--store=segments"];
-    assert_eq!(store(read(&flags, &variables, None)), Some(Segments));
-    let error = error(&["--store=sqlite"], &[], None);
+    assert_eq!(store(read_config(&flags, &variables, None)), Some(Segments));
+    let error = config_error_text(&["--store=sqlite"], &[], None);
     let names_both = error.contains("rocksdb") && error.contains("segments");
     assert!(error.starts_with("--store: ") && names_both, "{error}");
 }
 
 #[test]
 fn off_overrides_a_value_from_a_lower_priority_source() {
-    let file = file("retention_entries = 100");
+    let file = temp_config_file("retention_entries = 100");
     let path = Some(file.path());
-    assert_eq!(read(&[], &[], path).unwrap().retention, Some(100));
-    let off = read(&["--retention-entries=off"], &[], path).unwrap();
+    assert_eq!(read_config(&[], &[], path).unwrap().retention, Some(100));
+    let off = read_config(&["--retention-entries=off"], &[], path).unwrap();
     assert_eq!(off.retention, None);
 }
 
@@ -133,10 +135,10 @@ fn the_help_contains_the_defaults() {
     let unset = Config::new(NodeId(1));
     for setting in SETTINGS
         .iter()
-        .filter(|setting| !setting.default.is_empty())
+        .filter(|setting| !setting.default_text.is_empty())
     {
         let mut set = unset.clone();
-        (setting.set)(&mut set, setting.default).unwrap();
+        (setting.set)(&mut set, setting.default_text).unwrap();
         assert_eq!(format!("{set:?}"), format!("{unset:?}"), "{}", setting.name);
     }
     ConfigArgs::augment_args(Command::new("program")).debug_assert();
@@ -144,7 +146,7 @@ fn the_help_contains_the_defaults() {
 
 #[test]
 fn the_manual_lists_all_settings() {
-    // The manual can format any word as code.
+    // The comparison ignores backticks, because the manual may format any word as code.
     let manual = include_str!("../../../fixtures/operations.md").replace('`', "");
     let table = manual
         .lines()
@@ -153,12 +155,12 @@ fn the_manual_lists_all_settings() {
     let ranges = Config::without_id().ranges();
     for Setting {
         name,
-        default,
+        default_text: default,
         help,
         ..
     } in SETTINGS
     {
-        let range = ranges.iter().find(|range| range.setting == *name);
+        let range = ranges.iter().find(|range| range.setting_name == *name);
         let range = range.map_or(String::new(), |range| {
             format!("{}–{}", range.min, range.max)
         });
@@ -170,18 +172,18 @@ fn the_manual_lists_all_settings() {
 
 #[test]
 fn an_error_names_the_source_of_the_value() {
-    let one = file("# of node 1\n\nsession_timeout = \"5s\"\n");
+    let one = temp_config_file("# of node 1\n\nsession_timeout = \"5s\"\n");
     let path = one.path().display().to_string();
     let refused = "session_timeout is 5s, but must be from 10s to 30d: ";
-    let at_file = error(&[], &[], Some(one.path()));
+    let at_file = config_error_text(&[], &[], Some(one.path()));
     assert!(
         at_file.starts_with(&format!("{path}:3: {refused}")),
         "{at_file}"
     );
-    let in_variable = error(&[], &[("RAFT_SESSION_TIMEOUT", "5s")], None);
+    let in_variable = config_error_text(&[], &[("RAFT_SESSION_TIMEOUT", "5s")], None);
     let expected = format!("RAFT_SESSION_TIMEOUT: {refused}");
     assert!(in_variable.starts_with(&expected), "{in_variable}");
-    let by_flag = error(
+    let by_flag = config_error_text(
         &["--session-timeout=5s"],
         &[("RAFT_SESSION_TIMEOUT", "6s")],
         None,
@@ -190,8 +192,8 @@ fn an_error_names_the_source_of_the_value() {
         by_flag.starts_with(&format!("--session-timeout: {refused}")),
         "{by_flag}"
     );
-    // The default is invalid only together with the given value.
-    let default = error(&["--heartbeat-interval=600ms"], &[], None);
+    // Here a default value is invalid only in combination with the value given for another setting.
+    let default = config_error_text(&["--heartbeat-interval=600ms"], &[], None);
     let expected = "the default of election_timeout_min: election_timeout_min is 500ms, but must be from 610ms";
     assert!(default.starts_with(expected), "{default}");
 }
@@ -216,11 +218,11 @@ fn the_error_for_an_invalid_value_names_the_expected_form() {
             "--retention-entries: \"none\" is not a number (\"off\" is allowed too)",
         ),
     ] {
-        let error = error(&[flag], &[], None);
+        let error = config_error_text(&[flag], &[], None);
         assert!(error.starts_with(expected), "{error}");
     }
-    let file = file("id = 1\nmax_pending_proposals = 1.5");
-    let error = error(&[], &[], Some(file.path()));
+    let file = temp_config_file("id = 1\nmax_pending_proposals = 1.5");
+    let error = config_error_text(&[], &[], Some(file.path()));
     assert!(
         error.ends_with(":2: max_pending_proposals is neither a string nor a whole number: write max_pending_proposals = \"COUNT\""),
         "{error}"
@@ -231,7 +233,7 @@ fn the_error_for_an_invalid_value_names_the_expected_form() {
 fn an_error_in_the_list_of_peers_names_its_source() {
     let mut flags = vec!["--id=1", "--data=d", "--peers=1=h:1,1=h:2"];
     let wrong = |flags: &[&str]| {
-        let read = args(flags).read(Config::without_id(), |_| None);
+        let read = parse_args(flags).read_sources(Config::without_id(), |_| None);
         read.unwrap_err().to_string()
     };
     let twice = wrong(&flags);
@@ -243,7 +245,7 @@ fn an_error_in_the_list_of_peers_names_its_source() {
     );
     flags[2] = "--peers=1";
     assert!(wrong(&flags).starts_with("--peers: item 1 (\"1\"): it has no '='"));
-    let file = file("id = 1\ndata = \"d\"\n[peers]\n1 = \"h:1\"\nx = \"h:2\"\n");
+    let file = temp_config_file("id = 1\ndata = \"d\"\n[peers]\n1 = \"h:1\"\nx = \"h:2\"\n");
     let config = format!("--config={}", file.path().display());
     let in_table = wrong(&[&config]);
     assert!(
@@ -260,31 +262,31 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
         "--tls-key=1.key",
         "--tls-names=2=two.example",
     ];
-    let config = read(&flags, &[], None).unwrap();
-    let (files, names) = config.checked_tls().unwrap().unwrap();
+    let config = read_config(&flags, &[], None).unwrap();
+    let (files, names) = config.validate_tls().unwrap().unwrap();
     assert_eq!(
         (files.ca, files.cert, files.key),
         ("ca.pem".into(), "1.pem".into(), "1.key".into())
     );
     assert_eq!(names.len(), 1);
     assert!(
-        read(&[], &[], None)
+        read_config(&[], &[], None)
             .unwrap()
-            .checked_tls()
+            .validate_tls()
             .unwrap()
             .is_none()
     );
     let incomplete = "tls_ca is given, but tls_key is not: TLS needs tls_ca, tls_cert and tls_key";
     assert_eq!(
-        error(&flags[..2], &[], None),
+        config_error_text(&flags[..2], &[], None),
         format!("--tls-ca: {incomplete}")
     );
-    let message = error(&[], &[("RAFT_TLS_KEY", "1.key")], None);
+    let message = config_error_text(&[], &[("RAFT_TLS_KEY", "1.key")], None);
     assert!(
         message.starts_with("RAFT_TLS_KEY: tls_key is given, but tls_ca is not"),
         "{message}"
     );
-    let message = error(&["--tls-names=1=10.0.0.1"], &[], None);
+    let message = config_error_text(&["--tls-names=1=10.0.0.1"], &[], None);
     assert_eq!(
         message,
         "--tls-names: the TLS name of node 1, \"10.0.0.1\", is not a valid DNS name"
@@ -295,24 +297,24 @@ fn tls_needs_three_files_and_the_error_names_the_missing_one() {
 fn two_nodes_cannot_have_the_same_tls_name() {
     let twice = ["--tls-names=1=a.example,2=a.example"];
     assert_eq!(
-        error(&twice, &[], None),
+        config_error_text(&twice, &[], None),
         "--tls-names: nodes 1 and 2 have the same TLS name, a.example: each node needs its own"
     );
     let usual = ["--tls-names=1=node-2"];
     assert_eq!(
-        error(&usual, &[], None),
+        config_error_text(&usual, &[], None),
         "--tls-names: nodes 1 and 2 have the same TLS name, node-2: each node needs its own"
     );
     let swapped = ["--tls-names=1=node-2,2=node-1"];
-    assert!(read(&swapped, &[], None).is_ok());
+    assert!(read_config(&swapped, &[], None).is_ok());
 }
 
 #[test]
-fn insecure_is_a_switch_in_every_source() {
+fn insecure_can_be_turned_on_by_flag_variable_or_file() {
     let insecure = |flags: &[&str], variables: &[(&str, &str)], file| {
-        read(flags, variables, file).unwrap().insecure
+        read_config(flags, variables, file).unwrap().insecure
     };
-    let file = file("insecure = true");
+    let file = temp_config_file("insecure = true");
     let path = Some(file.path());
     assert!(!insecure(&[], &[], None));
     assert!(insecure(&["--insecure"], &[], None) && insecure(&["--insecure=on"], &[], None));
@@ -326,29 +328,29 @@ fn insecure_is_a_switch_in_every_source() {
 
 #[test]
 fn the_error_for_an_unknown_key_names_file_and_line() {
-    let unknown = file("id = 1\n\nsesion_timeout = \"10s\"\n");
-    let message = error(&[], &[], Some(unknown.path()));
+    let unknown = temp_config_file("id = 1\n\nsesion_timeout = \"10s\"\n");
+    let message = config_error_text(&[], &[], Some(unknown.path()));
     assert!(
         message
             .ends_with(":3: there is no setting \"sesion_timeout\": did you mean session_timeout?"),
         "{message}"
     );
     // `config`, the path of the configuration file, is not a valid key either.
-    let nested = file("config = \"other.toml\"");
-    let message = error(&[], &[], Some(nested.path()));
+    let nested = temp_config_file("config = \"other.toml\"");
+    let message = config_error_text(&[], &[], Some(nested.path()));
     assert!(
         message.contains(":1: there is no setting \"config\": --help lists the settings"),
         "{message}"
     );
-    let broken = file("id = 1\nid = 2\n");
-    let message = error(&[], &[], Some(broken.path()));
+    let broken = temp_config_file("id = 1\nid = 2\n");
+    let message = config_error_text(&[], &[], Some(broken.path()));
     assert!(
         message.contains(":2: ") && message.contains("duplicate"),
         "{message}"
     );
-    let broken = file("id = 1\n\ndata = [\n");
+    let broken = temp_config_file("id = 1\n\ndata = [\n");
     assert!(
-        error(&[], &[], Some(broken.path())).contains(":"),
+        config_error_text(&[], &[], Some(broken.path())).contains(":"),
         "{message}"
     );
 }
@@ -356,7 +358,7 @@ fn the_error_for_an_unknown_key_names_file_and_line() {
 #[test]
 fn the_error_for_a_missing_setting_names_all_three_sources() {
     let missing = |flags: &[&str]| {
-        let read = args(flags).read(Config::without_id(), |_| None);
+        let read = parse_args(flags).read_sources(Config::without_id(), |_| None);
         read.unwrap_err().to_string()
     };
     let expected = "id is not set: give --id, RAFT_ID, or id in the file that --config names. To create or join a cluster \
@@ -375,10 +377,10 @@ fn the_error_for_a_missing_setting_names_all_three_sources() {
 #[test]
 fn the_error_for_an_unreadable_file_names_the_setting_with_its_path() {
     let nowhere = Path::new("/nonexistent/raft.toml");
-    let by_flag = error(&[], &[], Some(nowhere));
+    let by_flag = config_error_text(&[], &[], Some(nowhere));
     let expected = "--config: cannot read /nonexistent/raft.toml: No such file";
     assert!(by_flag.starts_with(expected), "{by_flag}");
-    let by_variable = error(&[], &[("RAFT_CONFIG", "/nonexistent/raft.toml")], None);
+    let by_variable = config_error_text(&[], &[("RAFT_CONFIG", "/nonexistent/raft.toml")], None);
     assert!(
         by_variable.starts_with("RAFT_CONFIG: cannot read"),
         "{by_variable}"
@@ -388,22 +390,22 @@ fn the_error_for_an_unreadable_file_names_the_setting_with_its_path() {
 #[test]
 fn the_error_for_utf_16_asks_for_utf_8() {
     let text = "session_timeout = \"11s\"\n";
-    let other = file("");
+    let other = temp_config_file("");
     let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(other.path(), bytes).unwrap();
-    let message = error(&[], &[], Some(other.path()));
+    let message = config_error_text(&[], &[], Some(other.path()));
     let path = other.path().display();
     let expected =
         format!("--config: cannot read {path}: it is encoded as UTF-16: save it as UTF-8");
     assert_eq!(message, expected);
     std::fs::write(other.path(), text).unwrap();
-    assert!(read(&[], &[], Some(other.path())).is_ok());
+    assert!(read_config(&[], &[], Some(other.path())).is_ok());
 }
 
-/// The flags that the error suggests must work.
+/// The error for a wildcard address suggests flags, and those flags must give a valid configuration.
 #[test]
 fn the_error_for_a_wildcard_address_suggests_flags() {
-    let started = |flags: &[&str]| args(flags).read(Config::without_id(), |_| None);
+    let started = |flags: &[&str]| parse_args(flags).read_sources(Config::without_id(), |_| None);
     let message = started(&["--at=0.0.0.0:7001", "--data=d"])
         .unwrap_err()
         .to_string();
@@ -421,13 +423,16 @@ fn the_error_for_a_wildcard_address_suggests_flags() {
         "--data=d",
     ];
     let config = started(&advised).unwrap();
-    assert_eq!(config.own_address().as_deref(), Some("10.0.0.2:7001"));
+    assert_eq!(
+        config.advertised_address().as_deref(),
+        Some("10.0.0.2:7001")
+    );
     assert_eq!(config.listen.as_deref(), Some("0.0.0.0:7001"));
 }
 
 #[test]
 fn the_error_for_an_invalid_id_names_its_flag() {
-    let started = |flags: &[&str]| args(flags).read(Config::without_id(), |_| None);
+    let started = |flags: &[&str]| parse_args(flags).read_sources(Config::without_id(), |_| None);
     let error = started(&["--id=0", "--at=127.0.0.1:7001", "--data=d"]).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -437,9 +442,11 @@ fn the_error_for_an_invalid_id_names_its_flag() {
 
 #[test]
 fn the_old_name_of_a_setting_works_in_every_source() {
-    let old = file("command_bytes_max = 10");
+    let old = temp_config_file("command_bytes_max = 10");
     let limit = |flags: &[&str], variables: &[(&str, &str)], file| {
-        read(flags, variables, file).unwrap().max_command_bytes
+        read_config(flags, variables, file)
+            .unwrap()
+            .max_command_bytes
     };
     assert_eq!(limit(&[], &[], Some(old.path())), 10);
     let variables = [("RAFT_COMMAND_BYTES_MAX", "11")];
@@ -447,9 +454,13 @@ fn the_old_name_of_a_setting_works_in_every_source() {
     assert_eq!(limit(&["--command-bytes-max=12"], &variables, None), 12);
     // A flag takes precedence over a variable, no matter which of the two uses the old name.
     assert_eq!(limit(&["--max-command-bytes=13"], &variables, None), 13);
-    assert!(!read(&["--joins=off"], &[], None).unwrap().accept_joins);
-    assert!(read(&["--joins"], &[], None).unwrap().accept_joins);
-    let refused = error(&["--joiner-timeout=1ms"], &[], None);
+    assert!(
+        !read_config(&["--joins=off"], &[], None)
+            .unwrap()
+            .accept_joins
+    );
+    assert!(read_config(&["--joins"], &[], None).unwrap().accept_joins);
+    let refused = config_error_text(&["--joiner-timeout=1ms"], &[], None);
     assert!(
         refused.starts_with("--joiner-timeout: pending_member_timeout is 1ms"),
         "{refused}"
@@ -458,7 +469,7 @@ fn the_old_name_of_a_setting_works_in_every_source() {
 
 #[test]
 fn using_both_the_old_and_the_new_name_is_an_error() {
-    let both = file("max_command_bytes = 10\ncommand_bytes_max = 10");
+    let both = temp_config_file("max_command_bytes = 10\ncommand_bytes_max = 10");
     let flags = ["--max-command-bytes=1", "--command-bytes-max=1"];
     let variables = [
         ("RAFT_MAX_COMMAND_BYTES", "1"),
@@ -470,7 +481,7 @@ fn using_both_the_old_and_the_new_name_is_an_error() {
         (&[], &variables, None, "RAFT_COMMAND_BYTES_MAX: "),
         (&[], &[], Some(both.path()), ":2: "),
     ] {
-        let message = error(flags, variables, file);
+        let message = config_error_text(flags, variables, file);
         assert!(
             message.ends_with(&format!("{origin}{expected}")),
             "{message}"
@@ -496,14 +507,14 @@ fn the_error_for_a_misspelled_key_suggests_the_setting() {
         ("[peer]", "peers"),
         ("[tls]", "tls_ca"),
     ] {
-        let message = error(&[], &[], Some(file(line).path()));
+        let message = config_error_text(&[], &[], Some(temp_config_file(line).path()));
         let expected = format!(": did you mean {setting}?");
         assert!(message.ends_with(&expected), "{line}: {message}");
     }
 }
 
 #[test]
-fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
+fn the_error_for_a_setting_after_a_toml_table_says_where_to_move_it() {
     for (table, key, value, setting) in [
         ("peers", "data", "'d'", "data"),
         ("peers", "at", "'h:1'", "at"),
@@ -511,8 +522,8 @@ fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
         ("peers", "data_dir", "'d'", "data"),
         ("tls_names", "id", "1", "id"),
     ] {
-        let file = file(&format!("[{table}]\n1 = 'h:1'\n{key} = {value}"));
-        let message = error(&[], &[], Some(file.path()));
+        let file = temp_config_file(&format!("[{table}]\n1 = 'h:1'\n{key} = {value}"));
+        let message = config_error_text(&[], &[], Some(file.path()));
         let expected = format!(
             ":3: {key} is below [{table}], which contains only nodes: set {setting} above that line"
         );
@@ -523,26 +534,27 @@ fn the_error_for_a_setting_below_a_table_says_where_it_belongs() {
 #[test]
 fn a_tilde_expands_to_the_home_folder_in_every_path() {
     let home = std::env::home_dir().unwrap();
-    let file = file("at = 'h:1'\ndata = '~/chat'\ntls_ca = '~/ca'");
+    let file = temp_config_file("at = 'h:1'\ndata = '~/chat'\ntls_ca = '~/ca'");
     let config = format!("--config={}", file.path().display());
     let variables = |name: &str| (name == "RAFT_TLS_KEY").then(|| "~/key".into());
-    let config = args(&[&config, "--tls-cert=~/cert"]).read(Config::without_id(), variables);
+    let config =
+        parse_args(&[&config, "--tls-cert=~/cert"]).read_sources(Config::without_id(), variables);
     let config = config.unwrap();
     assert!(matches!(&config.store, Store::Folder(dir) if *dir == home.join("chat")));
     assert_eq!(
         [config.tls_ca, config.tls_cert, config.tls_key],
         ["ca", "cert", "key"].map(|name| Some(home.join(name)))
     );
-    let message = error(&[], &[], Some(Path::new("~")));
+    let message = config_error_text(&[], &[], Some(Path::new("~")));
     assert!(message.contains("Is a directory"), "{message}");
     for path in ["~ada/chat", "$HOME/chat", "${HOME}/chat"] {
-        let message = error(&[], &[("RAFT_TLS_CA", path)], None);
+        let message = config_error_text(&[], &[("RAFT_TLS_CA", path)], None);
         assert!(
             message.starts_with("RAFT_TLS_CA: cannot expand"),
             "{message}"
         );
     }
     for path in ["./~/chat", "a/~", "/data/$1"] {
-        assert_eq!(text::path(path), Ok(path.into()));
+        assert_eq!(text::parse_path(path), Ok(path.into()));
     }
 }

@@ -20,9 +20,9 @@ fn setting_out_of_range(config: &Config) -> Option<&'static str> {
     }
 }
 
-const MS: Duration = Duration::from_millis(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-const NS: Duration = Duration::from_nanos(1);
+const NANOSECOND: Duration = Duration::from_nanos(1);
 
 #[test]
 fn the_defaults_are_safe_for_production() {
@@ -46,16 +46,21 @@ fn the_defaults_are_safe_for_production() {
         (None, None, Some(32 << 20))
     );
     assert_eq!(config.max_unapplied_bytes, 64 << 20);
-    assert_eq!(config.core(NodeId(1), [NodeId(1)]).lease_drift_ticks, None);
+    assert_eq!(
+        config
+            .to_core_config(NodeId(1), [NodeId(1)])
+            .lease_drift_ticks,
+        None
+    );
 }
 
 /// Checks the minimum and the maximum of each range, and the values just outside it.
 #[test]
 fn ranges_accept_their_limits_and_reject_values_outside() {
-    type Set<T> = fn(Config, T) -> Config;
+    type Setter<T> = fn(Config, T) -> Config;
     fn check_limits<T: Copy + std::fmt::Debug>(
         name: &str,
-        set: Set<T>,
+        set: Setter<T>,
         below: Option<T>,
         min: T,
         max: T,
@@ -77,8 +82,8 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         }
     }
     // The heartbeat interval must stay below the election timeout, so both are set together.
-    let beat: Set<Duration> = |config, beat| {
-        let wait = (beat + 10 * MS).min(DAY - TICK);
+    let beat: Setter<Duration> = |config, beat| {
+        let wait = (beat + 10 * MILLISECOND).min(DAY - TICK);
         config
             .heartbeat_interval(beat)
             .election_timeout(wait, wait + TICK)
@@ -86,30 +91,31 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
     check_limits(
         "heartbeat_interval",
         beat,
-        Some(10 * MS - NS),
-        10 * MS,
-        DAY - 20 * MS,
-        DAY + NS,
+        Some(10 * MILLISECOND - NANOSECOND),
+        10 * MILLISECOND,
+        DAY - 20 * MILLISECOND,
+        DAY + NANOSECOND,
     );
-    let shortest: Set<Duration> = |config, min| config.election_timeout(min, (min + TICK).min(DAY));
+    let shortest: Setter<Duration> =
+        |config, min| config.election_timeout(min, (min + TICK).min(DAY));
     check_limits(
         "election_timeout_min",
         shortest,
-        Some(110 * MS - NS),
-        110 * MS,
-        DAY - 10 * MS,
-        DAY + NS,
+        Some(110 * MILLISECOND - NANOSECOND),
+        110 * MILLISECOND,
+        DAY - 10 * MILLISECOND,
+        DAY + NANOSECOND,
     );
-    let longest: Set<Duration> = |config, max| config.election_timeout(500 * MS, max);
+    let longest: Setter<Duration> = |config, max| config.election_timeout(500 * MILLISECOND, max);
     check_limits(
         "election_timeout_max",
         longest,
-        Some(510 * MS - NS),
-        510 * MS,
+        Some(510 * MILLISECOND - NANOSECOND),
+        510 * MILLISECOND,
         DAY,
-        DAY + NS,
+        DAY + NANOSECOND,
     );
-    let command: Set<usize> = Config::max_command_bytes;
+    let command: Setter<usize> = Config::max_command_bytes;
     check_limits(
         "max_command_bytes",
         command,
@@ -118,7 +124,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         4 << 20,
         (4 << 20) + 1,
     );
-    let count: Set<usize> = |config, count| config.max_pending_proposals(count, 64 << 20);
+    let count: Setter<usize> = |config, count| config.max_pending_proposals(count, 64 << 20);
     check_limits(
         "max_pending_proposals",
         count,
@@ -127,7 +133,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 24,
         (1 << 24) + 1,
     );
-    let bytes: Set<usize> = |config, bytes| config.max_pending_proposals(1, bytes);
+    let bytes: Setter<usize> = |config, bytes| config.max_pending_proposals(1, bytes);
     check_limits(
         "max_pending_proposal_bytes",
         bytes,
@@ -136,19 +142,26 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let wait: Set<Duration> = Config::propose_timeout;
-    check_limits("propose_timeout", wait, Some(MS - NS), MS, DAY, DAY + NS);
-    let session: Set<Duration> = Config::session_timeout;
-    let (least, most) = (10_000 * MS, 30 * DAY);
+    let wait: Setter<Duration> = Config::propose_timeout;
+    check_limits(
+        "propose_timeout",
+        wait,
+        Some(MILLISECOND - NANOSECOND),
+        MILLISECOND,
+        DAY,
+        DAY + NANOSECOND,
+    );
+    let session: Setter<Duration> = Config::session_timeout;
+    let (least, most) = (10_000 * MILLISECOND, 30 * DAY);
     check_limits(
         "session_timeout",
         session,
-        Some(least - NS),
+        Some(least - NANOSECOND),
         least,
         most,
-        most + NS,
+        most + NANOSECOND,
     );
-    let entries: Set<u64> = |config, every_entries| {
+    let entries: Setter<u64> = |config, every_entries| {
         config.snapshots(SnapshotPolicy {
             every_entries,
             ..SnapshotPolicy::default()
@@ -162,7 +175,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let size: Set<u64> = |config, every_bytes| {
+    let size: Setter<u64> = |config, every_bytes| {
         config.snapshots(SnapshotPolicy {
             every_bytes,
             ..SnapshotPolicy::default()
@@ -176,7 +189,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let margin: Set<u64> = |config, margin_entries| {
+    let margin: Setter<u64> = |config, margin_entries| {
         config.snapshots(SnapshotPolicy {
             margin_entries,
             ..SnapshotPolicy::default()
@@ -190,7 +203,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let kept: Set<u64> = |config, entries| config.retention(entries);
+    let kept: Setter<u64> = |config, entries| config.retention(entries);
     check_limits(
         "retention_entries",
         kept,
@@ -199,7 +212,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let behind: Set<usize> = Config::max_unapplied_bytes;
+    let behind: Setter<usize> = Config::max_unapplied_bytes;
     check_limits(
         "max_unapplied_bytes",
         behind,
@@ -208,7 +221,7 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let rate: Set<u64> = |config, rate| config.max_snapshot_bytes_per_second(rate);
+    let rate: Setter<u64> = |config, rate| config.max_snapshot_bytes_per_second(rate);
     check_limits(
         "max_snapshot_bytes_per_second",
         rate,
@@ -217,14 +230,14 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
         1 << 40,
         (1 << 40) + 1,
     );
-    let drift: Set<Duration> = |config, drift| config.lease_reads(drift);
+    let drift: Setter<Duration> = |config, drift| config.lease_reads(drift);
     check_limits(
         "lease_clock_drift",
         drift,
-        Some(MS - NS),
-        MS,
-        480 * MS,
-        480 * MS + NS,
+        Some(MILLISECOND - NANOSECOND),
+        MILLISECOND,
+        480 * MILLISECOND,
+        480 * MILLISECOND + NANOSECOND,
     );
 }
 
@@ -232,9 +245,9 @@ fn ranges_accept_their_limits_and_reject_values_outside() {
 #[test]
 fn the_clock_drift_limit_matches_raft_core() {
     for ms in [1, 10, 11, 480, 481, 490, 500] {
-        let config = valid_config().lease_reads(ms * MS);
+        let config = valid_config().lease_reads(ms * MILLISECOND);
         let core = raft_core::Raft::new(
-            config.core(NodeId(1), [NodeId(1)]),
+            config.to_core_config(NodeId(1), [NodeId(1)]),
             raft_core::Recovered::default(),
         );
         assert_eq!(config.validate().is_ok(), core.is_ok(), "{ms} ms");
@@ -242,12 +255,12 @@ fn the_clock_drift_limit_matches_raft_core() {
     let ticks = |drift| {
         valid_config()
             .lease_reads(drift)
-            .core(NodeId(1), [NodeId(1)])
+            .to_core_config(NodeId(1), [NodeId(1)])
             .lease_drift_ticks
     };
-    assert_eq!(ticks(10 * MS), Some(1));
+    assert_eq!(ticks(10 * MILLISECOND), Some(1));
     assert_eq!(
-        ticks(10 * MS + NS),
+        ticks(10 * MILLISECOND + NANOSECOND),
         Some(2),
         "rounded up: no lease is longer than was meant"
     );
@@ -256,11 +269,11 @@ fn the_clock_drift_limit_matches_raft_core() {
 #[test]
 fn a_timeout_too_short_for_leases_is_reported_as_a_clock_drift_error() {
     let config = valid_config()
-        .heartbeat_interval(10 * MS)
-        .election_timeout(20 * MS, 30 * MS);
+        .heartbeat_interval(10 * MILLISECOND)
+        .election_timeout(20 * MILLISECOND, 30 * MILLISECOND);
     assert_eq!(setting_out_of_range(&config), None);
     assert_eq!(
-        setting_out_of_range(&config.lease_reads(MS)),
+        setting_out_of_range(&config.lease_reads(MILLISECOND)),
         Some("lease_clock_drift")
     );
 }
@@ -360,7 +373,7 @@ fn wildcard_addresses_are_rejected_as_node_addresses() {
 /// The configuration that the error suggests must be valid.
 #[test]
 fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
-    let methods = Wording::Methods.own_address("at", "0.0.0.0:7001");
+    let methods = SettingSyntax::ConfigMethods.own_address_error("at", "0.0.0.0:7001");
     assert!(
         methods.contains(
             "for example Config::at(\"10.0.0.2:7001\"), and add Config::listen(\"0.0.0.0:7001\")"
@@ -373,17 +386,17 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
             .validate()
             .is_ok()
     );
-    let flags = Wording::Flags.own_address("at", "[::]:7001");
+    let flags = SettingSyntax::CommandLineFlags.own_address_error("at", "[::]:7001");
     assert!(
         flags.contains("for example --at 10.0.0.2:7001, and add --listen [::]:7001"),
         "{flags}"
     );
-    let listed = Wording::Flags.listed_address_error(NodeId(1), "0.0.0.0:7001");
+    let listed = SettingSyntax::CommandLineFlags.listed_address_error(NodeId(1), "0.0.0.0:7001");
     assert!(
         listed.contains("for example 10.0.0.2:7001, and start node 1 with --listen 0.0.0.0:7001"),
         "{listed}"
     );
-    let url = Wording::Methods.own_address("at", "http://node-1:7001");
+    let url = SettingSyntax::ConfigMethods.own_address_error("at", "http://node-1:7001");
     assert_eq!(
         url,
         "the address of this node, \"http://node-1:7001\", is a URL: write node-1:7001"
@@ -394,12 +407,12 @@ fn the_error_for_an_unspecified_address_suggests_a_valid_one() {
 #[test]
 fn errors_mention_flags_only_if_the_application_uses_flags() {
     let address = ([0, 0, 0, 0], 7001).into();
-    let methods = Wording::Methods.insecure(address);
+    let methods = SettingSyntax::ConfigMethods.insecure_address_error(address);
     assert!(
         methods.contains("Config::tls") && !methods.contains("--"),
         "{methods}"
     );
-    let flags = Wording::Flags.insecure(address);
+    let flags = SettingSyntax::CommandLineFlags.insecure_address_error(address);
     assert!(
         flags.contains("--insecure") && !flags.contains("Config"),
         "{flags}"
@@ -418,11 +431,15 @@ fn an_unresolved_host_name_error_suggests_listening_on_all_interfaces() {
         why: "Name or service not known".into(),
     });
     assert_eq!(
-        Wording::Flags.add_listen_advice(unknown).to_string(),
+        SettingSyntax::CommandLineFlags
+            .add_listen_advice(unknown)
+            .to_string(),
         "cannot listen on pod-0.raft:7001: cannot look up the host name pod-0.raft: Name or service not known. If the name is \
          published only after the node has started, as in Kubernetes, add --listen 0.0.0.0:7001"
     );
     let template = || error(LookupError::Address(AddressProblem::Placeholder));
-    let result = Wording::Flags.add_listen_advice(template()).to_string();
+    let result = SettingSyntax::CommandLineFlags
+        .add_listen_advice(template())
+        .to_string();
     assert_eq!(result, template().to_string());
 }

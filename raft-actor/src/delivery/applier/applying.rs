@@ -6,9 +6,9 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::delivery::applier::{Applier, ApplierPorts, CLOCK_CHECK_STRIDE, MAX_READ_BYTES};
+use crate::delivery::applier::{Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES};
 use crate::delivery::message::FromDelivery;
-use crate::ledger::{Lookup, Settlement};
+use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::stack;
 use crate::proposals::Settled;
 use crate::{NodeFailure, UnknownCause};
@@ -18,14 +18,17 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn apply_committed(&mut self) {
         let began = self.ports.now();
         let mut settled = Vec::new();
-        while !self.ended && !self.waits_for_program() && self.applied() < self.target {
-            if self.is_turn_over(began) {
+        while !self.has_ended
+            && !self.is_waiting_for_upgrade()
+            && self.applied_index() < self.commit_index
+        {
+            if self.is_time_up(began) {
                 self.resume_later();
                 break;
             }
-            let next = self.applied().next();
-            let Some(run) = self.committed_runs.front().cloned() else {
-                self.read_log(next, self.target);
+            let next = self.applied_index().next();
+            let Some(run) = self.committed_batches.front().cloned() else {
+                self.read_log(next, self.commit_index);
                 break;
             };
             if let Some(first) = run.first().map(|entry| entry.id.index)
@@ -34,7 +37,7 @@ impl<P: ApplierPorts> Applier<P> {
                 self.read_log(next, first.prev());
                 break;
             }
-            // If the commands need a larger stack, that stack is allocated once for the whole run of entries.
+            // If the state machine needs a larger stack, that stack is allocated once for the whole batch of entries.
             let applied = stack::with_machine_stack(|| self.apply(&run, next, began, &mut settled));
             if let Err(failure) = applied {
                 self.fail(failure);
@@ -42,21 +45,21 @@ impl<P: ApplierPorts> Applier<P> {
             }
             if run
                 .last()
-                .is_none_or(|last| last.id.index <= self.applied())
+                .is_none_or(|last| last.id.index <= self.applied_index())
             {
-                self.committed_runs.pop_front();
-                self.lag.applied(&run);
+                self.committed_batches.pop_front();
+                self.backlog.record_applied(&run);
             }
         }
         let progress = self.replica.borrow().progress();
-        let has_advanced = self.published != progress;
+        let has_advanced = self.published_progress != progress;
         // A caller on another thread must see the new progress when it receives its answer. On the same thread, no
         // caller runs before this function returns, so the answers can go out first.
         if !self.shares_caller_thread {
             self.publish_if_changed(progress);
         }
         self.answer_reads();
-        self.answer(settled);
+        self.answer_proposals(settled);
         if self.shares_caller_thread {
             self.publish_if_changed(progress);
         }
@@ -73,11 +76,11 @@ impl<P: ApplierPorts> Applier<P> {
         run: &Arc<[Entry]>,
         next: LogIndex,
         began: Instant,
-        settled: &mut Vec<(LogId, Option<Settlement>)>,
+        settled: &mut Vec<(LogId, Option<EntryOutcome>)>,
     ) -> Result<(), NodeFailure> {
         let start = run.partition_point(|entry| entry.id.index < next);
         let mut end = start;
-        let has_callers = !self.lag.proposals.lock().is_empty();
+        let has_callers = !self.backlog.proposals.lock().is_empty();
         if has_callers {
             settled.reserve(run.len() - start);
         }
@@ -86,8 +89,9 @@ impl<P: ApplierPorts> Applier<P> {
             // Reading the clock costs as much as applying a small command, so it is not read after every entry. But
             // it is read often at first, because one large command can exceed the time slice.
             let done = end - start;
-            let checks_clock = done.is_power_of_two() || done.is_multiple_of(CLOCK_CHECK_STRIDE);
-            if checks_clock && done > 0 && self.is_turn_over(began) || replica.stops_before(entry) {
+            let checks_clock =
+                done.is_power_of_two() || done.is_multiple_of(ENTRIES_PER_CLOCK_CHECK);
+            if checks_clock && done > 0 && self.is_time_up(began) || replica.check_stall(entry) {
                 break;
             }
             end += 1;
@@ -105,7 +109,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Requests entries from the log, unless a read is already in progress.
     fn read_log(&mut self, from: LogIndex, through: LogIndex) {
-        if std::mem::replace(&mut self.reading, true) {
+        if std::mem::replace(&mut self.is_reading_log, true) {
             return;
         }
         self.ports.read(ReadEntries {
@@ -116,13 +120,13 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     /// Receives the entries that [`ApplierPorts::read`] has requested.
-    pub(crate) fn entries_read(&mut self, result: Result<Vec<Entry>, StorageError>) {
-        self.reading = false;
+    pub(crate) fn on_entries_read(&mut self, result: Result<Vec<Entry>, StorageError>) {
+        self.is_reading_log = false;
         match result {
             Ok(entries) => {
                 let run: Arc<[Entry]> = entries.into();
-                self.lag.add_pending(&run);
-                self.committed_runs.push_front(run);
+                self.backlog.add_pending(&run);
+                self.committed_batches.push_front(run);
                 self.apply_committed();
             }
             // A snapshot has replaced this part of the log. The applier will receive that snapshot soon.
@@ -137,11 +141,11 @@ impl<P: ApplierPorts> Applier<P> {
     /// Restores a snapshot, unless the current state already includes all entries that the snapshot covers.
     pub(super) fn restore(&mut self, meta: &SnapshotMeta) {
         let last = meta.last;
-        if self.ended || self.applied() >= last.index {
+        if self.has_ended || self.applied_index() >= last.index {
             return;
         }
-        for run in self.committed_runs.drain(..) {
-            self.lag.applied(&run);
+        for run in self.committed_batches.drain(..) {
+            self.backlog.record_applied(&run);
         }
         let began = self.ports.now();
         let restored = self
@@ -155,23 +159,22 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
-        self.target = self.target.max(last.index);
-        // The old log is gone, and the new ledger does not know which of the old commands were suppressed.
+        self.commit_index = self.commit_index.max(last.index);
+        // Clear the cached entries: the snapshot has replaced the old log, and does not record which of the old
+        // commands were skipped, for example as duplicates.
         self.ports.log().recent.borrow_mut().clear();
         self.set_log_start(last.index.next(), last);
-        let cluster = self.replica.borrow().cluster;
+        let cluster = self.replica.borrow().snapshot_cluster_id;
         if let Some(cluster) = cluster {
             self.ports.send_to_node(FromDelivery::Cluster(cluster));
         }
-        let mut answers = self.answers();
-        let covered = self.lag.proposals.lock().take_through(last.index);
+        let mut answers = self.new_answers();
+        let covered = self.backlog.proposals.lock().take_through(last.index);
         for proposal in covered {
             let (at, replica) = (last, self.replica.borrow());
             match proposal.id().map(|id| replica.ledger.lookup(id)) {
-                Some(Lookup::Settled(settlement)) => {
-                    answers.settled(proposal, Settled { at, settlement })
-                }
-                _ => answers.may_be_applied(proposal, UnknownCause::Compacted),
+                Some(Lookup::Found(outcome)) => answers.resolve(proposal, Settled { at, outcome }),
+                _ => answers.on_unknown(proposal, UnknownCause::Compacted),
             }
         }
         self.send_answers(answers);
@@ -180,6 +183,6 @@ impl<P: ApplierPorts> Applier<P> {
     /// Records that the log now begins at `first`. Subscribers can receive earlier entries only from memory.
     pub(super) fn set_log_start(&mut self, first: LogIndex, snapshot: LogId) {
         let known_from = self.ports.log().set_start(first, snapshot);
-        self.replica.borrow_mut().log_begins_at(known_from);
+        self.replica.borrow_mut().set_log_start(known_from);
     }
 }

@@ -11,32 +11,33 @@ use raft_core::LogIndex;
 use crate::HealthWarning;
 use crate::metrics::{Gauge, Registry};
 
-/// The interval between log lines about the same disagreement.
+/// How often the log line is repeated while the replicas' digests still differ.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// How long to wait for missing digests that could still form a majority. After that, their voters count as offline.
+/// How long to wait for missing digests that could still form a majority. Voters that have not reported by then count
+/// as offline.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the [module](self).
-pub(super) struct Disagreement {
-    /// The gauge is 1 while a disagreement is reported.
+/// Tracks and reports the case in which the replicas differ and no majority agrees. See the [module](self).
+pub(super) struct DigestDisagreement {
+    /// A gauge that is 1 while the replicas differ and no majority agrees.
     replicas_differ: Gauge,
-    /// The last entry on which a majority agreed, as far as this process knows.
-    agreed: LogIndex,
+    /// The last entry for which a majority had the same digest, as far as this process knows.
+    last_agreed_index: LogIndex,
     /// When the voters' digests were first seen to differ.
     pub(super) differ_since: Option<Instant>,
     /// The current warning, and when it was last logged.
-    reported: Option<(HealthWarning, Instant)>,
+    logged_warning: Option<(HealthWarning, Instant)>,
 }
 
-impl Disagreement {
+impl DigestDisagreement {
     pub(super) fn new(metrics: &Registry) -> Self {
         let replicas_differ = metrics.gauge("raft_replicas_differ", &[]);
         replicas_differ.set(0.0);
         Self {
             replicas_differ,
-            agreed: LogIndex::ZERO,
+            last_agreed_index: LogIndex::ZERO,
             differ_since: None,
-            reported: None,
+            logged_warning: None,
         }
     }
 
@@ -49,9 +50,9 @@ impl Disagreement {
         agreed: Option<LogIndex>,
         differ: Option<(LogIndex, bool)>,
     ) {
-        if let Some(index) = agreed.filter(|index| *index > self.agreed) {
-            self.agreed = index;
-            if self.reported.take().is_some() {
+        if let Some(index) = agreed.filter(|index| *index > self.last_agreed_index) {
+            self.last_agreed_index = index;
+            if self.logged_warning.take().is_some() {
                 self.replicas_differ.set(0.0);
                 tracing::info!(%index, "a majority of the replicas agrees again");
             }
@@ -67,11 +68,11 @@ impl Disagreement {
         if !decided && now.saturating_duration_since(since) < OFFLINE_TIMEOUT {
             return;
         }
-        match &mut self.reported {
+        match &mut self.logged_warning {
             None => {
-                let agreed = self.agreed;
+                let agreed = self.last_agreed_index;
                 let warning = HealthWarning::ReplicasDiffer { agreed, index };
-                self.reported = Some((warning, now));
+                self.logged_warning = Some((warning, now));
                 self.replicas_differ.set(1.0);
                 tracing::error!(
                     "{}. The usual cause is a state machine that does not depend on the log alone: its responses or its state \
@@ -90,7 +91,7 @@ impl Disagreement {
     }
 
     pub(super) fn warning(&self) -> Option<HealthWarning> {
-        self.reported.map(|(warning, _)| warning)
+        self.logged_warning.map(|(warning, _)| warning)
     }
 }
 
@@ -100,19 +101,22 @@ mod tests {
 
     use super::*;
 
-    fn warning(agreed: u64, index: u64) -> Option<HealthWarning> {
+    fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
         let (agreed, index) = (LogIndex(agreed), LogIndex(index));
         Some(HealthWarning::ReplicasDiffer { agreed, index })
     }
 
     #[test]
     fn a_disagreement_is_logged_once_and_then_each_hour() {
-        let (mut disagreement, start) =
-            (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
+        let (mut disagreement, start) = (
+            DigestDisagreement::new(&Registry::new(NodeId(1))),
+            Instant::now(),
+        );
         disagreement.record_comparison(start, Some(LogIndex(7)), None);
         disagreement.record_difference(LogIndex(9), true, start);
-        let reported = |disagreement: &Disagreement| disagreement.reported.as_ref().unwrap().1;
-        // Ten comparisons per second.
+        let reported =
+            |disagreement: &DigestDisagreement| disagreement.logged_warning.as_ref().unwrap().1;
+        // Simulate ten digest comparisons per second.
         for tenths in 1..36_000 {
             let now = start + Duration::from_millis(100 * tenths);
             disagreement.record_comparison(start, Some(LogIndex(7)), None);
@@ -121,19 +125,21 @@ mod tests {
         }
         disagreement.record_difference(LogIndex(99_999), true, start + REMINDER_INTERVAL);
         assert_eq!(reported(&disagreement), start + REMINDER_INTERVAL);
-        assert_eq!(disagreement.warning(), warning(7, 9));
+        assert_eq!(disagreement.warning(), replicas_differ_warning(7, 9));
         disagreement.record_comparison(start, Some(LogIndex(100_000)), None);
         assert_eq!(disagreement.warning(), None);
     }
 
     #[test]
     fn voters_that_are_offline_are_not_waited_for() {
-        let (mut disagreement, start) =
-            (Disagreement::new(&Registry::new(NodeId(1))), Instant::now());
+        let (mut disagreement, start) = (
+            DigestDisagreement::new(&Registry::new(NodeId(1))),
+            Instant::now(),
+        );
         disagreement.record_difference(LogIndex(8), false, start);
         disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT / 2);
         assert_eq!(disagreement.warning(), None);
         disagreement.record_difference(LogIndex(8), false, start + OFFLINE_TIMEOUT);
-        assert_eq!(disagreement.warning(), warning(0, 8));
+        assert_eq!(disagreement.warning(), replicas_differ_warning(0, 8));
     }
 }

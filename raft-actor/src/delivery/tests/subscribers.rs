@@ -3,14 +3,14 @@
 use super::*;
 use crate::snapshots::NewLogStart;
 
-/// Records the events that it receives.
-struct Collector(Arc<Mutex<Vec<u64>>>);
+/// A subscriber actor that records the log indexes of the events that it receives.
+struct EventCollector(Arc<Mutex<Vec<u64>>>);
 
-impl Actor for Collector {
+impl Actor for EventCollector {
     type Context = Context<Self>;
 }
 
-impl Handler<crate::Delivered> for Collector {
+impl Handler<crate::Delivered> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, event: crate::Delivered, _: &mut Self::Context) {
@@ -20,12 +20,15 @@ impl Handler<crate::Delivered> for Collector {
 
 #[actix::test]
 async fn subscribers_receive_everything_once_in_order_from_any_position() {
-    let delivery = delivery();
-    delivery.send(apply([commit(1, 1, 500)])).await.unwrap();
+    let delivery = start_delivery();
+    delivery
+        .send(apply_message([commit_of_range(1, 1, 500)]))
+        .await
+        .unwrap();
     let mut seen = Vec::new();
     for from in [1, 250, 500, 501, 700] {
         let collected = Arc::new(Mutex::new(Vec::new()));
-        let to = Collector(Arc::clone(&collected))
+        let to = EventCollector(Arc::clone(&collected))
             .start()
             .recipient::<crate::Delivered>();
         let subscribe = Subscribe::from_index(LogIndex(from), to);
@@ -33,7 +36,10 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
         assert_eq!(subscribed.next, LogIndex(from));
         seen.push((from, collected));
     }
-    delivery.send(apply([commit(1, 501, 1000)])).await.unwrap();
+    delivery
+        .send(apply_message([commit_of_range(1, 501, 1000)]))
+        .await
+        .unwrap();
     for (from, collected) in seen {
         wait_until(|| collected.lock().unwrap().last() == Some(&1000)).await;
         assert_eq!(
@@ -41,7 +47,7 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
             (from..=1000).collect::<Vec<_>>()
         );
     }
-    let to = Collector(Arc::default())
+    let to = EventCollector(Arc::default())
         .start()
         .recipient::<crate::Delivered>();
     let zero = delivery
@@ -51,7 +57,7 @@ async fn subscribers_receive_everything_once_in_order_from_any_position() {
     assert_eq!(zero.unwrap_err(), SubscribeError::IndexZero);
 }
 
-impl Handler<crate::DeliveredBatch> for Collector {
+impl Handler<crate::DeliveredBatch> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, batch: crate::DeliveredBatch, _: &mut Self::Context) {
@@ -64,10 +70,10 @@ impl Handler<crate::DeliveredBatch> for Collector {
 /// nothing more.
 #[actix::test]
 async fn a_subscriber_on_a_busy_thread_keeps_up() {
-    const ROUNDS: u64 = 50;
-    let delivery = delivery();
+    const COMMIT_COUNT: u64 = 50;
+    let delivery = start_delivery();
     let collected = Arc::new(Mutex::new(Vec::new()));
-    let to = Collector(Arc::clone(&collected)).start();
+    let to = EventCollector(Arc::clone(&collected)).start();
     let to = to.recipient::<crate::DeliveredBatch>();
     let subscribe = Subscribe::from_index(LogIndex(1), to);
     delivery.send(subscribe).await.unwrap().unwrap();
@@ -75,31 +81,35 @@ async fn a_subscriber_on_a_busy_thread_keeps_up() {
     let command = Bytes::from(vec![0; MAX_RECENT_BYTES / 16]);
     LedgerRequest::Plain { command }.encode_into(0, &mut data);
     let data = Bytes::from(data);
-    // Each answer makes the next commit ready at once, so the runtime runs no other task for dozens of turns.
+    // Each reply from `Delivery` triggers the next commit at once, so the runtime runs no other task for dozens of
+    // commits.
     let rounds = async move {
-        for i in 1..=ROUNDS {
+        for i in 1..=COMMIT_COUNT {
             let entry = Entry::new(Term(1), LogIndex(i), EntryKind::Command, data.clone());
             let commit = Commit {
                 through: LogIndex(i),
                 entries: Arc::new([entry]),
             };
-            let applied = delivery.send(apply([commit]));
+            let applied = delivery.send(apply_message([commit]));
             applied.await.unwrap();
         }
     };
     actix_rt::spawn(rounds).await.unwrap();
-    wait_until(|| collected.lock().unwrap().len() as u64 == ROUNDS).await;
-    assert_eq!(*collected.lock().unwrap(), (1..=ROUNDS).collect::<Vec<_>>());
+    wait_until(|| collected.lock().unwrap().len() as u64 == COMMIT_COUNT).await;
+    assert_eq!(
+        *collected.lock().unwrap(),
+        (1..=COMMIT_COUNT).collect::<Vec<_>>()
+    );
 }
 
 /// Creates a commit whose first entry opens session 1, followed by copies of one proposal. Only the first copy is
 /// applied.
-fn copies(from: u64, through: u64) -> Commit {
+fn commit_with_duplicates(from: u64, through: u64) -> Commit {
     let session = crate::SessionId(1);
     let entry = |i| {
         let mut data = Vec::new();
         let request = match i {
-            1 => LedgerRequest::Open { timeout_ms: 60_000 },
+            1 => LedgerRequest::OpenSession { timeout_ms: 60_000 },
             _ => LedgerRequest::InSession {
                 id: crate::ProposalId {
                     session,
@@ -119,7 +129,7 @@ fn copies(from: u64, through: u64) -> Commit {
     }
 }
 
-impl Handler<crate::Compacted> for Collector {
+impl Handler<crate::Compacted> for EventCollector {
     type Result = ();
 
     fn handle(&mut self, compacted: crate::Compacted, _: &mut Self::Context) {
@@ -129,9 +139,9 @@ impl Handler<crate::Compacted> for Collector {
     }
 }
 
-async fn collected(delivery: &Addr<Delivery>, from: u64, through: u64) -> Vec<u64> {
+async fn collect_delivered_indexes(delivery: &Addr<Delivery>, from: u64, through: u64) -> Vec<u64> {
     let collected = Arc::new(Mutex::new(Vec::new()));
-    let to = Collector(Arc::clone(&collected)).start();
+    let to = EventCollector(Arc::clone(&collected)).start();
     let subscribe =
         Subscribe::from_index(LogIndex(from), to.clone().recipient::<crate::Delivered>());
     let subscribe = subscribe.or_compacted(to.recipient());
@@ -142,12 +152,15 @@ async fn collected(delivery: &Addr<Delivery>, from: u64, through: u64) -> Vec<u6
 
 #[actix::test]
 async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() {
-    let delivery = delivery();
+    let delivery = start_delivery();
     delivery
-        .send(apply([copies(1, 9), commit(1, 10, 10)]))
+        .send(apply_message([
+            commit_with_duplicates(1, 9),
+            commit_of_range(1, 10, 10),
+        ]))
         .await
         .unwrap();
-    assert_eq!(collected(&delivery, 1, 10).await, [2, 10]);
+    assert_eq!(collect_delivered_indexes(&delivery, 1, 10).await, [2, 10]);
     let begins = NewLogStart {
         first: LogIndex(8),
         snapshot: LogId::new(Term(1), LogIndex(9)),
@@ -156,7 +169,10 @@ async fn suppressed_commands_are_not_delivered_from_memory_after_a_compaction() 
         .send(ToDelivery::NewLogStart(begins))
         .await
         .unwrap();
-    assert_eq!(collected(&delivery, 2, 10).await, [8_000, 10]);
+    assert_eq!(
+        collect_delivered_indexes(&delivery, 2, 10).await,
+        [8_000, 10]
+    );
 }
 
 #[actix::test]
@@ -165,23 +181,32 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     let snapshots = opened.store.snapshots();
     // Build the snapshot of another node, whose log begins after the last copy of the proposal.
     let mut theirs = Replica::new(None);
-    for entry in copies(1, 20).entries.iter() {
+    for entry in commit_with_duplicates(1, 20).entries.iter() {
         theirs.apply(entry).unwrap();
     }
-    theirs.log_begins_at(LogIndex(20));
-    let last = theirs.applied();
+    theirs.set_log_start(LogIndex(20));
+    let last = theirs.last_applied();
     let configuration = raft_core::membership::Configuration::of([NodeId(1)]);
     let meta = SnapshotMeta {
         last,
         configuration: Arc::new(configuration),
     };
-    let captured = theirs.capture().unwrap();
+    let captured = theirs.capture_state().unwrap();
     captured.write(snapshots.as_ref(), &meta).unwrap();
 
     let delivery = delivery_with_store(&FakeNode::default(), opened);
-    delivery.send(apply([copies(1, 9)])).await.unwrap();
+    delivery
+        .send(apply_message([commit_with_duplicates(1, 9)]))
+        .await
+        .unwrap();
     let restore = ToDelivery::Apply(Apply::Restore(meta));
     delivery.send(restore).await.unwrap();
-    delivery.send(apply([commit(1, 21, 21)])).await.unwrap();
-    assert_eq!(collected(&delivery, 3, 21).await, [21_000, 21]);
+    delivery
+        .send(apply_message([commit_of_range(1, 21, 21)]))
+        .await
+        .unwrap();
+    assert_eq!(
+        collect_delivered_indexes(&delivery, 3, 21).await,
+        [21_000, 21]
+    );
 }

@@ -15,7 +15,7 @@ fn unhex(hex: &str) -> Bytes {
 }
 
 /// Returns one request of each kind, together with its expected encoding (in hex) at log time 0x0102.
-fn envelopes() -> [(Request, &'static str); 6] {
+fn requests_with_encodings() -> [(Request, &'static str); 6] {
     let command = Bytes::from_static(b"hi");
     [
         (plain_request(b"hi"), "01 0000000000000102 6869"),
@@ -29,7 +29,7 @@ fn envelopes() -> [(Request, &'static str); 6] {
             "02 0000000000000102 0000000000000007 000000000000012c 000000000000012b 6869",
         ),
         (
-            Request::Open { timeout_ms: 60_000 },
+            Request::OpenSession { timeout_ms: 60_000 },
             "03 0000000000000102 000000000000ea60",
         ),
         (close_request(7), "04 0000000000000102 0000000000000007"),
@@ -41,8 +41,8 @@ fn envelopes() -> [(Request, &'static str); 6] {
 }
 
 #[test]
-fn the_encoding_of_envelopes_does_not_change() {
-    for (request, bytes) in envelopes() {
+fn the_encoding_of_requests_does_not_change() {
+    for (request, bytes) in requests_with_encodings() {
         let bytes = unhex(bytes);
         assert_eq!(encode_envelope(&request, 0x0102), bytes, "{request:?}");
         assert_eq!(Request::decode(&bytes), Ok((0x0102, request)));
@@ -59,7 +59,7 @@ fn a_decoded_command_shares_the_memory_of_the_entry() {
 }
 
 #[test]
-fn invalid_envelopes_are_malformed() {
+fn invalid_request_encodings_are_reported_as_malformed() {
     let mut wrong = vec![
         Bytes::new(),
         unhex("00 0000000000000102"),
@@ -67,9 +67,9 @@ fn invalid_envelopes_are_malformed() {
         // Sequence numbers and timeouts of 0 are invalid.
         encode_envelope(&session_request(7, 0, 0), 1),
         encode_envelope(&cancel_request(7, 0, 0), 1),
-        encode_envelope(&Request::Open { timeout_ms: 0 }, 1),
+        encode_envelope(&Request::OpenSession { timeout_ms: 0 }, 1),
     ];
-    for (request, bytes) in envelopes() {
+    for (request, bytes) in requests_with_encodings() {
         let (bytes, least) = (unhex(bytes), 9 + 24);
         let has_command = matches!(request, Request::Plain { .. } | Request::InSession { .. });
         let shortest = match request {
@@ -83,29 +83,34 @@ fn invalid_envelopes_are_malformed() {
         }
     }
     for data in wrong {
-        assert_eq!(Request::decode(&data), Err(Malformed), "{}", hex(&data));
+        assert_eq!(
+            Request::decode(&data),
+            Err(MalformedEnvelope),
+            "{}",
+            hex(&data)
+        );
     }
 }
 
-/// A log whose ledger contains outcomes of each kind.
-pub(super) fn log_with_all_outcomes() -> Log {
-    let mut log = Log::new();
+/// Returns a log that has produced a proposal outcome of each kind.
+pub(super) fn log_with_all_outcomes() -> TestLog {
+    let mut log = TestLog::new();
     log.append(
         EntryKind::Birth,
         Bytes::from_static(b"born"),
         empty_response(),
     );
     let a = log.open_session(5000);
-    let b = log.at_time(1001).open_session(7000);
+    let b = log.set_time_ms(1001).open_session(7000);
     log.apply_with_response(&session_request(a, 1, 1), Ok(Bytes::from_static(b"gone")));
-    log.at_time(1002);
+    log.set_time_ms(1002);
     log.apply_with_response(&session_request(a, 3, 2), Ok(Bytes::from_static(b"yes")));
     log.apply_with_response(&session_request(a, 2, 2), Err(Arc::from("no")));
     log.apply_with_response(&session_request(a, 3, 2), empty_response());
     log.apply_with_response(&session_request(a, 5, 2), empty_response());
     log.apply(&cancel_request(a, 6, 2));
     log.apply(&session_request(a, 6, 2));
-    let huge = Ok(Bytes::from(vec![0; answers::MAX_ANSWER_BYTES]));
+    let huge = Ok(Bytes::from(vec![0; answers::MAX_STORED_RESPONSE_BYTES]));
     log.apply_with_response(&session_request(b, 2, 1), huge);
     log
 }

@@ -1,15 +1,15 @@
-//! Tests that decoding refuses invalid or corrupted ledgers.
+//! Tests that decoding refuses an invalid or corrupted ledger (the record of sessions and proposal outcomes).
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::ledger::encode::LedgerDamaged;
+use crate::ledger::encode::CorruptLedger;
 
-/// A function that makes a ledger invalid.
-type Corrupt = fn(&mut Ledger);
+/// A function that modifies a ledger of proposal outcomes so that decoding must refuse it.
+type CorruptLedgerFn = fn(&mut Ledger);
 
 /// Decodes the bytes. If this succeeds, encoding the ledger must return the same bytes.
-fn round_trip(bytes: &[u8]) -> Result<(), LedgerDamaged> {
+fn check_round_trip(bytes: &[u8]) -> Result<(), CorruptLedger> {
     let ledger = Ledger::decode(bytes)?;
     assert!(ledger.encode() == bytes);
     Ok(())
@@ -20,14 +20,14 @@ fn truncated_input_and_trailing_bytes_are_refused() {
     let bytes = encoding::log_with_all_outcomes().ledger.encode();
     for cut in 0..bytes.len() {
         let short = Ledger::decode(&bytes[..cut]);
-        assert!(matches!(short, Err(LedgerDamaged::Truncated(_))), "{cut}");
+        assert!(matches!(short, Err(CorruptLedger::Truncated(_))), "{cut}");
     }
     let long = Ledger::decode(&[&bytes[..], b"more"].concat());
-    assert_eq!(long.unwrap_err(), LedgerDamaged::TrailingBytes(4));
+    assert_eq!(long.unwrap_err(), CorruptLedger::TrailingBytes(4));
 }
 
 #[test]
-fn the_error_names_a_newer_format() {
+fn the_error_for_a_newer_format_includes_its_number() {
     let mut bytes = Ledger::new().encode();
     bytes[0] = 3;
     let newer = Ledger::decode(&bytes).unwrap_err();
@@ -40,25 +40,25 @@ fn the_error_names_a_newer_format() {
 /// At a log time of `u64::MAX`, a new session would already be expired, and the ledger could no longer be decoded.
 #[test]
 fn impossible_log_times_are_refused() {
-    let open = Request::Open { timeout_ms: 1 };
+    let open = Request::OpenSession { timeout_ms: 1 };
     let mut ledger = Ledger::new();
     let mut settled = |time_ms| {
-        let index = ledger.applied().index.next();
+        let index = ledger.last_applied().index.next();
         let data = encode_envelope(&open, time_ms);
         let entry = Entry::new(Term(1), index, EntryKind::Command, data);
-        let ApplyStep::Settled(settlement) = ledger.begin(&entry).unwrap() else {
+        let ApplyStep::ReportOutcome(settlement) = ledger.begin_entry(&entry).unwrap() else {
             panic!("it runs nothing");
         };
         assert_eq!(Ledger::decode(&ledger.encode()).unwrap(), ledger);
         settlement
     };
-    let opened = |settlement| matches!(settlement, Settlement::Opened { .. });
+    let opened = |settlement| matches!(settlement, EntryOutcome::SessionOpened { .. });
     assert!(opened(settled(MAX_TIME_MS)));
     for time_ms in [MAX_TIME_MS + 1, u64::MAX] {
-        assert_eq!(settled(time_ms), Settlement::Malformed);
+        assert_eq!(settled(time_ms), EntryOutcome::Malformed);
     }
-    ledger.time_ms = MAX_TIME_MS + 1;
-    let refused = LedgerDamaged::Impossible("an impossible log time");
+    ledger.log_time_ms = MAX_TIME_MS + 1;
+    let refused = CorruptLedger::Impossible("an impossible log time");
     assert_eq!(Ledger::decode(&ledger.encode()).unwrap_err(), refused);
 }
 
@@ -71,42 +71,46 @@ fn huge_counts_are_refused() {
         for claim in [u64::MAX, u64::MAX / 2, 1 << 40, 65_537, 0] {
             let mut bytes = bytes.clone();
             bytes[at..at + 8].copy_from_slice(&claim.to_be_bytes());
-            refused += u32::from(round_trip(&bytes).is_err());
+            refused += u32::from(check_round_trip(&bytes).is_err());
         }
     }
     assert!(refused > 100, "{refused}");
 }
 
 #[test]
-fn impossible_ledgers_are_refused() {
+fn ledgers_that_violate_invariants_are_refused() {
     let bytes = encoding::log_with_all_outcomes().ledger.encode();
     let good = Ledger::decode(&bytes).unwrap();
-    let wrong: [(&str, Corrupt); 8] = [
-        ("a session that has expired", |l| l.time_ms = 1 << 40),
+    let wrong: [(&str, CorruptLedgerFn); 8] = [
+        ("a session that has expired", |l| l.log_time_ms = 1 << 40),
         ("a session out of order", |l| {
-            l.applied = log_id(1);
-            l.suppressed.ranges.clear();
+            l.last_applied = log_id(1);
+            l.suppressed_indexes.ranges.clear();
         }),
         ("an outcome of a later entry", |l| {
-            l.applied = log_id(4);
-            l.suppressed.ranges.clear();
+            l.last_applied = log_id(4);
+            l.suppressed_indexes.ranges.clear();
         }),
         ("an impossible log position", |l| {
-            l.applied.term = Term(u64::MAX)
+            l.last_applied.term = Term(u64::MAX)
         }),
         ("a suppressed index out of order", |l| {
-            l.suppressed.ranges.push_back((LogIndex(9), LogIndex(8)));
+            l.suppressed_indexes
+                .ranges
+                .push_back((LogIndex(9), LogIndex(8)));
         }),
         ("a suppressed index out of order", |l| {
-            let (_, last) = *l.suppressed.ranges.back().unwrap();
-            l.suppressed.ranges.push_back((last.next(), last.next()));
+            let (_, last) = *l.suppressed_indexes.ranges.back().unwrap();
+            l.suppressed_indexes
+                .ranges
+                .push_back((last.next(), last.next()));
         }),
         ("a suppressed index out of order", |l| {
-            l.suppressed.from = LogIndex(100);
+            l.suppressed_indexes.first_tracked = LogIndex(100);
         }),
         ("a session's window", |l| {
             l.sessions.insert(SessionId(9), 5000, 1000, {
-                let mut window = window::Window::new();
+                let mut window = window::OutcomeWindow::new();
                 window.outcomes.push_back(None);
                 window
             });
@@ -116,7 +120,7 @@ fn impossible_ledgers_are_refused() {
         let mut corrupted = good.clone();
         corrupt(&mut corrupted);
         let refused = Ledger::decode(&corrupted.encode());
-        assert_eq!(refused.unwrap_err(), LedgerDamaged::Impossible(what));
+        assert_eq!(refused.unwrap_err(), CorruptLedger::Impossible(what));
     }
 }
 
@@ -125,8 +129,8 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        let _ = round_trip(&bytes);
-        let _ = round_trip(&[&[1], &bytes[..]].concat());
+        let _ = check_round_trip(&bytes);
+        let _ = check_round_trip(&[&[1], &bytes[..]].concat());
         let data = Bytes::from(bytes);
         if let Ok((time_ms, request)) = Request::decode(&data) {
             prop_assert_eq!(encode_envelope(&request, time_ms), data);
@@ -142,7 +146,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        let _ = round_trip(&bytes);
+        let _ = check_round_trip(&bytes);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Compares the ledger with a simple model that searches the whole log for each entry. The logs are random: several
-//! clients retry, reorder, cancel and disappear, with snapshots in between.
+//! Compares the ledger of proposal outcomes with a simple model that searches the whole log for each entry. The logs
+//! are random: several clients retry, reorder, cancel and disappear, with snapshots in between.
 //!
 //! `SEQUENCES` sets the number of logs (default: 2,000).
 
@@ -8,36 +8,37 @@ use std::sync::Arc;
 use proptest::{prelude::*, test_runner::TestRunner};
 
 use super::{
-    answers::{ANSWER_OVERHEAD_BYTES, MAX_ANSWER_BYTES},
+    answers::{MAX_STORED_RESPONSE_BYTES, RESPONSE_OVERHEAD_BYTES},
     window::WINDOW,
     *,
 };
 
 #[derive(Clone, Debug)]
-enum Op {
-    Open {
+enum Operation {
+    OpenSession {
         timeout_ms: u64,
     },
     Close {
-        session: usize,
+        session_index: usize,
     },
-    /// A proposal or its cancellation. Its sequence number is the start of the session's window minus 3, plus `ahead`.
+    /// Proposes a command or cancels the proposal. The sequence number is the session's lowest unconfirmed number,
+    /// minus 3, plus `sequence_offset`.
     Propose {
-        session: usize,
-        ahead: u64,
+        session_index: usize,
+        sequence_offset: u64,
         lowest_pending: StatedLowestPending,
-        cancel: bool,
-        answer: Reply,
+        is_cancellation: bool,
+        response: ResponseKind,
     },
-    Plain,
+    ProposeWithoutSession,
     Noop,
-    Malformed,
+    AppendMalformed,
     /// The leader's clock advances by the given number of milliseconds.
-    Wait(u64),
-    /// An entry whose time is earlier than the log time.
+    AdvanceClock(u64),
+    /// Appends an entry whose timestamp is earlier than those of previous entries.
     OldTimestamp,
-    Term,
-    /// The node restarts, and restores its ledger.
+    StartNewTerm,
+    /// Simulates a restart: encodes the ledger of proposal outcomes and decodes it again.
     Restore,
     /// Compacts a fraction of the log: the given number divided by 256.
     Compact(u8),
@@ -47,28 +48,33 @@ enum Op {
 #[derive(Clone, Copy, Debug)]
 enum StatedLowestPending {
     Unset,
-    Below(u64),
-    Above,
+    BelowSequence(u64),
+    AboveSequence,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Reply {
+enum ResponseKind {
     Empty,
     Short,
     Refused,
     Big,
 }
 
-fn op(big: bool) -> impl Strategy<Value = Op> {
+fn operation_strategy(big: bool) -> impl Strategy<Value = Operation> {
     let lowest_pending = prop_oneof![
         4 => Just(StatedLowestPending::Unset),
-        4 => (0..6_u64).prop_map(StatedLowestPending::Below),
-        1 => Just(StatedLowestPending::Above),
+        4 => (0..6_u64).prop_map(StatedLowestPending::BelowSequence),
+        1 => Just(StatedLowestPending::AboveSequence),
     ];
     let ahead = prop_oneof![30 => 0..10_u64, 1 => WINDOW - 2..WINDOW + 6];
     let answer = match big {
-        true => Just(Reply::Big).boxed(),
-        false => prop_oneof![Just(Reply::Empty), Just(Reply::Short), Just(Reply::Refused)].boxed(),
+        true => Just(ResponseKind::Big).boxed(),
+        false => prop_oneof![
+            Just(ResponseKind::Empty),
+            Just(ResponseKind::Short),
+            Just(ResponseKind::Refused)
+        ]
+        .boxed(),
     };
     let propose = (
         0..4_usize,
@@ -79,42 +85,42 @@ fn op(big: bool) -> impl Strategy<Value = Op> {
     );
     prop_oneof![
         3 => prop_oneof![Just(40_u64), Just(300), Just(5000)]
-            .prop_map(|timeout_ms| Op::Open { timeout_ms }),
-        1 => (0..4_usize).prop_map(|session| Op::Close { session }),
-        30 => propose.prop_map(|(session, ahead, lowest_pending, cancel, answer)| Op::Propose {
-            session, ahead, lowest_pending, cancel, answer,
+            .prop_map(|timeout_ms| Operation::OpenSession { timeout_ms }),
+        1 => (0..4_usize).prop_map(|session| Operation::Close { session_index: session }),
+        30 => propose.prop_map(|(session, ahead, lowest_pending, cancel, answer)| Operation::Propose {
+            session_index: session, sequence_offset: ahead, lowest_pending, is_cancellation: cancel, response: answer,
         }),
-        2 => Just(Op::Plain),
-        1 => Just(Op::Noop),
-        1 => Just(Op::Malformed),
-        6 => prop_oneof![0..30_u64, 0..400_u64].prop_map(Op::Wait),
-        1 => Just(Op::OldTimestamp),
-        1 => Just(Op::Term),
-        3 => Just(Op::Restore),
-        1 => any::<u8>().prop_map(Op::Compact),
+        2 => Just(Operation::ProposeWithoutSession),
+        1 => Just(Operation::Noop),
+        1 => Just(Operation::AppendMalformed),
+        6 => prop_oneof![0..30_u64, 0..400_u64].prop_map(Operation::AdvanceClock),
+        1 => Just(Operation::OldTimestamp),
+        1 => Just(Operation::StartNewTerm),
+        3 => Just(Operation::Restore),
+        1 => any::<u8>().prop_map(Operation::Compact),
     ]
 }
 
 struct AppliedEntry {
-    at: LogId,
-    /// The log time after this entry.
+    log_id: LogId,
+    /// The log time (the clock that entries carry) after this entry was applied, in milliseconds.
     time_ms: u64,
     request: Option<Request>,
-    answer: Option<MachineResponse>,
-    settlement: Option<Settlement>,
+    response: Option<MachineResponse>,
+    outcome: Option<EntryOutcome>,
 }
 
 #[derive(Default)]
-struct Model {
-    done: Vec<AppliedEntry>,
+struct LedgerModel {
+    applied_entries: Vec<AppliedEntry>,
     /// The entries whose responses are kept, in log order: the index, the proposal id and the memory used in bytes.
-    kept: Vec<(LogIndex, ProposalId, usize)>,
+    stored_responses: Vec<(LogIndex, ProposalId, usize)>,
 }
 
 /// The state of a session according to the log.
 struct SessionState {
-    alive: bool,
-    lowest_pending: u64,
+    is_open: bool,
+    lowest_pending_sequence: u64,
 }
 
 fn id_and_lowest_pending(request: &Request) -> Option<(ProposalId, u64)> {
@@ -127,94 +133,102 @@ fn id_and_lowest_pending(request: &Request) -> Option<(ProposalId, u64)> {
     }
 }
 
-impl Model {
+impl LedgerModel {
     fn time_ms(&self) -> u64 {
-        self.done.last().map_or(0, |done| done.time_ms)
+        self.applied_entries.last().map_or(0, |done| done.time_ms)
     }
 
     /// The state of a session at log time `now_ms`.
     fn session_state(&self, session: SessionId, now_ms: u64) -> SessionState {
-        let (mut alive, mut lowest_pending, mut timeout, mut deadline) = (false, 1, 0, 0);
-        for done in &self.done {
-            alive &= done.time_ms < deadline;
+        let (mut is_open, mut lowest_pending_sequence, mut timeout, mut deadline) =
+            (false, 1, 0, 0);
+        for done in &self.applied_entries {
+            is_open &= done.time_ms < deadline;
             match &done.request {
-                Some(Request::Open { timeout_ms })
-                    if done.settlement == Some(Settlement::Opened { session }) =>
+                Some(Request::OpenSession { timeout_ms })
+                    if done.outcome == Some(EntryOutcome::SessionOpened { session }) =>
                 {
-                    (alive, timeout) = (true, *timeout_ms);
+                    (is_open, timeout) = (true, *timeout_ms);
                     deadline = done.time_ms + timeout;
                 }
-                Some(Request::Close { session: closed }) if *closed == session => alive = false,
+                Some(Request::Close { session: closed }) if *closed == session => is_open = false,
                 Some(request) => {
                     if let Some((id, carried)) = id_and_lowest_pending(request)
                         && id.session == session
-                        && alive
+                        && is_open
                     {
                         deadline = done.time_ms + timeout;
-                        lowest_pending = lowest_pending.max(carried.min(id.sequence));
+                        lowest_pending_sequence =
+                            lowest_pending_sequence.max(carried.min(id.sequence));
                     }
                 }
                 None => {}
             }
         }
-        alive &= now_ms < deadline;
+        is_open &= now_ms < deadline;
         SessionState {
-            alive,
-            lowest_pending,
+            is_open,
+            lowest_pending_sequence,
         }
     }
 
     /// The outcome of a proposal in an open session, according to the log.
-    fn recorded_outcome(&self, id: ProposalId) -> Option<Settlement> {
-        let first = self.done.iter().find(|done| {
+    fn recorded_outcome(&self, id: ProposalId) -> Option<EntryOutcome> {
+        let first = self.applied_entries.iter().find(|done| {
             let named = done.request.as_ref().and_then(id_and_lowest_pending);
-            let cancelled = Settlement::Cancelled { at: done.at };
+            let cancelled = EntryOutcome::Cancelled {
+                cancelled_at: done.log_id,
+            };
             named.is_some_and(|(named, _)| named == id)
-                && (done.answer.is_some() || done.settlement == Some(cancelled))
+                && (done.response.is_some() || done.outcome == Some(cancelled))
         })?;
-        let at = first.at;
-        Some(match &first.answer {
-            None => Settlement::Cancelled { at },
-            Some(answer) if *answer == empty_response() => Settlement::Applied {
-                at,
-                answer: empty_response(),
+        let at = first.log_id;
+        Some(match &first.response {
+            None => EntryOutcome::Cancelled { cancelled_at: at },
+            Some(answer) if *answer == empty_response() => EntryOutcome::Applied {
+                applied_at: at,
+                response: empty_response(),
             },
-            Some(answer) => match self.kept.iter().any(|(index, ..)| *index == at.index) {
-                true => Settlement::Applied {
-                    at,
-                    answer: answer.clone(),
+            Some(answer) => match self
+                .stored_responses
+                .iter()
+                .any(|(index, ..)| *index == at.index)
+            {
+                true => EntryOutcome::Applied {
+                    applied_at: at,
+                    response: answer.clone(),
                 },
-                false => Settlement::AnswerForgotten { at },
+                false => EntryOutcome::ResponseForgotten { applied_at: at },
             },
         })
     }
 
     /// The expected outcome of an entry, or `None` if its command must be applied.
-    fn expected_outcome(&self, request: &Request, at: LogId, now_ms: u64) -> Option<Settlement> {
+    fn expected_outcome(&self, request: &Request, at: LogId, now_ms: u64) -> Option<EntryOutcome> {
         match request {
             Request::Plain { .. } => None,
-            Request::Open { .. } => Some(Settlement::Opened {
+            Request::OpenSession { .. } => Some(EntryOutcome::SessionOpened {
                 session: SessionId(at.index.0),
             }),
-            Request::Close { .. } => Some(Settlement::Closed),
+            Request::Close { .. } => Some(EntryOutcome::SessionClosed),
             Request::InSession {
                 id, lowest_pending, ..
             }
             | Request::Cancel { id, lowest_pending } => {
                 let session_state = self.session_state(id.session, now_ms);
                 let lowest_pending = session_state
-                    .lowest_pending
+                    .lowest_pending_sequence
                     .max((*lowest_pending).min(id.sequence));
-                if !session_state.alive {
-                    Some(Settlement::SessionExpired)
+                if !session_state.is_open {
+                    Some(EntryOutcome::SessionExpired)
                 } else if id.sequence < lowest_pending {
-                    Some(Settlement::Acknowledged)
+                    Some(EntryOutcome::AlreadyAcknowledged)
                 } else if id.sequence >= lowest_pending + WINDOW {
-                    Some(Settlement::BeyondWindow { lowest_pending })
+                    Some(EntryOutcome::SequenceTooHigh { lowest_pending })
                 } else if let Some(recorded_outcome) = self.recorded_outcome(*id) {
                     Some(recorded_outcome)
                 } else if matches!(request, Request::Cancel { .. }) {
-                    Some(Settlement::Cancelled { at })
+                    Some(EntryOutcome::Cancelled { cancelled_at: at })
                 } else {
                     None
                 }
@@ -224,34 +238,38 @@ impl Model {
 
     fn lookup(&self, id: ProposalId) -> Lookup {
         let session_state = self.session_state(id.session, self.time_ms());
-        if !session_state.alive {
-            let opened = self.done.iter().any(|done| done.at.index.0 == id.session.0);
+        if !session_state.is_open {
+            let opened = self
+                .applied_entries
+                .iter()
+                .any(|done| done.log_id.index.0 == id.session.0);
             return if opened {
                 Lookup::Expired
             } else {
-                Lookup::NotYet
+                Lookup::NoOutcomeYet
             };
         }
-        if id.sequence < session_state.lowest_pending {
-            return Lookup::Settled(Settlement::Acknowledged);
+        if id.sequence < session_state.lowest_pending_sequence {
+            return Lookup::Found(EntryOutcome::AlreadyAcknowledged);
         }
         self.recorded_outcome(id)
-            .map_or(Lookup::NotYet, Lookup::Settled)
+            .map_or(Lookup::NoOutcomeYet, Lookup::Found)
     }
 
-    /// Adds the entry, and updates the kept responses.
+    /// Adds an applied entry to the model, and drops the stored responses that are no longer needed or exceed the
+    /// memory limit.
     fn push(&mut self, done: AppliedEntry) {
-        let (at, now_ms) = (done.at, done.time_ms);
+        let (at, now_ms) = (done.log_id, done.time_ms);
         let applied_indexes = done
             .request
             .as_ref()
             .and_then(id_and_lowest_pending)
-            .zip(done.answer.clone());
-        self.done.push(done);
-        let mut kept = std::mem::take(&mut self.kept);
+            .zip(done.response.clone());
+        self.applied_entries.push(done);
+        let mut kept = std::mem::take(&mut self.stored_responses);
         kept.retain(|(_, id, _)| {
             let session_state = self.session_state(id.session, now_ms);
-            session_state.alive && id.sequence >= session_state.lowest_pending
+            session_state.is_open && id.sequence >= session_state.lowest_pending_sequence
         });
         if let Some(((id, _), answer)) = applied_indexes
             && answer != empty_response()
@@ -259,156 +277,166 @@ impl Model {
             kept.push((
                 at.index,
                 id,
-                answers::bytes(&answer).len() + ANSWER_OVERHEAD_BYTES,
+                answers::response_bytes(&answer).len() + RESPONSE_OVERHEAD_BYTES,
             ));
-            while kept.iter().map(|(.., cost)| cost).sum::<usize>() > MAX_ANSWER_BYTES {
+            while kept.iter().map(|(.., cost)| cost).sum::<usize>() > MAX_STORED_RESPONSE_BYTES {
                 kept.remove(0);
             }
         }
-        self.kept = kept;
+        self.stored_responses = kept;
     }
 }
 
 struct ModelTest {
-    log: Log,
-    model: Model,
-    sessions: Vec<u64>,
-    big: Bytes,
-    /// The first entry of the log.
-    first: LogIndex,
+    log: TestLog,
+    model: LedgerModel,
+    session_ids: Vec<u64>,
+    big_response: Bytes,
+    /// The index of the first log entry that has not been compacted.
+    first_index: LogIndex,
 }
 
 impl ModelTest {
-    fn append_command(&mut self, request: Request, answer: MachineResponse) {
-        let index = self.log.ledger.applied().index.next();
+    fn append_command(&mut self, request: Request, response: MachineResponse) {
+        let index = self.log.ledger.last_applied().index.next();
         let at = LogId::new(Term(self.log.term), index);
         let time_ms = self.model.time_ms().max(self.log.time_ms);
         let expected = self.model.expected_outcome(&request, at, time_ms);
         let applied_indexes = self.log.applied_indexes.len();
-        let settlement = self.log.apply_with_response(&request, answer.clone());
+        let settlement = self.log.apply_with_response(&request, response.clone());
         let runs = self.log.applied_indexes.len() > applied_indexes;
         assert_eq!(
             runs,
             expected.is_none(),
             "{request:?} at {at}: {settlement:?}"
         );
-        let answer = runs.then_some(answer);
-        let expected = expected.unwrap_or_else(|| Settlement::Applied {
-            at,
-            answer: answer.clone().unwrap(),
+        let response = runs.then_some(response);
+        let expected = expected.unwrap_or_else(|| EntryOutcome::Applied {
+            applied_at: at,
+            response: response.clone().unwrap(),
         });
-        // `assert_eq!` would print megabytes.
+        // Use `assert!`, because a failing `assert_eq!` would print megabytes of response data.
         assert!(settlement == expected, "{request:?} at {at}");
-        if let Settlement::Opened { session } = &settlement {
-            self.sessions.push(session.0);
+        if let EntryOutcome::SessionOpened { session } = &settlement {
+            self.session_ids.push(session.0);
         }
         self.model.push(AppliedEntry {
-            at,
+            log_id: at,
             time_ms,
             request: Some(request),
-            answer,
-            settlement: Some(settlement),
+            response,
+            outcome: Some(settlement),
         });
     }
 
-    fn append_other(&mut self, kind: EntryKind, data: Bytes) {
-        let index = self.log.ledger.applied().index.next();
-        let settlement = self.log.append(kind, data, empty_response());
+    fn append_raw_entry(&mut self, kind: EntryKind, data: Bytes) {
+        let index = self.log.ledger.last_applied().index.next();
+        let outcome = self.log.append(kind, data, empty_response());
         self.model.push(AppliedEntry {
-            at: LogId::new(Term(self.log.term), index),
+            log_id: LogId::new(Term(self.log.term), index),
             time_ms: self.model.time_ms(),
             request: None,
-            answer: None,
-            settlement,
+            response: None,
+            outcome,
         });
     }
 
-    fn step(&mut self, op: &Op) {
+    fn run_operation(&mut self, op: &Operation) {
         match *op {
-            Op::Open { timeout_ms } => {
-                self.append_command(Request::Open { timeout_ms }, empty_response())
+            Operation::OpenSession { timeout_ms } => {
+                self.append_command(Request::OpenSession { timeout_ms }, empty_response())
             }
-            Op::Close { session } => {
+            Operation::Close {
+                session_index: session,
+            } => {
                 let session = SessionId(self.pick_session(session));
                 self.append_command(Request::Close { session }, empty_response());
             }
-            Op::Propose {
-                session,
-                ahead,
+            Operation::Propose {
+                session_index: session,
+                sequence_offset: ahead,
                 lowest_pending,
-                cancel,
-                answer,
+                is_cancellation,
+                response,
             } => {
                 let session = self.pick_session(session);
                 let window_start = self
                     .model
                     .session_state(SessionId(session), 0)
-                    .lowest_pending;
+                    .lowest_pending_sequence;
                 let sequence = 1.max(window_start.saturating_sub(3) + ahead);
                 let lowest_pending = match lowest_pending {
                     StatedLowestPending::Unset => 0,
-                    StatedLowestPending::Below(below) => sequence.saturating_sub(below),
-                    StatedLowestPending::Above => sequence + 5,
+                    StatedLowestPending::BelowSequence(below) => sequence.saturating_sub(below),
+                    StatedLowestPending::AboveSequence => sequence + 5,
                 };
-                let request = match cancel {
+                let request = match is_cancellation {
                     true => super::cancel_request(session, sequence, lowest_pending),
                     false => session_request(session, sequence, lowest_pending),
                 };
-                let answer = match answer {
-                    Reply::Empty => empty_response(),
-                    Reply::Short => Ok(Bytes::from(format!("answer {}", self.model.done.len()))),
-                    Reply::Refused => Err(Arc::from("refused")),
-                    Reply::Big => Ok(self.big.clone()),
+                let response = match response {
+                    ResponseKind::Empty => empty_response(),
+                    ResponseKind::Short => Ok(Bytes::from(format!(
+                        "answer {}",
+                        self.model.applied_entries.len()
+                    ))),
+                    ResponseKind::Refused => Err(Arc::from("refused")),
+                    ResponseKind::Big => Ok(self.big_response.clone()),
                 };
-                self.append_command(request, answer);
+                self.append_command(request, response);
             }
-            Op::Plain => self.append_command(plain_request(b"plain"), empty_response()),
-            Op::Noop => self.append_other(EntryKind::Noop, Bytes::new()),
-            Op::Malformed => self.append_other(EntryKind::Command, Bytes::from_static(b"\xffno")),
-            Op::Wait(ms) => self.log.time_ms += ms,
-            Op::OldTimestamp => {
+            Operation::ProposeWithoutSession => {
+                self.append_command(plain_request(b"plain"), empty_response())
+            }
+            Operation::Noop => self.append_raw_entry(EntryKind::Noop, Bytes::new()),
+            Operation::AppendMalformed => {
+                self.append_raw_entry(EntryKind::Command, Bytes::from_static(b"\xffno"))
+            }
+            Operation::AdvanceClock(ms) => self.log.time_ms += ms,
+            Operation::OldTimestamp => {
                 let now_ms = std::mem::replace(&mut self.log.time_ms, 1);
-                self.step(&Op::Plain);
+                self.run_operation(&Operation::ProposeWithoutSession);
                 self.log.time_ms = now_ms;
             }
-            Op::Term => self.log.term += 1,
-            Op::Restore => {
+            Operation::StartNewTerm => self.log.term += 1,
+            Operation::Restore => {
                 let bytes = self.log.ledger.encode();
                 self.log.ledger = Ledger::decode(&bytes).unwrap();
                 assert!(self.log.ledger.encode() == bytes);
             }
-            Op::Compact(share) => {
-                let applied = self.log.ledger.applied().index.0;
-                self.first = self
-                    .first
+            Operation::Compact(share) => {
+                let applied = self.log.ledger.last_applied().index.0;
+                self.first_index = self
+                    .first_index
                     .max(LogIndex(applied * u64::from(share) / 256 + 1));
-                self.log.ledger.forget_before(self.first);
+                self.log.ledger.forget_before(self.first_index);
             }
         }
     }
 
     /// Picks one of the most recently opened sessions, or a session that never existed.
     fn pick_session(&self, of: usize) -> u64 {
-        let recent = self.sessions.iter().rev().nth(of);
+        let recent = self.session_ids.iter().rev().nth(of);
         recent.copied().unwrap_or(1_000_000)
     }
 
-    fn check(&self) {
+    fn check_against_model(&self) {
         let ledger = &self.log.ledger;
-        for session in &self.sessions {
+        for session in &self.session_ids {
             for sequence in 1..30 {
                 let id = proposal_id(*session, sequence);
                 assert!(ledger.lookup(id) == self.model.lookup(id), "{id}");
             }
         }
-        for done in &self.model.done {
+        for done in &self.model.applied_entries {
             let in_session = matches!(done.request, Some(Request::InSession { .. }));
-            let suppressed = in_session && done.answer.is_none() && done.at.index >= self.first;
+            let suppressed =
+                in_session && done.response.is_none() && done.log_id.index >= self.first_index;
             assert_eq!(
-                ledger.is_suppressed(done.at.index),
+                ledger.is_suppressed(done.log_id.index),
                 suppressed,
                 "{}",
-                done.at
+                done.log_id
             );
         }
         self.check_replay();
@@ -417,12 +445,14 @@ impl ModelTest {
     /// Replays the log without snapshots, and checks that this yields the same ledger and applies the same commands.
     fn check_replay(&self) {
         let mut again = Ledger::new();
-        for (entry, done) in self.log.entries.iter().zip(&self.model.done) {
-            if let ApplyStep::Run { .. } = again.begin(entry).unwrap() {
-                again.record_response(done.answer.clone().unwrap()).unwrap();
+        for (entry, done) in self.log.entries.iter().zip(&self.model.applied_entries) {
+            if let ApplyStep::Run { .. } = again.begin_entry(entry).unwrap() {
+                again
+                    .record_response(done.response.clone().unwrap())
+                    .unwrap();
             }
         }
-        again.forget_before(self.first);
+        again.forget_before(self.first_index);
         assert_eq!(again.digest(), self.log.ledger.digest());
         assert!(again == self.log.ledger, "the ledgers differ");
     }
@@ -435,20 +465,23 @@ fn check_random_logs(cases: u32, big: bool) {
         ..ProptestConfig::default()
     };
     let bytes = Bytes::from(vec![7; if big { 9 << 20 } else { 0 }]);
-    let tested = TestRunner::new(config).run(&prop::collection::vec(op(big), 0..120), |ops| {
-        let mut run = ModelTest {
-            log: Log::new(),
-            model: Model::default(),
-            sessions: Vec::new(),
-            big: bytes.clone(),
-            first: LogIndex(1),
-        };
-        for op in &ops {
-            run.step(op);
-        }
-        run.check();
-        Ok(())
-    });
+    let tested = TestRunner::new(config).run(
+        &prop::collection::vec(operation_strategy(big), 0..120),
+        |ops| {
+            let mut run = ModelTest {
+                log: TestLog::new(),
+                model: LedgerModel::default(),
+                session_ids: Vec::new(),
+                big_response: bytes.clone(),
+                first_index: LogIndex(1),
+            };
+            for op in &ops {
+                run.run_operation(op);
+            }
+            run.check_against_model();
+            Ok(())
+        },
+    );
     if let Err(failure) = tested {
         panic!("{failure}");
     }

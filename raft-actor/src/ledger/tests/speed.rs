@@ -1,4 +1,4 @@
-//! Measures how long the ledger takes to process one entry:
+//! Measures how long the ledger of proposal outcomes takes to process one entry:
 //!
 //! `cargo test --release -p raft-actor --lib ledger::tests::speed -- --ignored --nocapture`
 
@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use super::*;
 
-const ENTRIES: u64 = 200_000;
+const ENTRY_COUNT: u64 = 200_000;
 const ENTRIES_PER_RUN: usize = 2_000;
 
-fn measure(
+fn measure_time_per_entry(
     what: &str,
     sessions: u64,
     request: impl Fn(u64) -> Request,
     answer: &MachineResponse,
 ) -> Duration {
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     for _ in 0..sessions {
         log.open_session(60_000);
     }
@@ -24,13 +24,13 @@ fn measure(
         let index = LogIndex(sessions + 1 + i);
         Entry::new(Term(3), index, EntryKind::Command, data)
     };
-    let entries: Vec<_> = (0..ENTRIES).map(entry).collect();
+    let entries: Vec<_> = (0..ENTRY_COUNT).map(entry).collect();
     // Report the fastest repetition, because other processes on the machine may slow some repetitions down.
     let mut each = Duration::MAX;
     for run in entries.chunks(ENTRIES_PER_RUN) {
         let start = Instant::now();
         for entry in run {
-            if let ApplyStep::Run { command } = log.ledger.begin(entry).unwrap() {
+            if let ApplyStep::Run { command } = log.ledger.begin_entry(entry).unwrap() {
                 std::hint::black_box(command);
                 std::hint::black_box(log.ledger.record_response(answer.clone()).unwrap());
             }
@@ -67,32 +67,32 @@ fn an_entry_takes_less_than_a_microsecond() {
     let some = Ok(Bytes::from_static(b"an answer of 24 bytes ok"));
     let plain = |_| plain_request(&[7; 256]);
     let all = [
-        measure("plain", 0, plain, &some),
-        measure(
+        measure_time_per_entry("plain", 0, plain, &some),
+        measure_time_per_entry(
             "1 session, no answer",
             1,
             requests_of_256_bytes(1, 16),
             &empty_response(),
         ),
-        measure(
+        measure_time_per_entry(
             "1 session, 16 outstanding",
             1,
             requests_of_256_bytes(1, 16),
             &some,
         ),
-        measure(
+        measure_time_per_entry(
             "1 session, 10000 outstanding",
             1,
             requests_of_256_bytes(1, 10_000),
             &some,
         ),
-        measure(
+        measure_time_per_entry(
             "100 sessions, 16 outstanding",
             100,
             requests_of_256_bytes(100, 16),
             &some,
         ),
-        measure(
+        measure_time_per_entry(
             "10000 sessions, 16 outstanding",
             10_000,
             requests_of_256_bytes(10_000, 16),

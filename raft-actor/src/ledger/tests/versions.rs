@@ -1,4 +1,5 @@
-//! Tests how a switch of versions changes the ledger and its encoding.
+//! Tests how a version switch (the log entry that upgrades the cluster) changes the ledger of proposal outcomes and its
+//! encoding.
 
 use super::*;
 
@@ -6,23 +7,23 @@ fn versions(library: u32, machine: u32) -> Versions {
     Versions { library, machine }
 }
 
-fn switch(log: &mut Log, to: Versions) {
-    let data = to.switch(log.time_ms);
+fn append_version_switch(log: &mut TestLog, to: Versions) {
+    let data = to.to_switch(log.time_ms);
     assert_eq!(log.append(EntryKind::Command, data, empty_response()), None);
 }
 
 #[test]
 fn a_version_applies_after_its_switch_and_never_decreases() {
-    let mut log = Log::new();
+    let mut log = TestLog::new();
     assert_eq!(log.ledger.versions(), versions(0, 0));
     for (to, current) in [
         (versions(1, 0), versions(1, 0)),
         (versions(1, 3), versions(1, 3)),
-        // Two leaders may each have written a switch.
+        // Two leaders may each have appended a version switch, so the log can contain more than one.
         (versions(0, 2), versions(1, 3)),
         (versions(2, 1), versions(2, 3)),
     ] {
-        switch(&mut log, to);
+        append_version_switch(&mut log, to);
         assert_eq!(log.ledger.versions(), current);
         let decoded = Ledger::decode(&log.ledger.encode()).unwrap();
         assert_eq!(decoded.versions(), current);
@@ -31,35 +32,39 @@ fn a_version_applies_after_its_switch_and_never_decreases() {
 }
 
 #[test]
-fn a_switch_advances_the_log_time() {
-    let mut log = Log::new();
+fn a_version_switch_advances_the_log_time() {
+    let mut log = TestLog::new();
     let session = log.open_session(1000);
-    log.at_time(5000);
-    switch(&mut log, versions(1, 0));
-    assert_eq!((log.ledger.time_ms(), log.ledger.sessions()), (5000, 0));
+    log.set_time_ms(5000);
+    append_version_switch(&mut log, versions(1, 0));
+    assert_eq!(
+        (log.ledger.log_time_ms(), log.ledger.session_count()),
+        (5000, 0)
+    );
     let expired = log.apply(&session_request(session, 1, 1));
-    assert_eq!(expired, Settlement::SessionExpired);
+    assert_eq!(expired, EntryOutcome::SessionExpired);
 }
 
-/// The first release supports only format 1. It refuses other formats with an error that names the format.
+/// The library's first release supports only ledger format 1. It refuses other formats with an error that names the
+/// format.
 #[test]
-fn the_first_format_is_used_until_the_first_switch() {
-    let mut log = Log::new();
+fn format_1_is_used_until_the_first_version_switch() {
+    let mut log = TestLog::new();
     log.open_session(1000);
     let before = log.ledger.encode();
     assert_eq!(before[0], 1);
-    switch(&mut log, versions(1, 7));
+    append_version_switch(&mut log, versions(1, 7));
     let after = log.ledger.encode();
     assert_eq!(after[..9], [2, 0, 0, 0, 1, 0, 0, 0, 7]);
     assert_eq!(after.len(), before.len() + 8);
-    // Each ledger has exactly one encoding, so format 2 is invalid without a switch.
+    // Each ledger has exactly one encoding, so format 2 is invalid for a cluster that has never switched versions.
     let none = [&[2][..], &[0; 8], &before[1..]].concat();
     assert!(Ledger::decode(&none).is_err());
 }
 
 #[test]
-fn the_encoding_of_a_switch_does_not_change() {
-    let data = versions(1, 0x0203).switch(0x0102);
+fn the_encoding_of_a_version_switch_does_not_change() {
+    let data = versions(1, 0x0203).to_switch(0x0102);
     let expected = [6, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 1, 0, 0, 2, 3];
     assert_eq!(data[..], expected);
     assert!(Request::decode(&data).is_err());
@@ -74,11 +79,12 @@ fn the_encoding_of_a_switch_does_not_change() {
     assert_eq!(found(entry(EntryKind::Birth, data)), None);
 }
 
-/// Nodes that disagree on whether there was a switch have different digests, even if they apply nothing after it.
+/// Nodes that disagree on whether the cluster has switched versions have different digests, even if they apply no
+/// further commands.
 #[test]
-fn a_switch_changes_the_digest() {
-    let (mut switched, mut not) = (Log::new(), Log::new());
-    switch(&mut switched, versions(1, 0));
+fn a_version_switch_changes_the_digest() {
+    let (mut switched, mut not) = (TestLog::new(), TestLog::new());
+    append_version_switch(&mut switched, versions(1, 0));
     not.append(
         EntryKind::Command,
         Bytes::from_static(b"?"),

@@ -24,10 +24,10 @@ use crate::machine::stack::Depth;
 
 /// How the decoder treats the MessagePack extension that encodes a `Some` around nil.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SomeRule {
-    /// The extension is not recognised.
+pub(super) enum NestedSomeMode {
+    /// The MessagePack extension for `Some(None)` gets no special treatment.
     Ignored,
-    /// The target type must accept all `Some`s that the extension counts.
+    /// The target type must accept exactly as many nested `Some`s as were encoded.
     Exact,
     /// If the target type does not accept all `Some`s, the decoder retries with fewer.
     Lenient,
@@ -36,27 +36,30 @@ pub(super) enum SomeRule {
 /// Reads a value from `source`.
 pub(super) fn deserialize<T: DeserializeOwned>(
     source: &Source,
-    somes: SomeRule,
+    some_mode: NestedSomeMode,
     depth: &Depth,
 ) -> Result<T, Error> {
-    let context = &Context {
+    let context = &DecodeContext {
         source,
-        somes,
+        some_mode,
         depth,
     };
     let attempt = || {
-        let root = Nested {
+        let root = DecodeWrapper {
             inner: (),
             context,
-            level: 0,
-            at: Position::Start,
-            newtype_at: Position::Extension,
+            nesting_level: 0,
+            position: ReadPosition::Start,
+            newtype_position: ReadPosition::Extension,
         };
         TypedSeed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
     };
     attempt().or_else(|error| {
         let input = source.0.borrow();
-        if somes != SomeRule::Lenient || !input.has_buffered || input.truncated {
+        if some_mode != NestedSomeMode::Lenient
+            || !input.has_buffered_nil
+            || input.is_start_discarded
+        {
             return Err(error);
         }
         drop(input);
@@ -64,16 +67,16 @@ pub(super) fn deserialize<T: DeserializeOwned>(
     })
 }
 
-struct Context<'c, 's> {
+struct DecodeContext<'c, 's> {
     source: &'c Source<'s>,
-    somes: SomeRule,
+    some_mode: NestedSomeMode,
     depth: &'c Depth,
 }
 
-/// The position of the source relative to a value.
+/// How much of the current value has already been read from the input.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Position {
-    /// The value begins here.
+enum ReadPosition {
+    /// The input is at the first byte of the value.
     Start,
     /// The first byte of the value was read, and is not nil.
     AfterFirstByte,
@@ -81,46 +84,48 @@ enum Position {
     Extension,
 }
 
-/// Wraps a deserializer, visitor, seed or access, so that all parts of a value are read in the same way.
-struct Nested<'c, 's, T> {
+/// Wraps a serde deserializer, visitor, seed or accessor, so that the depth limit and the decoding of `Some(None)` also
+/// apply to nested values.
+struct DecodeWrapper<'c, 's, T> {
     inner: T,
-    context: &'c Context<'c, 's>,
+    context: &'c DecodeContext<'c, 's>,
     /// The nesting depth of the value.
-    level: usize,
-    at: Position,
+    nesting_level: usize,
+    position: ReadPosition,
     /// The position of a newtype's inner value. `rmp-serde` reports extensions as newtypes, so a newtype that the
     /// target type did not request is an extension.
-    newtype_at: Position,
+    newtype_position: ReadPosition,
 }
 
-impl<'c, 's, T> Nested<'c, 's, T> {
-    fn wrap<U>(&self, inner: U) -> Nested<'c, 's, U> {
-        Nested {
+impl<'c, 's, T> DecodeWrapper<'c, 's, T> {
+    fn wrap<U>(&self, inner: U) -> DecodeWrapper<'c, 's, U> {
+        DecodeWrapper {
             inner,
             context: self.context,
-            level: self.level,
-            at: self.at,
-            newtype_at: Position::Extension,
+            nesting_level: self.nesting_level,
+            position: self.position,
+            newtype_position: ReadPosition::Extension,
         }
     }
 
     /// Wraps `inner` one nesting level deeper. Its position is `at`, unless it is inside an extension.
-    fn wrap_child<U>(&self, inner: U, at: Position) -> Nested<'c, 's, U> {
+    fn wrap_child<U>(&self, inner: U, at: ReadPosition) -> DecodeWrapper<'c, 's, U> {
         let mut child = self.wrap(inner);
-        child.level += 1;
-        if child.at != Position::Extension {
-            child.at = at;
+        child.nesting_level += 1;
+        if child.position != ReadPosition::Extension {
+            child.position = at;
         }
         child
     }
 
     fn enter<R, E: de::Error>(self, call: impl FnOnce(Self) -> Result<R, E>) -> Result<R, E> {
         let depth = self.context.depth;
-        depth.enter(self.level, E::custom, || call(self))
+        depth.run_at_level(self.nesting_level, E::custom, || call(self))
     }
 
     fn peek_nested_nil(&self) -> Option<u8> {
-        let known = self.at == Position::Start && self.context.somes != SomeRule::Ignored;
+        let known = self.position == ReadPosition::Start
+            && self.context.some_mode != NestedSomeMode::Ignored;
         known.then(|| self.context.source.peek_nested_nil())?
     }
 }
@@ -134,7 +139,7 @@ macro_rules! forward_deserialize {
     };
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for DecodeWrapper<'_, '_, D> {
     type Error = D::Error;
 
     fn is_human_readable(&self) -> bool {
@@ -145,9 +150,9 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
     /// values keep their `Some`s.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         if let Some(somes) = self.peek_nested_nil() {
-            let omitted = self.context.source.buffer_nil(self.level);
+            let omitted = self.context.source.record_buffered_nil(self.nesting_level);
             self.context.source.skip_nil();
-            return Nil::with_somes(somes - u8::from(omitted)).deserialize_any(visitor);
+            return NilDeserializer::with_somes(somes - u8::from(omitted)).deserialize_any(visitor);
         }
         let visitor = self.wrap(visitor);
         self.inner.deserialize_any(visitor)
@@ -156,7 +161,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         if let Some(somes) = self.peek_nested_nil() {
             self.context.source.skip_nil();
-            return Nil::with_somes(somes).deserialize_option(visitor);
+            return NilDeserializer::with_somes(somes).deserialize_option(visitor);
         }
         let visitor = self.wrap(visitor);
         self.inner.deserialize_option(visitor)
@@ -169,8 +174,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nested<'_, '_, D> {
     ) -> Result<V::Value, D::Error> {
         let mut visitor = self.wrap(visitor);
         if name != MSGPACK_EXT_STRUCT_NAME {
-            // A newtype has the same bytes as its value.
-            visitor.newtype_at = self.at;
+            // A newtype is encoded exactly like the value that it wraps.
+            visitor.newtype_position = self.position;
         }
         self.inner.deserialize_newtype_struct(name, visitor)
     }
@@ -197,7 +202,7 @@ macro_rules! forward_visit {
     };
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for DecodeWrapper<'_, '_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -237,32 +242,32 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Nested<'_, '_, V> {
 
     /// The wrapped deserializer has already read the first byte, to check that it is not nil.
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        let value = self.wrap_child(value, Position::AfterFirstByte);
+        let value = self.wrap_child(value, ReadPosition::AfterFirstByte);
         value.enter(|value| self.inner.visit_some(value))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        let value = self.wrap_child(value, self.newtype_at);
+        let value = self.wrap_child(value, self.newtype_position);
         value.enter(|value| self.inner.visit_newtype_struct(value))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.wrap_child(parts, Position::Start);
+        let parts = self.wrap_child(parts, ReadPosition::Start);
         self.inner.visit_seq(parts)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.wrap_child(parts, Position::Start);
+        let parts = self.wrap_child(parts, ReadPosition::Start);
         self.inner.visit_map(parts)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, parts: A) -> Result<V::Value, A::Error> {
-        let parts = self.wrap_child(parts, Position::Start);
+        let parts = self.wrap_child(parts, ReadPosition::Start);
         self.inner.visit_enum(parts)
     }
 }
 
-impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
+impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for DecodeWrapper<'_, '_, T> {
     type Value = T::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T::Value, D::Error> {
@@ -273,14 +278,15 @@ impl<'de, T: DeserializeSeed<'de>> DeserializeSeed<'de> for Nested<'_, '_, T> {
 
 /// Decodes a nested value whose type is known. Unlike a serde seed, which can be used only once, a type can be tried
 /// with different numbers of `Some`s.
-struct TypedSeed<'c, 's, T>(Nested<'c, 's, PhantomData<T>>);
+struct TypedSeed<'c, 's, T>(DecodeWrapper<'c, 's, PhantomData<T>>);
 
 impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for TypedSeed<'_, '_, T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<T, D::Error> {
-        let with_somes = |somes| T::deserialize(Nil::<D::Error>::with_somes(somes)).ok();
-        if self.0.context.somes == SomeRule::Lenient
+        let with_somes =
+            |somes| T::deserialize(NilDeserializer::<D::Error>::with_somes(somes)).ok();
+        if self.0.context.some_mode == NestedSomeMode::Lenient
             && let Some(somes) = self.0.peek_nested_nil()
             && with_somes(somes).is_none()
             && let Some(value) = (0..somes).rev().find_map(with_somes)
@@ -292,7 +298,7 @@ impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for TypedSeed<'_, '_, T> {
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Nested<'_, '_, A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for DecodeWrapper<'_, '_, A> {
     type Error = A::Error;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
@@ -312,14 +318,14 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Nested<'_, '_, A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Nested<'_, '_, A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for DecodeWrapper<'_, '_, A> {
     type Error = A::Error;
 
     fn next_key_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, A::Error> {
-        self.context.source.begin_key();
+        self.context.source.record_key_start();
         self.inner.next_key_seed(self.wrap(seed))
     }
 
@@ -344,9 +350,9 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Nested<'_, '_, A> {
     }
 }
 
-impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for Nested<'c, 's, A> {
+impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for DecodeWrapper<'c, 's, A> {
     type Error = A::Error;
-    type Variant = Nested<'c, 's, A::Variant>;
+    type Variant = DecodeWrapper<'c, 's, A::Variant>;
 
     /// The name of a variant contains no options, so its seed is not wrapped.
     fn variant_seed<T: DeserializeSeed<'de>>(
@@ -359,7 +365,7 @@ impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for Nested<'c, 's, A> {
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Nested<'_, '_, A> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for DecodeWrapper<'_, '_, A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
@@ -391,20 +397,20 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Nested<'_, '_, A> {
     }
 }
 
-/// A nil that was already read, and the number of `Some`s around it.
-struct Nil<E> {
+/// A deserializer for a MessagePack nil that was already read, together with the number of `Some`s around the nil.
+struct NilDeserializer<E> {
     somes: u8,
     error: PhantomData<E>,
 }
 
-impl<E> Nil<E> {
+impl<E> NilDeserializer<E> {
     fn with_somes(somes: u8) -> Self {
         let error = PhantomData;
         Self { somes, error }
     }
 }
 
-impl<'de, E: de::Error> Deserializer<'de> for Nil<E> {
+impl<'de, E: de::Error> Deserializer<'de> for NilDeserializer<E> {
     type Error = E;
 
     fn is_human_readable(&self) -> bool {

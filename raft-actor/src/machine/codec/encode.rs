@@ -19,10 +19,10 @@ use crate::machine::stack::Depth;
 /// Counts the `None`s and units in a value, and the `Some`s that wrap them. Plain MessagePack writes all these as nil.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Nils {
-    pub(super) nones: usize,
-    pub(super) units: usize,
-    /// The `Some`s directly around a `None` or a unit.
-    pub(super) somes: usize,
+    pub(super) none_count: usize,
+    pub(super) unit_count: usize,
+    /// The total number of `Some`s that directly wrap a `None` or a unit.
+    pub(super) some_count: usize,
 }
 
 /// Writes `value`. A `Some` around nil is written as the extension if `extension` is set, and otherwise as nil.
@@ -32,71 +32,71 @@ pub(super) fn serialize<T: Serialize>(
     extension: bool,
     depth: &Depth,
 ) -> Result<Nils, rmp_serde::encode::Error> {
-    let context = &Context {
-        extension,
+    let context = &EncodeContext {
+        uses_nil_extension: extension,
         depth,
-        nils: Cell::default(),
+        nil_counts: Cell::default(),
     };
-    value.serialize(Nested {
+    value.serialize(EncodeWrapper {
         inner: &mut rmp_serde::Serializer::new(to).with_struct_map(),
         context,
-        level: 0,
-        somes: 0,
+        nesting_level: 0,
+        enclosing_somes: 0,
     })?;
-    Ok(context.nils.get())
+    Ok(context.nil_counts.get())
 }
 
-struct Context<'c> {
-    extension: bool,
+struct EncodeContext<'c> {
+    uses_nil_extension: bool,
     depth: &'c Depth,
-    nils: Cell<Nils>,
+    nil_counts: Cell<Nils>,
 }
 
-/// Wraps a serializer or a value, so that all parts of the value are written in the same way.
-struct Nested<'c, T> {
+/// Wraps a serializer or a value, so that the depth limit and the encoding of `Some(None)` also apply to nested values.
+struct EncodeWrapper<'c, T> {
     inner: T,
-    context: &'c Context<'c>,
+    context: &'c EncodeContext<'c>,
     /// The nesting depth of the value.
-    level: usize,
+    nesting_level: usize,
     /// The number of `Some`s directly around the value.
-    somes: u8,
+    enclosing_somes: u8,
 }
 
-impl<'c, T> Nested<'c, T> {
-    fn wrap<U>(&self, inner: U, levels: usize, somes: u8) -> Nested<'c, U> {
-        Nested {
+impl<'c, T> EncodeWrapper<'c, T> {
+    fn wrap<U>(&self, inner: U, levels: usize, somes: u8) -> EncodeWrapper<'c, U> {
+        EncodeWrapper {
             inner,
             context: self.context,
-            level: self.level + levels,
-            somes,
+            nesting_level: self.nesting_level + levels,
+            enclosing_somes: somes,
         }
     }
 
-    fn wrap_child<U>(&self, value: U, somes: u8) -> Nested<'c, U> {
+    fn wrap_child<U>(&self, value: U, somes: u8) -> EncodeWrapper<'c, U> {
         self.wrap(value, 1, somes)
     }
 }
 
-impl<T: Serialize + ?Sized> Serialize for Nested<'_, &T> {
+impl<T: Serialize + ?Sized> Serialize for EncodeWrapper<'_, &T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let serializer = self.wrap(serializer, 0, self.somes);
+        let serializer = self.wrap(serializer, 0, self.enclosing_somes);
         let serialize = || self.inner.serialize(serializer);
         self.context
             .depth
-            .enter(self.level, S::Error::custom, serialize)
+            .run_at_level(self.nesting_level, S::Error::custom, serialize)
     }
 }
 
-impl<S: Serializer> Nested<'_, S> {
+impl<S: Serializer> EncodeWrapper<'_, S> {
     fn write_nil(self, count: fn(&mut Nils)) -> Result<S::Ok, S::Error> {
-        let mut nils = self.context.nils.get();
+        let mut nils = self.context.nil_counts.get();
         count(&mut nils);
-        nils.somes += usize::from(self.somes);
-        self.context.nils.set(nils);
-        if self.somes == 0 || !self.context.extension {
+        nils.some_count += usize::from(self.enclosing_somes);
+        self.context.nil_counts.set(nils);
+        if self.enclosing_somes == 0 || !self.context.uses_nil_extension {
             return self.inner.serialize_unit();
         }
-        let count = [self.somes];
+        let count = [self.enclosing_somes];
         let extension = (NESTED_NIL, serde_bytes::Bytes::new(&count));
         self.inner
             .serialize_newtype_struct(MSGPACK_EXT_STRUCT_NAME, &extension)
@@ -114,7 +114,7 @@ macro_rules! forward {
 /// Implements the methods that begin a compound value. `$levels` is 1 for an enum variant, which adds a nesting level.
 macro_rules! compound {
     ($($method:ident($($name:ident: $type:ty),*) -> $compound:ident + $levels:literal,)*) => {
-        $(type $compound = Nested<'c, S::$compound>;
+        $(type $compound = EncodeWrapper<'c, S::$compound>;
 
         fn $method(self, $($name: $type),*) -> Result<Self::$compound, S::Error> {
             let position = self.wrap((), $levels, 0);
@@ -123,7 +123,7 @@ macro_rules! compound {
     };
 }
 
-impl<'c, S: Serializer> Serializer for Nested<'c, S> {
+impl<'c, S: Serializer> Serializer for EncodeWrapper<'c, S> {
     type Ok = S::Ok;
     type Error = S::Error;
 
@@ -163,15 +163,15 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
-        self.write_nil(|nils| nils.nones += 1)
+        self.write_nil(|nils| nils.none_count += 1)
     }
 
     fn serialize_unit(self) -> Result<S::Ok, S::Error> {
-        self.write_nil(|nils| nils.units += 1)
+        self.write_nil(|nils| nils.unit_count += 1)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        let somes = self.somes.checked_add(1);
+        let somes = self.enclosing_somes.checked_add(1);
         let somes = somes.ok_or_else(|| S::Error::custom("more than 255 nested options"))?;
         let child = self.wrap_child(value, somes);
         self.inner.serialize_some(&child)
@@ -186,7 +186,7 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
         if name == MSGPACK_EXT_STRUCT_NAME {
             return self.inner.serialize_newtype_struct(name, value);
         }
-        let child = self.wrap_child(value, self.somes);
+        let child = self.wrap_child(value, self.enclosing_somes);
         self.inner.serialize_newtype_struct(name, &child)
     }
 
@@ -203,10 +203,11 @@ impl<'c, S: Serializer> Serializer for Nested<'c, S> {
     }
 }
 
-/// Implements the traits that write the parts of a compound value. Each part is one level deeper than the value.
+/// Implements the serde traits that write the elements of a compound value. Each element is one nesting level deeper
+/// than the compound value.
 macro_rules! forward_parts {
     ($($compound:ident: $($method:ident($($key:ident)?))+,)*) => {
-        $(impl<C: $compound> $compound for Nested<'_, C> {
+        $(impl<C: $compound> $compound for EncodeWrapper<'_, C> {
             type Ok = C::Ok;
             type Error = C::Error;
 

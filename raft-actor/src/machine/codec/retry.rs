@@ -8,7 +8,7 @@
 
 use super::source::{BufferedNil, Source};
 
-/// The maximum number of decoding attempts to find the fields that add a `Some`.
+/// The maximum number of decoding attempts to find the fields whose `deserialize_with` function adds an outer `Some`.
 const MAX_ATTEMPTS: usize = 256;
 /// The maximum number of bytes that are decoded again in total to distinguish fields with the same name.
 const MAX_RETRY_BYTES: usize = 4 << 20;
@@ -19,7 +19,8 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
         source.rewind();
         decode()
     };
-    // Tries to decode the value with all `Some`s of these nils. If that succeeds, later attempts keep those `Some`s.
+    // Tries to decode the value without omitting any `Some` around the given nils. If that succeeds, later attempts
+    // also keep those `Some`s.
     let try_unchanged = |nils: &[&[BufferedNil]]| {
         let before = source.0.borrow().unchanged.clone();
         let positions = nils.iter().copied().flatten().map(|nil| nil.position);
@@ -45,7 +46,7 @@ pub(super) fn with_fewer_somes<T>(source: &Source, decode: impl Fn() -> Option<T
             Some(fields) => untried.extend(fields.chunks(fields.len().div_ceil(2))),
         }
     }
-    if refused.len() <= MAX_RETRY_BYTES / source.0.borrow().read.max(1) {
+    if refused.len() <= MAX_RETRY_BYTES / source.0.borrow().offset.max(1) {
         for nil in refused {
             try_unchanged(&[nil]);
         }

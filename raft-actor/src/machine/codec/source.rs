@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 use super::{FIX_EXT_1, NESTED_NIL};
 
-/// The length of the extension for a `Some` around nil, in bytes.
+/// The length in bytes of the MessagePack extension that encodes a `Some` around nil, such as `Some(None)`.
 const EXTENSION_LEN: usize = 3;
 /// How many bytes of a stream are read at once.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -19,21 +19,21 @@ pub(super) struct Source<'a>(pub(super) RefCell<Input<'a>>);
 
 #[derive(Default)]
 pub(super) struct Input<'a> {
-    from: Option<BufReader<&'a mut dyn Read>>,
+    reader: Option<BufReader<&'a mut dyn Read>>,
     pub(super) bytes: Cow<'a, [u8]>,
     /// The position of the next unread byte in `bytes`.
-    pub(super) read: usize,
-    /// How many bytes of a stream are kept after they were read.
+    pub(super) offset: usize,
+    /// How many already consumed bytes of a stream stay in memory, so that decoding can be retried.
     max_kept: usize,
     /// Whether the start of the value was discarded, so that it cannot be decoded again.
-    pub(super) truncated: bool,
+    pub(super) is_start_discarded: bool,
     /// The position in `bytes` of the most recent map key.
     key_start: usize,
-    /// Whether serde has buffered a `Some` around nil.
-    pub(super) has_buffered: bool,
-    /// During a retry, the positions of the buffered nils that keep all their `Some`s.
+    /// Whether serde has buffered a value such as `Some(None)` before knowing its type, as it does for untagged enums.
+    pub(super) has_buffered_nil: bool,
+    /// During a decoding retry, the input positions of the buffered nils from which no enclosing `Some` is omitted.
     pub(super) unchanged: Option<HashSet<usize>>,
-    /// The nils that serde has buffered during the current retry.
+    /// The values such as `Some(None)` that serde has buffered during the current decoding retry.
     pub(super) buffered: Vec<BufferedNil>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Source<'a> {
 
     pub(super) fn from_reader(from: &'a mut dyn Read, max_kept: usize) -> Self {
         Self(RefCell::new(Input {
-            from: Some(BufReader::with_capacity(READ_BUFFER_BYTES, from)),
+            reader: Some(BufReader::with_capacity(READ_BUFFER_BYTES, from)),
             max_kept,
             ..Input::default()
         }))
@@ -73,25 +73,25 @@ impl<'a> Source<'a> {
 
     /// Consumes the bytes that [`peek_nested_nil`](Self::peek_nested_nil) has found.
     pub(super) fn skip_nil(&self) {
-        self.0.borrow_mut().read += EXTENSION_LEN;
+        self.0.borrow_mut().offset += EXTENSION_LEN;
     }
 
     /// Records the current position as the start of a map key.
     #[inline]
-    pub(super) fn begin_key(&self) {
+    pub(super) fn record_key_start(&self) {
         let mut input = self.0.borrow_mut();
-        input.key_start = input.read;
+        input.key_start = input.offset;
     }
 
     /// Records that serde is about to buffer the next nil. Returns whether this attempt omits one of that nil's
     /// `Some`s.
-    pub(super) fn buffer_nil(&self, level: usize) -> bool {
+    pub(super) fn record_buffered_nil(&self, level: usize) -> bool {
         let input = &mut *self.0.borrow_mut();
-        input.has_buffered = true;
+        input.has_buffered_nil = true;
         let Some(unchanged) = &input.unchanged else {
             return false;
         };
-        let position = input.read;
+        let position = input.offset;
         let key = &input.bytes[input.key_start..position.min(input.key_start + MAX_KEY_BYTES)];
         let field = (level, key.to_vec());
         input.buffered.push(BufferedNil { field, position });
@@ -101,7 +101,7 @@ impl<'a> Source<'a> {
     /// Returns to the first byte, for another decoding attempt.
     pub(super) fn rewind(&self) {
         let input = &mut *self.0.borrow_mut();
-        (input.read, input.key_start, input.max_kept) = (0, 0, usize::MAX);
+        (input.offset, input.key_start, input.max_kept) = (0, 0, usize::MAX);
         input.buffered.clear();
     }
 }
@@ -110,13 +110,13 @@ impl Input<'_> {
     /// Returns at least the next `count` bytes without consuming them, or fewer at the end of the input.
     #[inline]
     fn peek(&mut self, count: usize) -> io::Result<&[u8]> {
-        while self.bytes.len() - self.read < count
-            && let Some(from) = &mut self.from
+        while self.bytes.len() - self.offset < count
+            && let Some(from) = &mut self.reader
         {
             let bytes = self.bytes.to_mut();
-            if self.read > self.max_kept {
-                *bytes = bytes.split_off(self.read);
-                (self.read, self.max_kept, self.truncated) = (0, 0, true);
+            if self.offset > self.max_kept {
+                *bytes = bytes.split_off(self.offset);
+                (self.offset, self.max_kept, self.is_start_discarded) = (0, 0, true);
             }
             let read = match from.fill_buf() {
                 Ok([]) => break,
@@ -126,7 +126,7 @@ impl Input<'_> {
             bytes.extend_from_slice(read);
             from.consume(from.buffer().len());
         }
-        Ok(&self.bytes[self.read..])
+        Ok(&self.bytes[self.offset..])
     }
 }
 
@@ -135,7 +135,7 @@ impl Read for &Source<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut input = self.0.borrow_mut();
         let read = input.peek(1)?.read(buffer)?;
-        input.read += read;
+        input.offset += read;
         Ok(read)
     }
 }

@@ -12,7 +12,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns at most one byte at a time.
+/// A reader that returns at most one byte per call.
 struct OneByteReader<'b>(&'b [u8]);
 
 impl Read for OneByteReader<'_> {
@@ -29,12 +29,15 @@ fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(value:
     let mut written = Vec::new();
     write(&value, &mut written).unwrap();
     assert_eq!(written, bytes);
-    assert_eq!(read::<T>(&mut written.as_slice()).unwrap(), value);
-    assert_eq!(read::<T>(&mut OneByteReader(&written)).unwrap(), value);
+    assert_eq!(read_state::<T>(&mut written.as_slice()).unwrap(), value);
+    assert_eq!(
+        read_state::<T>(&mut OneByteReader(&written)).unwrap(),
+        value
+    );
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Patch {
+struct NestedOptionFields {
     name: Option<Option<String>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     age: Option<Option<u8>>,
@@ -44,13 +47,13 @@ struct Patch {
 struct Newtype(Option<Option<u8>>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Inner(Option<u8>);
+struct InnerNewtype(Option<u8>);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Unit;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-enum Change {
+enum NestedOptionVariants {
     Nothing,
     One(Option<Option<u8>>),
     Two(Option<Option<u8>>, u8),
@@ -59,21 +62,21 @@ enum Change {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
-enum Tagged {
+enum TaggedEnum {
     Set { to: Option<Option<u8>> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Untagged {
+enum UntaggedEnum {
     Set { to: Option<Option<u8>> },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Flat {
+struct FlattenedStruct {
     before: u8,
     #[serde(flatten)]
-    patch: Patch,
+    patch: NestedOptionFields,
 }
 
 #[test]
@@ -98,43 +101,43 @@ fn nested_none_is_preserved_everywhere() {
     ]));
     assert_round_trip(Newtype(Some(None)));
     assert_round_trip(Some(Newtype(Some(None))));
-    assert_round_trip(Some(Inner(None)));
-    assert_round_trip(Some(Some(Inner(Some(1)))));
-    assert_round_trip(Some(Box::new(None::<Patch>)));
-    assert_round_trip(Patch {
+    assert_round_trip(Some(InnerNewtype(None)));
+    assert_round_trip(Some(Some(InnerNewtype(Some(1)))));
+    assert_round_trip(Some(Box::new(None::<NestedOptionFields>)));
+    assert_round_trip(NestedOptionFields {
         name: Some(None),
         age: Some(None),
     });
-    assert_round_trip(Patch::default());
+    assert_round_trip(NestedOptionFields::default());
     for option in [None, Some(None), Some(Some(5))] {
-        assert_round_trip(Change::One(option));
-        assert_round_trip(Change::Two(option, 3));
-        assert_round_trip(Change::Named { to: option });
-        assert_round_trip(Some(Change::One(option)));
-        assert_round_trip(Tagged::Set { to: option });
-        assert_round_trip(Untagged::Set { to: option });
-        assert_round_trip(Flat {
+        assert_round_trip(NestedOptionVariants::One(option));
+        assert_round_trip(NestedOptionVariants::Two(option, 3));
+        assert_round_trip(NestedOptionVariants::Named { to: option });
+        assert_round_trip(Some(NestedOptionVariants::One(option)));
+        assert_round_trip(TaggedEnum::Set { to: option });
+        assert_round_trip(UntaggedEnum::Set { to: option });
+        assert_round_trip(FlattenedStruct {
             before: 1,
-            patch: Patch {
+            patch: NestedOptionFields {
                 name: Some(None),
                 age: option,
             },
         });
     }
-    assert_round_trip(Some(Some(Change::Nothing)));
+    assert_round_trip(Some(Some(NestedOptionVariants::Nothing)));
 }
 
 /// A MessagePack extension that an application defines.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "_ExtStruct")]
-struct Extension((i8, serde_bytes::ByteBuf));
+struct CustomExtension((i8, serde_bytes::ByteBuf));
 
 #[test]
-fn all_other_values_are_preserved() {
+fn values_without_nested_options_round_trip() {
     let bytes = |len| serde_bytes::ByteBuf::from(vec![0xd4; len]);
-    assert_round_trip(Extension((5, bytes(1))));
-    assert_round_trip(Some(Extension((-44, bytes(2)))));
-    assert_round_trip((Some(Extension((-44, bytes(16)))), Some(None::<u8>)));
+    assert_round_trip(CustomExtension((5, bytes(1))));
+    assert_round_trip(Some(CustomExtension((-44, bytes(2)))));
+    assert_round_trip((Some(CustomExtension((-44, bytes(16)))), Some(None::<u8>)));
     assert_round_trip((Some(None::<u8>), bytes(3), 0x6e_u8, u128::MAX, i64::MIN));
     assert_round_trip((
         "ä".repeat(40),
@@ -149,12 +152,12 @@ fn all_other_values_are_preserved() {
 /// The encoding must never change, because logs and snapshots outlive the version that wrote them.
 #[test]
 fn the_encoding_does_not_change() {
-    let patch = Patch {
+    let patch = NestedOptionFields {
         name: Some(None),
         age: Some(Some(5)),
     };
     let value = (patch, Some(Some(None::<u8>)), None::<u8>);
-    let Encoded { first, nested } = Encoded::of(&value).unwrap();
+    let Encoded { first, nested } = Encoded::encode(&value).unwrap();
     assert_eq!(hex(&first), "9382a46e616d65c0a361676505c0c0");
     assert_eq!(
         hex(&nested.unwrap()),
@@ -164,11 +167,11 @@ fn the_encoding_does_not_change() {
 
 #[test]
 fn each_version_decodes_by_its_own_rules() {
-    let cleared = Patch {
+    let cleared = NestedOptionFields {
         name: Some(None),
         age: None,
     };
-    let Encoded { first, nested } = Encoded::of(&cleared).unwrap();
+    let Encoded { first, nested } = Encoded::encode(&cleared).unwrap();
     let nested = nested.unwrap();
     // The first version did not distinguish `Some(None)` from `None`, and its logs must keep their meaning.
     assert_eq!(
@@ -177,31 +180,37 @@ fn each_version_decodes_by_its_own_rules() {
     );
     assert_eq!(
         with_library_version(0, || decode(&first)),
-        Ok(Patch::default())
+        Ok(NestedOptionFields::default())
     );
-    assert!(with_library_version(0, || decode::<Patch>(&nested)).is_err());
+    assert!(with_library_version(0, || decode::<NestedOptionFields>(&nested)).is_err());
     // The newest version can also read commands that were encoded before the switch.
-    assert_eq!(decode(&first), Ok(Patch::default()));
+    assert_eq!(decode(&first), Ok(NestedOptionFields::default()));
     assert_eq!(decode(&nested), Ok(cleared.clone()));
     let mut written = Vec::new();
     with_library_version(0, || write(&cleared, &mut written)).unwrap();
     assert_eq!(written, first);
-    let read = with_library_version(0, || read::<Patch>(&mut written.as_slice()));
-    assert_eq!(read.unwrap(), Patch::default());
+    let read = with_library_version(0, || {
+        read_state::<NestedOptionFields>(&mut written.as_slice())
+    });
+    assert_eq!(read.unwrap(), NestedOptionFields::default());
 }
 
 #[test]
 fn damaged_bytes_are_an_error() {
     let bytes = encode(&(Some(None::<u8>), Some(Some(5_u8)), "text")).unwrap();
-    type Value = (Option<Option<u8>>, Option<Option<u8>>, String);
+    type TestTuple = (Option<Option<u8>>, Option<Option<u8>>, String);
     for len in 0..bytes.len() {
-        assert!(decode::<Value>(&bytes[..len]).is_err(), "{len}");
-        assert!(read::<Value>(&mut &bytes[..len]).is_err(), "{len}");
+        assert!(decode::<TestTuple>(&bytes[..len]).is_err(), "{len}");
+        assert!(
+            read_state::<TestTuple>(&mut &bytes[..len]).is_err(),
+            "{len}"
+        );
     }
     let longer = [&bytes[..], &[0]].concat();
-    let error = decode::<Value>(&longer).unwrap_err().to_string();
+    let error = decode::<TestTuple>(&longer).unwrap_err().to_string();
     assert!(error.contains("1 bytes follow it"), "{error}");
-    // An extension with zero `Some`s, and one of another type.
+    // The invalid inputs are a MessagePack extension that counts zero `Some`s, and an extension with another type
+    // number.
     for wrong in [b"\xd4\x6e\x00", b"\xd4\x6f\x01"] {
         assert!(decode::<Option<Option<u8>>>(wrong).is_err(), "{wrong:?}");
     }
@@ -211,7 +220,7 @@ proptest! {
     /// Values without a `Some` around nil have the same bytes in all versions.
     #[test]
     fn values_without_nested_options_keep_their_encoding(value: (Option<u8>, Vec<Option<String>>, BTreeMap<u8, (bool, Option<i64>)>, u128)) {
-        let Encoded { first, nested } = Encoded::of(&value).unwrap();
+        let Encoded { first, nested } = Encoded::encode(&value).unwrap();
         prop_assert!(nested.is_none());
         prop_assert_eq!(decode(&first), Ok(value));
     }
@@ -227,7 +236,7 @@ proptest! {
         type Value = Vec<Option<Option<Option<u8>>>>;
         let whole = decode::<Value>(&bytes);
         if let Ok(whole) = whole {
-            prop_assert_eq!(read::<Value>(&mut OneByteReader(&bytes)).unwrap(), whole);
+            prop_assert_eq!(read_state::<Value>(&mut OneByteReader(&bytes)).unwrap(), whole);
         }
     }
 }
@@ -245,7 +254,7 @@ fn inner<S: Serializer>(value: &Option<Option<u8>>, s: S) -> Result<S::Ok, S::Er
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Mixed {
+struct MixedOptionFields {
     #[serde(default, deserialize_with = "present")]
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<Option<u8>>,
@@ -256,7 +265,7 @@ struct Mixed {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Present<T>(
+struct AlwaysSome<T>(
     #[serde(
         deserialize_with = "present",
         bound(deserialize = "T: Deserialize<'de>")
@@ -272,21 +281,21 @@ struct Flattened<T> {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
-enum WithTag {
-    Mixed(Mixed),
-    /// Has a field with the same name as in `Mixed`, but without `deserialize_with`.
-    Plain(Patch),
+enum TaggedFields {
+    Mixed(MixedOptionFields),
+    /// Has a field with the same name as one in `MixedOptionFields`, but without `deserialize_with`.
+    Plain(NestedOptionFields),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Buffered<T> {
+enum BufferedEnum<T> {
     Value(T),
 }
 
-fn mixed(options: [Option<Option<u8>>; 3]) -> Mixed {
+fn mixed_option_fields(options: [Option<Option<u8>>; 3]) -> MixedOptionFields {
     let [name, plain, double] = options;
-    Mixed {
+    MixedOptionFields {
         name,
         plain,
         double,
@@ -296,28 +305,32 @@ fn mixed(options: [Option<Option<u8>>; 3]) -> Mixed {
 #[test]
 fn fields_that_add_a_some_are_preserved() {
     let options = [None, Some(None), Some(Some(5))];
-    let all = (0..27).map(|n| mixed([n % 3, n / 3 % 3, n / 9].map(|at| options[at])));
-    let plain = WithTag::Plain(Patch {
+    let all = (0..27).map(|n| mixed_option_fields([n % 3, n / 3 % 3, n / 9].map(|at| options[at])));
+    let plain = TaggedFields::Plain(NestedOptionFields {
         name: Some(None),
         age: None,
     });
     for value in all.clone() {
         assert_round_trip(value.clone());
-        assert_round_trip(Buffered::Value(value.clone()));
-        assert_round_trip([WithTag::Mixed(value.clone()), plain.clone()]);
+        assert_round_trip(BufferedEnum::Value(value.clone()));
+        assert_round_trip([TaggedFields::Mixed(value.clone()), plain.clone()]);
         assert_round_trip(Flattened { value });
     }
-    assert_round_trip(Buffered::Value(all.collect::<Vec<_>>()));
-    let cleared = Present(Some(None::<u8>));
+    assert_round_trip(BufferedEnum::Value(all.collect::<Vec<_>>()));
+    let cleared = AlwaysSome(Some(None::<u8>));
     assert_round_trip(Some(cleared.clone()));
-    assert_round_trip(Present(Some(Some(None::<u8>))));
+    assert_round_trip(AlwaysSome(Some(Some(None::<u8>))));
     assert_round_trip(BTreeMap::from([(1, cleared.clone())]));
     assert_round_trip((Ok::<_, u8>(cleared.clone()), cleared));
 }
 
 #[test]
 fn version_1_accepts_fields_that_add_a_some_only_in_snapshots() {
-    fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+    fn assert_only_snapshot_decodes_in_version_1<
+        T: Serialize + DeserializeOwned + PartialEq + Debug,
+    >(
+        value: T,
+    ) {
         let bytes = with_library_version(1, || encode(&value)).unwrap();
         assert!(with_library_version(1, || decode::<T>(&bytes)).is_err());
         assert_eq!(
@@ -325,23 +338,23 @@ fn version_1_accepts_fields_that_add_a_some_only_in_snapshots() {
             value
         );
         assert_eq!(
-            with_library_version(1, || read::<T>(&mut &bytes[..])).unwrap(),
+            with_library_version(1, || read_state::<T>(&mut &bytes[..])).unwrap(),
             value
         );
     }
-    let value = mixed([Some(None); 3]);
-    check(value.clone());
-    check(vec![Flattened { value }; 1000]);
+    let value = mixed_option_fields([Some(None); 3]);
+    assert_only_snapshot_decodes_in_version_1(value.clone());
+    assert_only_snapshot_decodes_in_version_1(vec![Flattened { value }; 1000]);
 }
 
 #[test]
 fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
     let value = (
         "x".repeat(2 * MAX_RETAINED_BYTES),
-        Buffered::Value(mixed([Some(None); 3])),
+        BufferedEnum::Value(mixed_option_fields([Some(None); 3])),
     );
     let bytes = encode(&value).unwrap();
-    let read = || read::<(String, Buffered<Mixed>)>(&mut &bytes[..]);
+    let read = || read_state::<(String, BufferedEnum<MixedOptionFields>)>(&mut &bytes[..]);
     assert!(read().is_err() && retains_whole_snapshots());
     assert!(read().unwrap() == value);
 }
@@ -349,70 +362,74 @@ fn a_long_snapshot_is_kept_in_memory_only_if_necessary() {
 #[test]
 fn a_command_that_does_not_round_trip_is_refused() {
     // This type accepts nil, so the decoder cannot tell that the field adds a `Some`.
-    type Json = Present<Option<serde_json::Value>>;
-    let cleared: Json = Present(Some(None));
+    type Json = AlwaysSome<Option<serde_json::Value>>;
+    let cleared: Json = AlwaysSome(Some(None));
     let sent = proposal(&cleared).unwrap().command;
     assert_eq!(decode::<Json>(&sent).unwrap(), cleared);
     assert!(proposal(&(cleared, Some(None::<u8>))).is_err());
-    assert!(proposal(&Present(None::<Option<u8>>)).is_err());
+    assert!(proposal(&AlwaysSome(None::<Option<u8>>)).is_err());
     let map: HashMap<_, _> = (0..50_u8).map(|key| (key, Some(None::<u8>))).collect();
     assert!(proposal(&map).is_ok());
 }
 
 #[derive(Default, Serialize, Deserialize)]
-enum Deep {
+enum DeeplyNested {
     #[default]
     End,
-    Variant(Box<Deep>),
-    Pair(u8, Box<Deep>),
+    Variant(Box<DeeplyNested>),
+    Pair(u8, Box<DeeplyNested>),
     Named {
-        next: Option<Box<Deep>>,
+        next: Option<Box<DeeplyNested>>,
     },
-    Map(BTreeMap<u8, Deep>),
-    Flat(Box<Flattened<BTreeMap<String, Deep>>>),
+    Map(BTreeMap<u8, DeeplyNested>),
+    Flat(Box<Flattened<BTreeMap<String, DeeplyNested>>>),
 }
 
-/// Its nesting levels consume no bytes, so any byte except nil decodes as an infinitely nested value.
+/// A recursive type whose nesting levels consume no bytes, so any byte except nil decodes as an infinitely nested
+/// value.
 #[derive(Serialize, Deserialize)]
-struct Chain(Option<Box<Chain>>);
+struct EndlessChain(Option<Box<EndlessChain>>);
 
 #[test]
 fn every_kind_of_nesting_is_limited_on_a_small_stack() {
-    type Wrap = fn(Deep) -> Deep;
-    let kinds: [(usize, Wrap); 5] = [
-        (1, |deep| Deep::Variant(deep.into())),
-        (2, |deep| Deep::Pair(0, deep.into())),
-        (3, |deep| Deep::Named {
+    type AddNestingFn = fn(DeeplyNested) -> DeeplyNested;
+    let kinds: [(usize, AddNestingFn); 5] = [
+        (1, |deep| DeeplyNested::Variant(deep.into())),
+        (2, |deep| DeeplyNested::Pair(0, deep.into())),
+        (3, |deep| DeeplyNested::Named {
             next: Some(deep.into()),
         }),
-        (2, |deep| Deep::Map([(0, deep)].into())),
+        (2, |deep| DeeplyNested::Map([(0, deep)].into())),
         (2, |deep| {
             let value = [(String::new(), deep)].into();
-            Deep::Flat(Flattened { value }.into())
+            DeeplyNested::Flat(Flattened { value }.into())
         }),
     ];
     let check = move || {
         for (levels, wrap) in kinds {
-            let deep = (0..MAX_NESTING / levels).fold(Deep::End, |deep, _| wrap(deep));
+            let deep = (0..MAX_NESTING / levels).fold(DeeplyNested::End, |deep, _| wrap(deep));
             let bytes = encode(&deep).unwrap();
-            let decoded = with_library_version(2, || decode::<Buffered<Deep>>(&bytes));
+            let decoded = with_library_version(2, || decode::<BufferedEnum<DeeplyNested>>(&bytes));
             stack::with_large_stack(|| drop(decoded.unwrap()));
             let deeper = wrap(with_library_version(2, || decode(&bytes)).unwrap());
-            assert!(Encoded::of(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
+            assert!(Encoded::encode(&deeper).is_err() && write(&deeper, &mut io::sink()).is_err());
             let bytes = with_library_version(1, || encode(&deeper)).unwrap();
-            assert!(with_library_version(2, || decode::<Deep>(&bytes)).is_err());
+            assert!(with_library_version(2, || decode::<DeeplyNested>(&bytes)).is_err());
             let old = with_library_version(1, || {
-                (decode::<Deep>(&bytes), read::<Deep>(&mut &bytes[..]))
+                (
+                    decode::<DeeplyNested>(&bytes),
+                    read_state::<DeeplyNested>(&mut &bytes[..]),
+                )
             });
             stack::with_large_stack(|| drop((deep, deeper, old.0.unwrap(), old.1.unwrap())));
         }
         for level in [&b"\x81\x01"[..], b"\x91", b"\x81\x02\x92\x00"] {
             let bytes = level.repeat((1 << 20) / level.len());
             let refused = || {
-                assert!(decode::<Deep>(&bytes).is_err());
-                assert!(decode::<Buffered<Deep>>(&bytes).is_err());
+                assert!(decode::<DeeplyNested>(&bytes).is_err());
+                assert!(decode::<BufferedEnum<DeeplyNested>>(&bytes).is_err());
                 assert!(decode::<serde::de::IgnoredAny>(&bytes).is_err());
-                assert!(read::<Chain>(&mut &bytes[..]).is_err());
+                assert!(read_state::<EndlessChain>(&mut &bytes[..]).is_err());
             };
             refused();
             (0..=2).for_each(|library| with_library_version(library, refused));

@@ -1,4 +1,4 @@
-//! Begins the first queued request: validates it, and passes it to the protocol.
+//! Begins the first queued membership change or leadership transfer: validates the request, and passes it to Raft.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use raft_core::membership::{Change, ChangeError, Configuration, MemberChange, ap
 use raft_core::quorum::majority;
 use raft_core::{Input, NodeId, Raft, Rejection};
 
-use super::{Goal, InProgress, change_response};
+use super::{Action, InProgress, change_response};
 use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
@@ -15,7 +15,7 @@ use crate::membership::requests::Response;
 use crate::proposals::Proposed;
 use crate::view::{GroupView, Link};
 
-/// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later turn.
+/// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later event.
 type BeginResult = Result<bool, MembershipError>;
 
 impl<P: Ports> Group<P> {
@@ -29,15 +29,15 @@ impl<P: Ports> Group<P> {
             return false;
         }
         let (forced, skips_transfer) = (
-            matches!(first.goal, Goal::Change { forced: true, .. }),
+            matches!(first.action, Action::Change { forced: true, .. }),
             first.skips_transfer,
         );
-        let result = match &first.goal {
-            Goal::Transfer { to } => self.begin_transfer(*to, first.since),
-            Goal::Change { steps, .. } => check_members(steps, raft.configuration())
+        let result = match &first.action {
+            Action::Transfer { target } => self.begin_transfer(*target, first.queued_at),
+            Action::Change { steps, .. } => validate_steps(steps, raft.configuration())
                 .and_then(|steps| self.begin_change(steps, forced, skips_transfer)),
-            Goal::Maintenance(steps) => self.begin_change(steps.clone(), forced, skips_transfer),
-            Goal::Admit(request, certificate) => self
+            Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skips_transfer),
+            Action::Admit(request, certificate) => self
                 .admissions
                 .admission_steps(request, certificate.as_ref(), &self.view, |id| {
                     self.addresses_of(id)
@@ -79,7 +79,8 @@ impl<P: Ports> Group<P> {
             target => target?,
         };
         if target == *current {
-            // No entry is needed, but the protocol must note a learner that is to be promoted.
+            // The configuration does not change, so no log entry is needed. Raft must still record that a learner is to
+            // be promoted.
             let answer = self.step(Input::ChangeMembership(change));
             let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
                 return Ok(false);
@@ -88,7 +89,7 @@ impl<P: Ports> Group<P> {
                 .end_first_request(Ok(change_response(None, &target, raft)));
             return Ok(true);
         }
-        if !forced && let Some(error) = missing_healthy_majority(view, raft, &target) {
+        if !forced && let Some(error) = healthy_majority_error(view, raft, &target) {
             if !view.knows_peer_health() {
                 return Ok(false);
             }
@@ -98,20 +99,22 @@ impl<P: Ports> Group<P> {
         let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
         if loses_vote
             && !skips_transfer
-            && let Some(to) = view.successor(raft, |id| target.voters.contains(&id))
+            && let Some(to) = view.best_successor(raft, |id| target.voters.contains(&id))
         {
             return Ok(self.transfer_before_change(to));
         }
         let removes = current.members().iter().any(|id| !target.contains(*id));
         match self.step(Input::ChangeMembership(change)) {
-            Some(Proposed::Appended { first, term, .. }) => {
+            Some(Proposed::Appended {
+                first_index, term, ..
+            }) => {
                 if removes {
-                    self.view.config.steps.at(Step::LeaveAppended);
+                    self.view.config.steps.reach(Step::LeaveAppended);
                 }
                 let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
                 self.changes.in_progress = origin.map(|origin| InProgress::Change {
                     origin,
-                    first,
+                    first_index,
                     term,
                 });
                 Ok(true)
@@ -147,7 +150,7 @@ impl<P: Ports> Group<P> {
         let voters = &raft.configuration().voters;
         let may_wait = voters.len() > 1 && view.now.instant < since + view.offline_timeout();
         let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
-        let Some(to) = to.or_else(|| view.successor(raft, |_| true)) else {
+        let Some(to) = to.or_else(|| view.best_successor(raft, |_| true)) else {
             return wait_or_fail(MembershipError::NoCandidate);
         };
         if to == view.id {
@@ -174,7 +177,7 @@ impl<P: Ports> Group<P> {
 }
 
 /// Returns an error if the voters change, and less than a majority of those in `target` is healthy.
-fn missing_healthy_majority<L: Link>(
+fn healthy_majority_error<L: Link>(
     view: &GroupView<L>,
     raft: &Raft,
     target: &Configuration,
@@ -211,8 +214,9 @@ fn replace_only_voter(raft: &Raft) -> Result<Option<Change>, MembershipError> {
     }
 }
 
-/// Returns the steps unchanged if each one refers to a member or removes a former member, and an error otherwise.
-fn check_members(
+/// Returns the membership changes unchanged if each one refers to a member or removes a former member, and an error
+/// otherwise.
+fn validate_steps(
     steps: &[MemberChange],
     configuration: &Configuration,
 ) -> Result<Vec<MemberChange>, MembershipError> {

@@ -1,8 +1,8 @@
 //! How the leader admits nodes.
 //!
 //! Invariants:
-//! - At most [`MAX_JOINS`] nodes join at the same time. A node counts as joining while it waits for an answer on its
-//!   connection. If the leader changes, the nodes ask the new leader.
+//! - At most [`MAX_CONCURRENT_JOINS`] nodes join at the same time. A node counts as joining while it waits for an
+//!   answer on its connection. If the leader changes, the nodes ask the new leader.
 //! - Changes are made one at a time, and a new node gets its id when its change begins. So two nodes that join at the
 //!   same time get different ids.
 
@@ -19,65 +19,65 @@ use tokio::sync::oneshot;
 use super::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, Welcome, unknown_request_refusal,
 };
-use super::rules::{JoinCheck, JoinObstacle};
+use super::rules::{JoinDecision, JoinObstacle};
 use crate::config::Store;
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::ledger::Versions;
-use crate::membership::changes::{Goal, Origin, RequestFailure};
+use crate::membership::changes::{Action, Origin, RequestFailure};
 use crate::view::{GroupView, Lifecycle, Link};
 use crate::{Config, MembershipError};
 
 /// The maximum number of nodes that join at the same time.
-const MAX_JOINS: usize = 8;
+const MAX_CONCURRENT_JOINS: usize = 8;
 /// The maximum number of joining nodes per host. There is a limit because each one makes the leader dial an address.
 const MAX_JOINS_PER_HOST: usize = 2;
-/// How long an admission or a maintenance change may stay queued. A joining node waits for 4 s in all, and then asks
-/// again.
+/// How long the leader's queue keeps a change that admits a node, or that the leader has requested itself. A joining
+/// node waits for 4 s in total, and then asks again.
 pub(crate) const ADMISSION_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The channel for the answer to a node that is not a peer.
+/// The channel that carries the answer to a request from a node without a peer connection, such as a joining node.
 pub(crate) type InquiryReply = oneshot::Sender<Result<bytes::Bytes, Refusal>>;
 
 /// The leader's state for admitting new nodes and maintaining the members.
 pub(crate) struct Admissions {
-    pub(super) accept_joins: bool,
+    pub(super) accepts_joins: bool,
     pub(super) pending_member_timeout: Duration,
-    /// Whether nodes need a certificate.
+    /// Whether the cluster uses TLS, so that joining nodes need a certificate.
     pub(crate) uses_tls: bool,
-    /// The nodes that wait for an answer, by the ids of their data folders.
-    pub(super) waiting: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
+    /// The joining nodes that wait for an answer, keyed by the ids of their data folders.
+    pub(super) waiting_nodes: BTreeMap<Incarnation, (IpAddr, InquiryReply)>,
     /// The nodes that this leader has recently admitted, and when.
-    pub(super) admitted: BTreeMap<NodeId, Instant>,
+    pub(super) admitted_at: BTreeMap<NodeId, Instant>,
     /// The admitted nodes that have not connected since their admission.
     pub(super) never_connected: BTreeSet<NodeId>,
     /// This node's data folder, if it has one.
-    pub(crate) folder: Option<PathBuf>,
-    pub(super) last_check: Instant,
+    pub(crate) data_folder: Option<PathBuf>,
+    pub(super) last_member_check: Instant,
     pub(super) last_address_update: Option<Instant>,
-    /// For each silent joining node, when the leader first noticed its silence.
+    /// For each joining node that has stopped responding, when the leader first noticed this.
     pub(super) silent_since: BTreeMap<NodeId, Instant>,
     /// How many catch-up rounds each joining node had completed at the last warning about it.
     pub(super) rounds_at_warning: BTreeMap<NodeId, u32>,
-    /// The configuration at the last call of [`Self::report_steps`], and whether it contained this node.
+    /// The configuration at the last call of [`Self::report_join_steps`], and whether it contained this node.
     pub(super) last_configuration: (Configuration, bool),
 }
 
 impl Admissions {
     pub(crate) fn new(config: &Config, uses_tls: bool, now: Instant) -> Self {
         Self {
-            accept_joins: config.accept_joins,
+            accepts_joins: config.accept_joins,
             pending_member_timeout: config.pending_member_timeout,
             uses_tls,
-            waiting: BTreeMap::new(),
-            admitted: BTreeMap::new(),
+            waiting_nodes: BTreeMap::new(),
+            admitted_at: BTreeMap::new(),
             never_connected: BTreeSet::new(),
-            folder: match &config.store {
+            data_folder: match &config.store {
                 Store::Folder(folder) => Some(folder.clone()),
-                Store::Missing | Store::Memory(_) | Store::Custom(_) => None,
+                Store::NotConfigured | Store::Memory(_) | Store::Custom(_) => None,
             },
-            last_check: now,
+            last_member_check: now,
             last_address_update: None,
             silent_since: BTreeMap::new(),
             rounds_at_warning: BTreeMap::new(),
@@ -91,15 +91,15 @@ pub(crate) enum Reachability {
     Unreachable,
     Reached,
     /// The node was reached, but it runs the library's first release, and the cluster has switched to a later version.
-    TooOld,
+    ReleaseTooOld,
 }
 
 /// The answer to a join request while this node does not know a leader.
-const NO_LEADER: &str = "it knows no leader, so no node can join at the moment: a majority of the cluster's voters must run, \
+const NO_LEADER_MESSAGE: &str = "it knows no leader, so no node can join at the moment: a majority of the cluster's voters must run, \
                          and the log of this member names those that are missing";
 
-/// Why a node is refused after [`Reachability::TooOld`].
-const TOO_OLD: &str = "the cluster uses features that this node's program does not have: start the node with the \
+/// The reason that is sent to a joining node whose release is too old ([`Reachability::ReleaseTooOld`]).
+const RELEASE_TOO_OLD_MESSAGE: &str = "the cluster uses features that this node's program does not have: start the node with the \
                        version that the other nodes run";
 
 impl<P: Ports> Group<P> {
@@ -109,14 +109,15 @@ impl<P: Ports> Group<P> {
             return send_answer(inquiry.reply, Err(unknown_request_refusal()));
         };
         let here_if = |is_here| match is_here {
-            true => InquiryAnswer::here(self.view.incarnation),
+            true => InquiryAnswer::confirm(self.view.incarnation),
             false => InquiryAnswer::NotHere,
         };
         let answer = match request {
             InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted) => {
-                here_if(message::incarnation(&wanted) == self.view.incarnation)
+                here_if(message::decode_incarnation(&wanted) == self.view.incarnation)
             }
-            // If this node was invited earlier and has joined, the inviting member finds it in the configuration.
+            // If this node has already joined after an earlier invitation, it only confirms its identity. The inviting
+            // member then finds it in the configuration.
             InquiryRequest::Invite { cluster, .. } => {
                 here_if(self.view.cluster == Some(message::cluster(&cluster)))
             }
@@ -132,22 +133,23 @@ impl<P: Ports> Group<P> {
         if let Some(answer) = self.immediate_answer(&request, certificate.as_ref(), host) {
             return send_answer(inquiry.reply, answer);
         }
-        // If the same node has asked before, its earlier connection is gone, and the check is already running.
-        let waiting = &mut self.admissions.waiting;
+        // If the same node has asked to join before, its earlier connection is gone, and the check that it is reachable
+        // is already running.
+        let waiting = &mut self.admissions.waiting_nodes;
         if waiting
             .insert(request.incarnation(), (host, inquiry.reply))
             .is_some()
         {
             return;
         }
-        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
+        if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             tracing::info!(suppressed, "the node at {} asks to join", request.address);
         }
-        let has_switched = self.ports.applied().versions != Versions::default();
-        self.ports.start(Task::Reach {
+        let has_switched_versions = self.ports.applied().versions != Versions::default();
+        self.ports.start(Task::CheckReachability {
             request,
             certificate,
-            has_switched,
+            has_switched_versions,
         });
     }
 
@@ -159,33 +161,33 @@ impl<P: Ports> Group<P> {
         from: IpAddr,
     ) -> Option<Result<InquiryAnswer, Refusal>> {
         let view = &self.view;
-        let wait = |ms, why| Some(Ok(InquiryAnswer::wait(ms, why)));
+        let wait = |ms, why| Some(Ok(InquiryAnswer::retry_after(ms, why)));
         let leader = match &view.life {
             Lifecycle::Running(raft) => raft.leader(),
             Lifecycle::Forming { .. } => return wait(500, "its cluster has not formed yet"),
             _ => return wait(500, "it is shutting down"),
         };
         let Some(leader) = leader else {
-            return wait(200, NO_LEADER);
+            return wait(200, NO_LEADER_MESSAGE);
         };
         if leader != view.id {
-            view.config.steps.at(Step::Redirecting);
+            view.config.steps.reach(Step::Redirecting);
             let addresses = self.addresses_of(leader);
             if addresses.is_empty() {
                 return wait(200, "it does not know the address of the leader");
             }
             return Some(Ok(InquiryAnswer::Redirect { addresses }));
         }
-        view.config.steps.at(Step::HostAsked);
+        view.config.steps.reach(Step::HostAsked);
         match self.admissions.check_request(request, certificate, view) {
             Err(JoinObstacle::Wait(why)) => return wait(100, why),
             Err(JoinObstacle::Refused(refusal)) => return Some(Err(refusal)),
-            Ok(JoinCheck::AlreadyMember(id)) => return Some(welcome(id, view)),
-            Ok(JoinCheck::Admit { .. }) => {}
+            Ok(JoinDecision::AlreadyMember(id)) => return Some(welcome_answer(id, view)),
+            Ok(JoinDecision::Admit { .. }) => {}
         }
-        let waiting = &self.admissions.waiting;
+        let waiting = &self.admissions.waiting_nodes;
         let of_host = waiting.values().filter(|(host, _)| *host == from).count();
-        let is_full = waiting.len() >= MAX_JOINS || of_host >= MAX_JOINS_PER_HOST;
+        let is_full = waiting.len() >= MAX_CONCURRENT_JOINS || of_host >= MAX_JOINS_PER_HOST;
         if is_full && !waiting.contains_key(&request.incarnation()) {
             return wait(200, "too many nodes are joining at the same time");
         }
@@ -202,8 +204,8 @@ impl<P: Ports> Group<P> {
         let (folder, address) = (request.incarnation(), request.address.clone());
         let (why, refusal) = match found {
             Reachability::Reached => {
-                self.view.config.steps.at(Step::HostReached);
-                let goal = Goal::Admit(request, certificate);
+                self.view.config.steps.reach(Step::HostReached);
+                let goal = Action::Admit(request, certificate);
                 return self.changes.enqueue(
                     Origin::JoiningNode(folder),
                     goal,
@@ -215,21 +217,22 @@ impl<P: Ports> Group<P> {
                 "it does not answer at this address",
                 Refusal::Unreachable { address },
             ),
-            Reachability::TooOld => {
-                let (number, text) = (Refusal::PROGRAM_TOO_OLD, TOO_OLD.to_owned());
-                (TOO_OLD, Refusal::Other { number, text })
+            Reachability::ReleaseTooOld => {
+                let (number, text) = (Refusal::PROGRAM_TOO_OLD, RELEASE_TOO_OLD_MESSAGE.to_owned());
+                (RELEASE_TOO_OLD_MESSAGE, Refusal::Other { number, text })
             }
         };
-        if let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant) {
+        if let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant) {
             let address = request.address;
             tracing::warn!(suppressed, "refused to admit the node at {address}: {why}");
         }
-        self.admissions.answer(folder, Err(refusal));
+        self.admissions.answer_joining_node(folder, Err(refusal));
     }
 }
 
 impl Admissions {
-    /// The steps that add a node to the current configuration. There are none if it is a member already.
+    /// Returns the membership changes that add a joining node to the current configuration. There are none if the node
+    /// is a member already.
     pub(crate) fn admission_steps<L: Link>(
         &self,
         request: &JoinRequest,
@@ -237,7 +240,8 @@ impl Admissions {
         view: &GroupView<L>,
         peer_addresses: impl Fn(NodeId) -> Vec<String>,
     ) -> Result<Vec<MemberChange>, MembershipError> {
-        let JoinCheck::Admit { old } = self.check_request(request, certificate, view)? else {
+        let JoinDecision::Admit { replaces } = self.check_request(request, certificate, view)?
+        else {
             return Ok(Vec::new());
         };
         let Some(raft) = view.raft() else {
@@ -253,7 +257,7 @@ impl Admissions {
         let mut steps = vec![join, MemberChange::Describe(id, request.member())];
         // Also record the addresses that the configuration lacks, so that the new node can find those members.
         let members = configuration.members().into_iter();
-        for id in members.filter(|id| Some(*id) != old) {
+        for id in members.filter(|id| Some(*id) != replaces) {
             let about = configuration.about.get(&id).cloned().unwrap_or_default();
             let found = match id == view.id {
                 true => Some(view.own_address.clone()),
@@ -266,7 +270,7 @@ impl Admissions {
                 steps.push(MemberChange::Describe(id, Member { address, ..about }));
             }
         }
-        steps.extend(old.map(MemberChange::Remove));
+        steps.extend(replaces.map(MemberChange::Remove));
         Ok(steps)
     }
 
@@ -279,32 +283,32 @@ impl Admissions {
     ) {
         let answer = match result {
             Ok(_) => {
-                view.config.steps.at(Step::HostCommitted);
+                view.config.steps.reach(Step::HostCommitted);
                 let committed = view.raft().map(|raft| raft.committed_configuration());
                 match committed.and_then(|members| super::member_with(incarnation, members)) {
                     Some(id) => {
                         tracing::info!(peer = %id, "admitted node {id}");
                         let (now, timeout) = (view.now.instant, view.offline_timeout());
-                        let admitted = &mut self.admitted;
+                        let admitted = &mut self.admitted_at;
                         admitted.retain(|_, since| now - *since < timeout);
                         admitted.insert(id, now);
                         self.never_connected.insert(id);
-                        welcome(id, view)
+                        welcome_answer(id, view)
                     }
                     None => answer_for_error(MembershipError::Busy),
                 }
             }
-            Err(RequestFailure::NotLeader | RequestFailure::Deposed) => {
+            Err(RequestFailure::NotLeader | RequestFailure::LeadershipLost) => {
                 answer_for_error(MembershipError::Busy)
             }
             Err(RequestFailure::Error(error)) => answer_for_error(error),
         };
-        self.answer(incarnation, answer);
+        self.answer_joining_node(incarnation, answer);
     }
 
     /// Answers the joining node with this data folder, if it is still waiting.
-    fn answer(&mut self, folder: Incarnation, answer: Result<InquiryAnswer, Refusal>) {
-        if let Some((_, reply)) = self.waiting.remove(&folder) {
+    fn answer_joining_node(&mut self, folder: Incarnation, answer: Result<InquiryAnswer, Refusal>) {
+        if let Some((_, reply)) = self.waiting_nodes.remove(&folder) {
             send_answer(reply, answer);
         }
     }
@@ -315,8 +319,8 @@ fn send_answer(reply: InquiryReply, answer: Result<InquiryAnswer, Refusal>) {
     let _ = reply.send(answer.map(|answer| answer.encode()));
 }
 
-/// The answer for a new member, with the current addresses of all members.
-fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Refusal> {
+/// Builds the answer that admits a new member. The answer contains the current addresses of all members.
+fn welcome_answer<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Refusal> {
     let (Some(cluster), Some(raft)) = (view.cluster, view.raft()) else {
         return answer_for_error(MembershipError::Busy);
     };
@@ -330,15 +334,15 @@ fn welcome<L: Link>(id: NodeId, view: &GroupView<L>) -> Result<InquiryAnswer, Re
     Ok(InquiryAnswer::Welcome(welcome))
 }
 
-/// The answer for a node that was not admitted.
+/// Converts the error that prevented an admission into the answer for the joining node.
 fn answer_for_error(error: MembershipError) -> Result<InquiryAnswer, Refusal> {
     match error {
         MembershipError::Refused(refusal) => Err(*refusal),
         MembershipError::Alive(node) => Err(Refusal::Alive { node }),
-        MembershipError::Busy => Ok(InquiryAnswer::wait(
+        MembershipError::Busy => Ok(InquiryAnswer::retry_after(
             100,
             "the leader is busy with another change",
         )),
-        other => Ok(InquiryAnswer::wait(500, other.to_string())),
+        other => Ok(InquiryAnswer::retry_after(500, other.to_string())),
     }
 }

@@ -22,8 +22,8 @@ pub(crate) struct Invitations(Vec<Invitation>);
 /// A node that was invited, and the caller that waits until it is a member.
 pub(crate) struct Invitation {
     incarnation: Incarnation,
-    since: Instant,
-    pub(crate) until: Instant,
+    invited_at: Instant,
+    pub(crate) deadline: Instant,
     reply: Reply<Result<NodeId, MembershipError>>,
 }
 
@@ -36,8 +36,8 @@ impl Invitation {
         Self {
             // This is a placeholder until the invited node answers with the id of its data folder.
             incarnation: Incarnation(0),
-            since: now,
-            until: now + timeout.min(MAX_TIMEOUT),
+            invited_at: now,
+            deadline: now + timeout.min(MAX_TIMEOUT),
             reply,
         }
     }
@@ -47,27 +47,27 @@ impl<P: Ports> Group<P> {
     /// Invites the node that is waiting at the given address to join the cluster.
     pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
         if self.view.raft().is_none() {
-            return reply.give(Err(MembershipError::NodeEnded));
+            return reply.send(Err(MembershipError::NodeEnded));
         }
         if self.invitations.0.len() >= MAX_INVITATIONS {
-            return reply.give(Err(MembershipError::Busy));
+            return reply.send(Err(MembershipError::Busy));
         }
         let Some(cluster) = self.view.cluster else {
             let waited = Duration::ZERO;
-            return reply.give(Err(MembershipError::NoLeader { waited }));
+            return reply.send(Err(MembershipError::NoLeader { waited }));
         };
         let mut addresses = vec![self.view.own_address.clone()];
         addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
         addresses.retain(|address| !address.is_empty());
         addresses.truncate(MAX_ADDRESSES);
         let question = InquiryRequest::Invite {
-            cluster: message::number(cluster.0),
+            cluster: message::encode_id(cluster.0),
             addresses,
-            learner: invite.learner,
-            replacing: invite.replacing.unwrap_or_default().0,
+            learner: invite.stays_learner,
+            replacing: invite.replaced_member.unwrap_or_default().0,
         };
         self.ports.start(Task::Invite {
-            question: question.encode(),
+            encoded_request: question.encode(),
             invitation: Invitation::new(invite.timeout, reply, self.view.now.instant),
             address: invite.address,
         });
@@ -85,7 +85,7 @@ impl Invitations {
         let why = match answer {
             Ok(InquiryAnswer::Here(number)) => {
                 return self.0.push(Invitation {
-                    incarnation: message::incarnation(&number),
+                    incarnation: message::decode_incarnation(&number),
                     ..invitation
                 });
             }
@@ -97,21 +97,21 @@ impl Invitations {
             Err(why) => why,
         };
         let error = MembershipError::Unreachable { address, why };
-        invitation.reply.give(Err(error));
+        invitation.reply.send(Err(error));
     }
 
     /// Answers the callers whose nodes have become members, or whose invitations have timed out.
-    pub(crate) fn check<L>(&mut self, view: &GroupView<L>) {
+    pub(crate) fn answer_finished<L>(&mut self, view: &GroupView<L>) {
         let committed = view.raft().map(|raft| raft.committed_configuration());
         let now = view.now.instant;
         for invitation in std::mem::take(&mut self.0) {
             let folder = invitation.incarnation;
             if let Some(id) = committed.and_then(|members| super::member_with(folder, members)) {
-                invitation.reply.give(Ok(id));
-            } else if now >= invitation.until {
-                let waited = now - invitation.since;
+                invitation.reply.send(Ok(id));
+            } else if now >= invitation.deadline {
+                let waited = now - invitation.invited_at;
                 let error = MembershipError::TimedOut { waited };
-                invitation.reply.give(Err(error));
+                invitation.reply.send(Err(error));
             } else {
                 self.0.push(invitation);
             }

@@ -1,4 +1,4 @@
-//! Requests between nodes that are not peers, and their answers.
+//! Requests between nodes that have no peer connection, such as join requests, and their answers.
 //!
 //! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know, so a
 //! joining node must run the same release as its cluster.
@@ -13,7 +13,7 @@ use serde_bytes::ByteArray;
 
 use crate::Config;
 
-const VERSION: u8 = 1;
+const ENCODING_VERSION: u8 = 1;
 /// The maximum number of addresses in one message.
 pub(crate) const MAX_ADDRESSES: usize = 64;
 
@@ -43,7 +43,7 @@ impl JoinRequest {
         replacing: Option<NodeId>,
     ) -> Self {
         Self {
-            incarnation: number(incarnation.0),
+            incarnation: encode_id(incarnation.0),
             address,
             tls_name,
             learner,
@@ -52,8 +52,8 @@ impl JoinRequest {
     }
 
     /// Creates the join request for a node with this configuration and data folder.
-    pub(crate) fn of(config: &Config, incarnation: Incarnation) -> Self {
-        let address = config.own_address().unwrap_or_default();
+    pub(crate) fn from_config(config: &Config, incarnation: Incarnation) -> Self {
+        let address = config.advertised_address().unwrap_or_default();
         let tls_name = config.own_tls_name.clone().unwrap_or_default();
         Self::new(
             incarnation,
@@ -77,17 +77,18 @@ impl JoinRequest {
         }
     }
 
-    pub(crate) fn replacing(&self) -> Option<NodeId> {
+    pub(crate) fn replaced_member(&self) -> Option<NodeId> {
         (self.replacing != 0).then_some(NodeId(self.replacing))
     }
 }
 
-/// A request from a node that need not be a peer. The names of the variants are part of the encoding.
+/// A request that a node can send without being a member, such as a join request. The names of the variants are part of
+/// the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InquiryRequest {
-    /// The sender wants to join.
+    /// The sender asks to join the cluster.
     Join(JoinRequest),
-    /// Checks that the receiver is the node with this data folder.
+    /// Asks the receiver to confirm that its data folder has this id.
     Reach(EncodedId),
     /// Asks the receiver to join this cluster through these addresses.
     Invite {
@@ -99,22 +100,23 @@ pub(crate) enum InquiryRequest {
     /// Asks for the addresses of the nodes in this cluster. The sender belongs to the cluster.
     #[serde(rename = "Who")]
     FindNodes(EncodedId),
-    /// Like `Reach`, but sent after the cluster has switched versions. The library's first release does not know this
-    /// request, which keeps it out: it would misread the entries after the switch.
+    /// Like `Reach`, but sent after the cluster has switched versions. A node that runs the library's first release
+    /// cannot answer this request, and is therefore not admitted. Such a node would misread the entries after the
+    /// switch.
     ReachUpgraded(EncodedId),
 }
 
 impl InquiryRequest {
     pub(crate) fn reach(incarnation: Incarnation) -> Self {
-        Self::Reach(number(incarnation.0))
+        Self::Reach(encode_id(incarnation.0))
     }
 
     pub(crate) fn reach_upgraded(incarnation: Incarnation) -> Self {
-        Self::ReachUpgraded(number(incarnation.0))
+        Self::ReachUpgraded(encode_id(incarnation.0))
     }
 
     pub(crate) fn find_nodes(cluster: ClusterId) -> Self {
-        Self::FindNodes(number(cluster.0))
+        Self::FindNodes(encode_id(cluster.0))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -135,9 +137,10 @@ pub(crate) enum InquiryAnswer {
     Redirect { addresses: Vec<String> },
     /// The requesting node should ask again after `ms` milliseconds.
     Wait { ms: u64, why: String },
-    /// The answering node is the requested one, and has this data folder.
+    /// The answering node confirms that it is the node that the sender is looking for. The value is the id of its data
+    /// folder.
     Here(EncodedId),
-    /// The answering node is not the requested one, or does not accept the invitation.
+    /// The answering node is not the node that the sender is looking for, or does not accept the invitation.
     NotHere,
     /// The answering node belongs to another cluster, whose id is not revealed.
     Other,
@@ -158,7 +161,7 @@ impl Welcome {
     pub(crate) fn new(id: NodeId, cluster: ClusterId, configuration: &Configuration) -> Self {
         Self {
             id: id.0,
-            cluster: number(cluster.0),
+            cluster: encode_id(cluster.0),
             configuration: configuration.encode().to_vec(),
         }
     }
@@ -190,13 +193,13 @@ impl Welcome {
 }
 
 impl InquiryAnswer {
-    pub(crate) fn wait(ms: u64, why: impl Into<String>) -> Self {
+    pub(crate) fn retry_after(ms: u64, why: impl Into<String>) -> Self {
         let why = why.into();
         Self::Wait { ms, why }
     }
 
-    pub(crate) fn here(incarnation: Incarnation) -> Self {
-        Self::Here(number(incarnation.0))
+    pub(crate) fn confirm(incarnation: Incarnation) -> Self {
+        Self::Here(encode_id(incarnation.0))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -208,7 +211,7 @@ impl InquiryAnswer {
     }
 }
 
-pub(crate) fn incarnation(number: &EncodedId) -> Incarnation {
+pub(crate) fn decode_incarnation(number: &EncodedId) -> Incarnation {
     Incarnation(u128::from_be_bytes(**number))
 }
 
@@ -223,20 +226,20 @@ pub(crate) fn unknown_request_refusal() -> Refusal {
     }
 }
 
-pub(crate) fn number(number: u128) -> EncodedId {
+pub(crate) fn encode_id(number: u128) -> EncodedId {
     ByteArray::new(number.to_be_bytes())
 }
 
 fn encode(body: &impl Serialize) -> Bytes {
     // Encoding plain values into memory cannot fail. An empty message would be refused.
-    rmp_serde::to_vec(&(VERSION, body))
+    rmp_serde::to_vec(&(ENCODING_VERSION, body))
         .map(Bytes::from)
         .unwrap_or_default()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (version, body) = rmp_serde::from_slice::<(u8, T)>(bytes).ok()?;
-    (version == VERSION).then_some(body)
+    (version == ENCODING_VERSION).then_some(body)
 }
 
 #[cfg(test)]
@@ -245,7 +248,7 @@ mod tests {
 
     use super::*;
 
-    fn request() -> JoinRequest {
+    fn sample_join_request() -> JoinRequest {
         let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
         JoinRequest::new(Incarnation(7), address, name, true, Some(NodeId(3)))
     }
@@ -253,7 +256,7 @@ mod tests {
     #[test]
     fn requests_are_decoded_as_they_were_encoded() {
         let invite = InquiryRequest::Invite {
-            cluster: number(5),
+            cluster: encode_id(5),
             addresses: vec!["a:1".to_owned()],
             learner: false,
             replacing: 0,
@@ -264,7 +267,7 @@ mod tests {
             InquiryRequest::reach_upgraded(Incarnation(8)),
         );
         for ask in [
-            InquiryRequest::Join(request()),
+            InquiryRequest::Join(sample_join_request()),
             reach,
             upgraded,
             invite,
@@ -272,8 +275,8 @@ mod tests {
         ] {
             assert_eq!(InquiryRequest::decode(&ask.encode()), Some(ask));
         }
-        assert_eq!(request().incarnation(), Incarnation(7));
-        assert_eq!(request().replacing(), Some(NodeId(3)));
+        assert_eq!(sample_join_request().incarnation(), Incarnation(7));
+        assert_eq!(sample_join_request().replaced_member(), Some(NodeId(3)));
     }
 
     #[test]
@@ -292,8 +295,8 @@ mod tests {
             InquiryAnswer::Redirect {
                 addresses: vec!["a:1".to_owned()],
             },
-            InquiryAnswer::wait(3, "later"),
-            InquiryAnswer::here(Incarnation(1)),
+            InquiryAnswer::retry_after(3, "later"),
+            InquiryAnswer::confirm(Incarnation(1)),
             InquiryAnswer::NotHere,
             InquiryAnswer::Other,
             InquiryAnswer::Nodes(vec![(1, "a:1".to_owned())]),

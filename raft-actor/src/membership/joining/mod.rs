@@ -14,10 +14,10 @@
 
 mod admission;
 mod invite;
+mod maintenance;
 pub(crate) mod message;
 mod rules;
 mod search;
-mod upkeep;
 
 use raft_core::membership::Configuration;
 use raft_core::{Incarnation, NodeId};

@@ -12,11 +12,11 @@ use crate::MembershipError;
 use crate::view::{GroupView, Link};
 
 /// The result of checking a valid request to join.
-pub(super) enum JoinCheck {
+pub(super) enum JoinDecision {
     /// The node is a member already.
     AlreadyMember(NodeId),
-    /// The node may join. It replaces the member `old`, if that is set.
-    Admit { old: Option<NodeId> },
+    /// The node may join. If `replaced_member` is set, the node replaces that member.
+    Admit { replaces: Option<NodeId> },
 }
 
 /// Why a node cannot join at the moment.
@@ -42,13 +42,13 @@ impl Admissions {
         request: &JoinRequest,
         certificate: Option<&PeerCertificate>,
         view: &GroupView<L>,
-    ) -> Result<JoinCheck, JoinObstacle> {
-        let Some(raft) = view.leading() else {
+    ) -> Result<JoinDecision, JoinObstacle> {
+        let Some(raft) = view.as_leader() else {
             return Err(JoinObstacle::Wait("it is no longer the leader"));
         };
         let of_folder = |configuration| super::member_with(request.incarnation(), configuration);
         if let Some(id) = of_folder(raft.committed_configuration()) {
-            return Ok(JoinCheck::AlreadyMember(id));
+            return Ok(JoinDecision::AlreadyMember(id));
         }
         let configuration = raft.configuration();
         if of_folder(configuration).is_some() {
@@ -56,21 +56,21 @@ impl Admissions {
                 "the admission of this node is not committed yet",
             ));
         }
-        if !self.accept_joins {
+        if !self.accepts_joins {
             return Err(JoinObstacle::Refused(Refusal::NoJoins));
         }
-        let old = self.replaced_member(raft, request, view)?;
-        if configuration.members().len() - usize::from(old.is_some()) >= MEMBERS_MAX {
+        let replaces = self.replaced_member(raft, request, view)?;
+        if configuration.members().len() - usize::from(replaces.is_some()) >= MEMBERS_MAX {
             return Err(JoinObstacle::Refused(Refusal::TooManyMembers));
         }
-        self.check_tls_name(configuration, request, certificate, old, view)?;
+        self.check_tls_name(configuration, request, certificate, replaces, view)?;
         let member = request.member();
         if !member.is_valid() || member.address.is_empty() {
             let address = request.address.chars().filter(char::is_ascii_graphic);
             let address = address.take(80).collect();
             return Err(JoinObstacle::Refused(Refusal::Unreachable { address }));
         }
-        Ok(JoinCheck::Admit { old })
+        Ok(JoinDecision::Admit { replaces })
     }
 
     /// Returns the member that the new node replaces: the member named in the request, or else an offline member with
@@ -82,8 +82,8 @@ impl Admissions {
         view: &GroupView<L>,
     ) -> Result<Option<NodeId>, JoinObstacle> {
         let configuration = raft.configuration();
-        let old = match request.replacing() {
-            // That member was removed already, so none is replaced.
+        let old = match request.replaced_member() {
+            // The member that the request names was removed already, so the new node replaces no member.
             Some(old) if configuration.has_departed(old) => return Ok(None),
             Some(old) if !configuration.contains(old) => {
                 return Err(JoinObstacle::Refused(Refusal::UnknownNode { node: old }));
@@ -105,7 +105,7 @@ impl Admissions {
         let is_active = old == view.id || peers.iter().any(|peer| peer.id == old && peer.active);
         let peer = view.peers.get(&old).filter(|peer| peer.connected);
         let is_recent = |at: &Instant| view.now.instant < *at + view.offline_timeout();
-        match (is_active, request.replacing()) {
+        match (is_active, request.replaced_member()) {
             (true, Some(_)) => Err(JoinObstacle::Refused(Refusal::Alive { node: old })),
             (true, None) if peer.is_some_and(|peer| peer.link.address() != request.address) => {
                 Ok(None)
@@ -117,7 +117,7 @@ impl Admissions {
                 "the leader was elected a moment ago and does not know yet which members are offline",
             )),
             // A node that was just admitted has not had the time to connect.
-            (false, _) if self.admitted.get(&old).is_some_and(is_recent) => {
+            (false, _) if self.admitted_at.get(&old).is_some_and(is_recent) => {
                 Err(JoinObstacle::Wait(
                     "another node with this address or name was admitted a moment ago",
                 ))
@@ -126,7 +126,7 @@ impl Admissions {
         }
     }
 
-    /// With TLS, the node must have presented a certificate with a name that no other node has.
+    /// Checks that, with TLS, the joining node has presented a certificate with a name that no other node has.
     fn check_tls_name<L>(
         &self,
         configuration: &Configuration,
@@ -153,7 +153,7 @@ impl Admissions {
         }
         let members = configuration.members().into_iter();
         let mut others = members.filter(|id| Some(*id) != old);
-        let is_taken = others.any(|id| view.known_members.name_of(configuration, id) == name);
+        let is_taken = others.any(|id| view.known_members.tls_name_of(configuration, id) == name);
         // A default name, such as `node-7`, is reserved for the node with this id, even if that node joins later.
         let numbered = text
             .strip_prefix("node-")

@@ -19,12 +19,12 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
 const MAX_SEARCHED_NODES: usize = 16;
 
-/// The state of the search for members.
+/// The state of the search for the current addresses of members that this node cannot reach.
 pub(crate) struct MemberSearch {
     join_addresses: Vec<String>,
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
-    dialled: Vec<NodeId>,
+    dialled_nodes: Vec<NodeId>,
 }
 
 impl<P: Ports> Group<P> {
@@ -48,7 +48,7 @@ impl<P: Ports> Group<P> {
                 InquiryAnswer::Nodes(peers.chain([own]).collect())
             }
             Some(_) => InquiryAnswer::Other,
-            None => InquiryAnswer::wait(500, "its cluster has not formed yet"),
+            None => InquiryAnswer::retry_after(500, "its cluster has not formed yet"),
         }
     }
 
@@ -82,7 +82,7 @@ impl<P: Ports> Group<P> {
                 self.ports.local().list(id, address);
             }
             if is_new {
-                self.add_if_provisional(id);
+                self.add_provisional_peer(id);
             }
         }
     }
@@ -94,7 +94,7 @@ impl MemberSearch {
         Self {
             join_addresses: join_addresses.cloned().collect(),
             last_search: None,
-            dialled: Vec::new(),
+            dialled_nodes: Vec::new(),
         }
     }
 
@@ -103,7 +103,7 @@ impl MemberSearch {
         if !reaches_leader(view) {
             return Vec::new();
         }
-        let mut unreached = std::mem::take(&mut self.dialled);
+        let mut unreached = std::mem::take(&mut self.dialled_nodes);
         unreached.retain(|id| {
             let peer = view.peers.get(id);
             peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
@@ -111,7 +111,7 @@ impl MemberSearch {
         unreached
     }
 
-    /// Returns the addresses to ask now.
+    /// Returns the addresses of the nodes to ask now for the members' current addresses.
     pub(crate) fn addresses_to_ask<L>(
         &mut self,
         view: &GroupView<L>,
@@ -145,7 +145,7 @@ impl MemberSearch {
         view: &GroupView<L>,
     ) -> Option<bool> {
         let raft = view.raft()?;
-        let is_listed = view.known_members.listed.contains_key(&id);
+        let is_listed = view.known_members.configured_addresses.contains_key(&id);
         if id == view.id || is_listed || address.is_empty() || !raft_net::is_address(address) {
             return None;
         }
@@ -153,10 +153,10 @@ impl MemberSearch {
             return (!peer.connected).then_some(false);
         }
         let highest = raft.committed_configuration().highest_id();
-        if reaches_leader(view) || id <= highest || self.dialled.len() >= MAX_SEARCHED_NODES {
+        if reaches_leader(view) || id <= highest || self.dialled_nodes.len() >= MAX_SEARCHED_NODES {
             return None;
         }
-        self.dialled.push(id);
+        self.dialled_nodes.push(id);
         Some(true)
     }
 }

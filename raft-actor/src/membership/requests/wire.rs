@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Request kind 6 is a
-//! [`Report`](crate::serving::Report).
+//! [`StatusReport`](crate::serving::StatusReport).
 //!
 //! Invariant: a peer can request only what the application on that peer could request. These requests cannot make a
 //! node a member or a voter.
@@ -28,14 +28,14 @@ use crate::{
 
 const VERSION: u8 = 1;
 
-/// The maximum number of steps in one change: one step of each kind for each member.
+/// The maximum number of steps in one membership change: one step of each kind for each member.
 pub(crate) const MAX_STEPS: usize = 4 * MEMBERS_MAX;
 
-const CHANGE: u8 = 1;
+const KIND_CHANGE: u8 = 1;
 const TRANSFER: u8 = 2;
 const MEMBERS: u8 = 3;
-const NOT_LEADER: u8 = 4;
-const ERROR: u8 = 5;
+const KIND_NOT_LEADER: u8 = 4;
+const KIND_ERROR: u8 = 5;
 
 /// Defines `$encode` and `$decode` for an enum whose variants are sent as a number and a fixed set of `$fields`. Each
 /// row is used both as a pattern and as an expression. The fields that a variant does not have are sent with their
@@ -70,7 +70,8 @@ numbered! {
     2 [MemberChange::Join(id)]
     3 [MemberChange::AddLearner(id)]
     4 [MemberChange::SetPriority(id, priority)]
-    // Only the leader creates these steps, so peers cannot request them.
+    // Only the leader adds voters and records the descriptions of members, so these steps have no encoding and peers
+    // cannot request them.
     not sent: MemberChange::AddVoter(_) | MemberChange::Describe(..)
 }
 
@@ -113,7 +114,7 @@ fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Undecodable> {
     CodecError::decode(body).map_err(|_| Undecodable)
 }
 
-/// For each step: its number, the node, and the priority.
+/// The encoded steps of a membership change. Each has the numeric code of its kind, the node id, and the priority.
 type WireSteps = Vec<(u8, NodeId, u32)>;
 
 impl Op {
@@ -122,16 +123,16 @@ impl Op {
             Self::Change { steps, forced } => {
                 let steps = steps.iter().cloned().filter_map(encode_step);
                 let steps = steps.map(|(number, (id, priority))| (number, id, priority));
-                encode_body(CHANGE, &(steps.collect::<WireSteps>(), forced))
+                encode_body(KIND_CHANGE, &(steps.collect::<WireSteps>(), forced))
             }
-            Self::Transfer { to } => encode_body(TRANSFER, to),
-            Self::Members => encode_body(MEMBERS, &()),
+            Self::Transfer { target } => encode_body(TRANSFER, target),
+            Self::GetMembers => encode_body(MEMBERS, &()),
         }
     }
 
     pub(crate) fn decode(data: &[u8]) -> Result<Self, Undecodable> {
         match data {
-            [VERSION, CHANGE, body @ ..] => {
+            [VERSION, KIND_CHANGE, body @ ..] => {
                 let (steps, forced): (WireSteps, bool) = decode_body(body)?;
                 if steps.len() > MAX_STEPS {
                     return Err(Undecodable);
@@ -140,33 +141,35 @@ impl Op {
                 let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
                 Ok(Self::Change { steps, forced })
             }
-            [VERSION, TRANSFER, body @ ..] => decode_body(body).map(|to| Self::Transfer { to }),
-            [VERSION, MEMBERS, body @ ..] => decode_body(body).map(|()| Self::Members),
+            [VERSION, TRANSFER, body @ ..] => {
+                decode_body(body).map(|target| Self::Transfer { target })
+            }
+            [VERSION, MEMBERS, body @ ..] => decode_body(body).map(|()| Self::GetMembers),
             _ => Err(Undecodable),
         }
     }
 }
 
 impl LeaderAnswer {
-    /// Returns `None` for an error that is not sent to other nodes.
+    /// Encodes the answer. Returns `None` if the answer is an error that is never sent to other nodes.
     pub(crate) fn encode(&self) -> Option<Result<Bytes, CodecError>> {
         Some(match self {
             Self::Success(Response::Changed(done)) => {
                 let configuration = ByteBuf::from(done.configuration.encode());
-                encode_body(CHANGE, &(done.index, configuration, &done.catching_up))
+                encode_body(KIND_CHANGE, &(done.index, configuration, &done.catching_up))
             }
             Self::Success(Response::Transferred(to)) => encode_body(TRANSFER, to),
             Self::Success(Response::Members(members)) => {
                 encode_body(MEMBERS, &WireMembers::encode(members))
             }
-            Self::NotLeader => encode_body(NOT_LEADER, &()),
-            Self::Error(error) => encode_body(ERROR, &encode_error(error)?),
+            Self::NotLeader => encode_body(KIND_NOT_LEADER, &()),
+            Self::Error(error) => encode_body(KIND_ERROR, &encode_error(error)?),
         })
     }
 
     pub(crate) fn decode(data: &[u8]) -> Result<Self, Undecodable> {
         let done = match data {
-            [VERSION, CHANGE, body @ ..] => {
+            [VERSION, KIND_CHANGE, body @ ..] => {
                 let (index, bytes, catching_up): (_, ByteBuf, _) = decode_body(body)?;
                 Response::Changed(MembershipChanged {
                     index,
@@ -178,8 +181,10 @@ impl LeaderAnswer {
             [VERSION, MEMBERS, body @ ..] => {
                 Response::Members(WireMembers::decode(decode_body(body)?)?)
             }
-            [VERSION, NOT_LEADER, body @ ..] => return decode_body(body).map(|()| Self::NotLeader),
-            [VERSION, ERROR, body @ ..] => {
+            [VERSION, KIND_NOT_LEADER, body @ ..] => {
+                return decode_body(body).map(|()| Self::NotLeader);
+            }
+            [VERSION, KIND_ERROR, body @ ..] => {
                 return decode_error(decode_body(body)?).map(Self::Error);
             }
             _ => return Err(Undecodable),
@@ -188,7 +193,8 @@ impl LeaderAnswer {
     }
 }
 
-/// The number of an error, and two lists with its details. Most errors have one node id in the first list, or nothing.
+/// An encoded error: its numeric code, and two lists with its details. Most errors have one node id in the first list,
+/// or no details.
 type WireError = (u8, Vec<NodeId>, Vec<NodeId>);
 
 /// Encodes an error that the leader sends to other nodes. Returns `None` for errors that only occur locally.
@@ -284,7 +290,8 @@ struct WireTolerance {
     now: usize,
     possible: usize,
     voters: usize,
-    /// For each unhealthy voter: its id, the number of the reason, its text, and the number of missing entries.
+    /// For each unhealthy voter: its id, the numeric code of the reason, the text of the reason, and the number of
+    /// missing entries.
     why: Vec<(NodeId, u8, String, u64)>,
 }
 

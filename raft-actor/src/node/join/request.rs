@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::resolve_addresses;
 use crate::config::step::{Step, StepHook};
-use crate::error::join::{ANSWER_JOINING, ANSWER_LEADER_AT, NO_LEADER_ADVICE, all_wait_to_join};
+use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
 use crate::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
-    incarnation as incarnation_of, unknown_request_refusal,
+    decode_incarnation as incarnation_of, unknown_request_refusal,
 };
 use crate::node::spawn::PreparedNode;
 use crate::{JoinError, StartError};
@@ -29,11 +29,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// member that this node replaces has only just stopped.
 const MIN_RETRY_PERIOD: Duration = Duration::from_secs(5);
 const TLS_NAME_RETRY_PERIOD: Duration = Duration::from_secs(1);
-/// After this long without a leader, the node logs a warning that one node must call `lead`.
+/// After this long without a leader, a joining node logs a warning that one node must call `lead` to create the
+/// cluster.
 const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Answers a request while this node has no id. If the node `waits` for an invitation and the request is one, returns
-/// the invitation.
+/// Answers a request from another node while this node has no id. Returns the invitation if the request is an
+/// invitation and `waits` says that this node is waiting for one.
 pub(super) fn answer_inquiry(
     inquiry: Inquiry,
     incarnation: Incarnation,
@@ -44,7 +45,7 @@ pub(super) fn answer_inquiry(
         Some(InquiryRequest::Reach(wanted) | InquiryRequest::ReachUpgraded(wanted))
             if incarnation_of(&wanted) == incarnation =>
         {
-            (Ok(InquiryAnswer::here(incarnation)), None)
+            (Ok(InquiryAnswer::confirm(incarnation)), None)
         }
         Some(InquiryRequest::Invite {
             cluster: _,
@@ -54,10 +55,10 @@ pub(super) fn answer_inquiry(
         }) if waits => {
             let invited = ReceivedInvitation {
                 addresses,
-                learner,
-                replacing,
+                stays_learner: learner,
+                replaced_member_id: replacing,
             };
-            (Ok(InquiryAnswer::here(incarnation)), Some(invited))
+            (Ok(InquiryAnswer::confirm(incarnation)), Some(invited))
         }
         Some(
             InquiryRequest::Reach(_)
@@ -65,7 +66,7 @@ pub(super) fn answer_inquiry(
             | InquiryRequest::Invite { .. },
         ) => (Ok(InquiryAnswer::NotHere), None),
         Some(InquiryRequest::Join(_) | InquiryRequest::FindNodes(_)) => {
-            (Ok(InquiryAnswer::wait(500, state)), None)
+            (Ok(InquiryAnswer::retry_after(500, state)), None)
         }
         None => (Err(unknown_request_refusal()), None),
     };
@@ -78,9 +79,9 @@ pub(super) fn answer_inquiry(
 #[derive(Debug)]
 pub(super) struct ReceivedInvitation {
     addresses: Vec<String>,
-    learner: bool,
+    stays_learner: bool,
     /// The id of the member that this node replaces, or 0 for none.
-    replacing: u64,
+    replaced_member_id: u64,
 }
 
 /// The listener of a node that has no id yet.
@@ -94,7 +95,7 @@ impl JoinListener {
     pub(super) fn open(prepared: &mut PreparedNode) -> Result<Self, StartError> {
         let (sender, inquiries) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let (dials, connection_attempts) = mpsc::channel(MAX_QUEUED_INQUIRIES);
-        let Some(bound) = prepared.bound.take() else {
+        let Some(bound) = prepared.listener.take() else {
             unreachable!("a node that is prepared listens")
         };
         let listener =
@@ -108,11 +109,11 @@ impl JoinListener {
 }
 
 /// The state of a node that asks the members of a cluster to admit it.
-pub(super) struct Joining {
+pub(super) struct JoinAttempt {
     request: JoinRequest,
-    seeds: Vec<String>,
+    seed_addresses: Vec<String>,
     tls: Option<Tls>,
-    steps: StepHook,
+    test_hook: StepHook,
     started_at: Instant,
     timeout: Duration,
     /// How long a request is repeated after a temporary refusal.
@@ -125,22 +126,22 @@ pub(super) struct Joining {
     warned_of_no_leader: bool,
 }
 
-/// What the joining node does after one request.
+/// What the joining node does next, after one node has answered its join request or could not be reached.
 enum NextStep {
-    Welcome(Welcome),
+    Admitted(Welcome),
     Redirect(Vec<String>),
     Pause(Duration),
 }
 
-impl Joining {
-    pub(super) fn new(prepared: &PreparedNode, seeds: Vec<String>) -> Self {
+impl JoinAttempt {
+    pub(super) fn new(prepared: &PreparedNode, seed_addresses: Vec<String>) -> Self {
         let config = &prepared.config;
-        let incarnation = prepared.opened.identity.incarnation;
+        let incarnation = prepared.store.identity.incarnation;
         Self {
-            request: JoinRequest::of(config, incarnation),
-            seeds,
+            request: JoinRequest::from_config(config, incarnation),
+            seed_addresses,
             tls: prepared.tls.clone(),
-            steps: config.steps,
+            test_hook: config.steps,
             started_at: Instant::now(),
             timeout: config.join_timeout,
             retry_period: MIN_RETRY_PERIOD.max(4 * config.election_timeout_max),
@@ -150,14 +151,14 @@ impl Joining {
         }
     }
 
-    /// Asks until this node is a member, and answers the requests of other nodes meanwhile. Returns the leader's
-    /// answer, the leader's address, and the listener for the running node.
-    pub(super) async fn run(
+    /// Sends join requests until this node is a member, and answers the requests of other nodes meanwhile. Returns the
+    /// leader's answer, the leader's address, and the listener for the running node.
+    pub(super) async fn run_until_admitted(
         mut self,
         mut listening: JoinListener,
     ) -> Result<(Welcome, String, BoundListener), JoinError> {
         let until = self.started_at + self.timeout;
-        let (incarnation, waits) = (self.request.incarnation(), self.seeds.is_empty());
+        let (incarnation, waits) = (self.request.incarnation(), self.seed_addresses.is_empty());
         let (invitations, mut invited) = mpsc::channel(1);
         let mut inquiries = listening.inquiries;
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
@@ -199,25 +200,26 @@ impl Joining {
         invited: &mut mpsc::Receiver<ReceivedInvitation>,
     ) -> Result<Option<(Welcome, String)>, JoinError> {
         loop {
-            if self.seeds.is_empty() {
+            if self.seed_addresses.is_empty() {
                 let Some(invitation) = invited.recv().await else {
                     return Ok(None);
                 };
-                self.seeds = invitation.addresses;
-                self.seeds.truncate(MAX_ADDRESSES);
-                self.request.learner = invitation.learner;
-                self.request.replacing = invitation.replacing;
+                self.seed_addresses = invitation.addresses;
+                self.seed_addresses.truncate(MAX_ADDRESSES);
+                self.request.learner = invitation.stays_learner;
+                self.request.replacing = invitation.replaced_member_id;
             }
-            let mut next: VecDeque<_> = resolve_addresses(&self.seeds).await.into();
-            // Each address is tried at most once per round, even the leader's, to which all other nodes may redirect.
+            let mut next: VecDeque<_> = resolve_addresses(&self.seed_addresses).await.into();
+            // Each address is tried at most once per round. This includes the leader's address, to which all other
+            // nodes may redirect.
             let mut asked = BTreeSet::new();
             let mut pause = RETRY_PAUSE;
             while let Some(address) = next.pop_front() {
                 if !asked.insert(address.clone()) || asked.len() > MAX_ADDRESSES {
                     continue;
                 }
-                match self.ask_at(&address).await? {
-                    NextStep::Welcome(welcome) => return Ok(Some((welcome, address))),
+                match self.send_join_request(&address).await? {
+                    NextStep::Admitted(welcome) => return Ok(Some((welcome, address))),
                     NextStep::Redirect(addresses) => {
                         for address in addresses.into_iter().take(MAX_ADDRESSES).rev() {
                             next.push_front(address);
@@ -237,8 +239,8 @@ impl Joining {
     }
 
     /// Sends the join request to one address.
-    async fn ask_at(&mut self, address: &str) -> Result<NextStep, JoinError> {
-        self.steps.at(Step::JoinAsked);
+    async fn send_join_request(&mut self, address: &str) -> Result<NextStep, JoinError> {
+        self.test_hook.reach(Step::JoinAsked);
         let question = InquiryRequest::Join(self.request.clone()).encode();
         let answer = inquire(address, question, self.tls.as_ref(), &Limits::default()).await;
         let answer = match answer {
@@ -254,11 +256,11 @@ impl Joining {
             }
         };
         match answer {
-            Some(InquiryAnswer::Welcome(welcome)) => Ok(NextStep::Welcome(welcome)),
+            Some(InquiryAnswer::Welcome(welcome)) => Ok(NextStep::Admitted(welcome)),
             Some(InquiryAnswer::Redirect { addresses }) => {
                 self.record_result(
                     address,
-                    format!("{ANSWER_LEADER_AT}{}", addresses.join(" or ")),
+                    format!("{LEADER_AT_PREFIX}{}", addresses.join(" or ")),
                 );
                 Ok(NextStep::Redirect(addresses))
             }
@@ -280,8 +282,8 @@ impl Joining {
         let retry_period = match &refusal {
             Refusal::Joining | Refusal::TooManyConnections | Refusal::Slow { .. } => return Ok(()),
             Refusal::Unreachable { .. } | Refusal::Alive { .. } => self.retry_period,
-            // This node's certificate may be for a later id, while another node is still being admitted with the next
-            // free id.
+            // This node's certificate may be valid for a later node id, which is assigned only after another joining
+            // node has received the next free id. So the refusal may be temporary.
             Refusal::TlsName { .. } if self.request.tls_name.is_empty() => TLS_NAME_RETRY_PERIOD,
             _ => Duration::ZERO,
         };

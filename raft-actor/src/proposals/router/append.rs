@@ -19,23 +19,23 @@ use crate::proposals::Proposed;
 
 impl<P: Ports> Group<P> {
     /// Appends all queued proposals to the log, or forwards them to the leader, unless they are held back for batching.
-    pub(crate) fn flush(&mut self) {
+    pub(crate) fn flush_proposals(&mut self) {
         let now = self.view.now.instant;
         if self.should_hold_proposals() {
             return;
         }
-        let mut gathered = self.queue.take();
-        let library = self.library_of_new_entries();
+        let mut gathered = self.queue.take_all();
+        let library = self.encoding_version();
         self.router.assign_ids(&mut gathered, library, now);
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
-            let to = ReplyTo::Node(self.ports.own_session_reply());
+            let to = ReplyTo::OwnSession(self.ports.own_session_reply());
             gathered.extend(self.queue.own_session_proposal(to, now));
         }
         gathered.append(&mut self.router.from_peers);
         if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
             move_to_front(&mut self.router.waiting, &mut gathered);
             if !gathered.is_empty() {
-                self.append(gathered);
+                self.append_proposals(gathered);
             }
             return;
         }
@@ -43,26 +43,30 @@ impl<P: Ports> Group<P> {
         let refused = self.router.wait_or_refuse(gathered, leader);
         self.answer_peers(refused);
         if let Some(leader) = leader {
-            self.forward(leader);
+            self.forward_proposals(leader);
         }
     }
 
     /// Appends `proposals` to this node's log. The node must be the leader.
-    fn append(&mut self, proposals: Vec<Proposal>) {
+    fn append_proposals(&mut self, proposals: Vec<Proposal>) {
         let mut proposals = self.refuse_too_large(proposals);
         if proposals.is_empty() {
             return;
         }
-        let commands = encode(proposals.iter_mut(), self.log_time_ms());
+        let commands = encode_proposals(proposals.iter_mut(), self.log_time_ms());
         let propose = Input::Propose(commands);
         match self.step(propose) {
-            Some(Proposed::Appended { first, term, count }) => {
-                debug_assert_eq!(count, proposals.len());
+            Some(Proposed::Appended {
+                first_index,
+                term,
+                entry_count,
+            }) => {
+                debug_assert_eq!(entry_count, proposals.len());
                 for proposal in &mut proposals {
-                    proposal.copies += 1;
+                    proposal.copy_count += 1;
                 }
                 self.backlog.proposals().add(AppendedProposals {
-                    first,
+                    first_index,
                     term,
                     proposals,
                 });
@@ -79,8 +83,8 @@ impl<P: Ports> Group<P> {
                 self.answer_peers(refused);
             }
             // `None` means that the node failed in this step, so nothing that it appended was sent. The listed
-            // rejections cannot occur: `flush` calls this function only on a leader, and the others do not apply to
-            // proposals.
+            // rejections cannot occur: `flush_proposals` calls this function only on a leader, and the other rejections
+            // do not apply to proposals.
             Some(Proposed::Rejected(
                 Rejection::NotLeader { .. }
                 | Rejection::ReadTimedOut
@@ -98,11 +102,12 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Times out expired proposals in this node's log. If the node has stopped leading and cannot serve requests, sends
-    /// the remaining proposals to the next leader, which can answer sooner than this node's state machine.
+    /// Times out expired proposals in this node's log. If the node has stopped leading and is not ready to serve
+    /// requests, sends the remaining proposals to the next leader, which can answer sooner than this node's state
+    /// machine.
     fn expire_appended(&mut self) {
         let now = self.view.now.instant;
-        let is_stuck = self.view.leading().is_none() && !self.view.can_serve(self.view.id);
+        let is_stuck = self.view.as_leader().is_none() && !self.view.can_serve(self.view.id);
         let Some(mut waiting) = self.backlog.proposals().try_lock() else {
             return;
         };
@@ -111,22 +116,22 @@ impl<P: Ports> Group<P> {
         drop(waiting);
         for proposal in again.into_iter().flatten() {
             self.router
-                .may_be_applied(proposal, UnknownCause::NodeEnded, &self.view);
+                .resend_if_safe(proposal, UnknownCause::NodeEnded, &self.view);
         }
         let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
         let answers = late.into_iter().filter_map(time_out);
-        // An empty list still notifies peers of earlier answers that were dropped.
+        // Call this even without any answers, because it also notifies peers of earlier answers that were dropped.
         self.answer_peers(answers.collect());
     }
 
     /// Fails the proposals whose deadline has passed, and retries sending the proposals that are still waiting.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
-        self.router.expire(self.view.now.instant, is_forming);
+        self.router.fail_expired(self.view.now.instant, is_forming);
         self.expire_appended();
-        // This also releases held-back proposals if no other event has done so.
+        // The flush also releases proposals that were held back for batching, if no other event has released them.
         if self.queued_count() > 0 {
-            self.flush();
+            self.flush_proposals();
         }
     }
 
@@ -138,7 +143,7 @@ impl<P: Ports> Group<P> {
             return proposals;
         }
         if let Some(member) = member
-            && let Some(suppressed) = self.refused.allow_log_line(self.view.now.instant)
+            && let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant)
         {
             tracing::warn!(
                 suppressed,
@@ -202,8 +207,8 @@ mod tests {
         let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]);
         let config = config.memory(crate::MemoryDisk::new());
         let longest = config.max_command_bytes(4 << 20);
-        let append_bytes_max = longest.core(NodeId(1), []).append_bytes_max;
-        assert!(longest.frame_len_max(append_bytes_max) <= Limits::default().frame_len_max);
+        let append_bytes_max = longest.to_core_config(NodeId(1), []).append_bytes_max;
+        assert!(longest.max_frame_bytes(append_bytes_max) <= Limits::default().frame_len_max);
         assert!(longest.validate().is_ok());
         assert!(longest.max_command_bytes((4 << 20) + 1).validate().is_err());
     }

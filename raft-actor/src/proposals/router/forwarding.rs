@@ -7,14 +7,14 @@ use crate::view::Urgency;
 
 impl<P: Ports> Group<P> {
     /// Forwards as many waiting proposals as fit in the send queue to the leader.
-    pub(super) fn forward(&mut self, leader: NodeId) {
+    pub(super) fn forward_proposals(&mut self, leader: NodeId) {
         let now = self.view.now.instant;
         let Some(peer) = self.view.peers.get(&leader).filter(|peer| peer.connected) else {
             return;
         };
         while self.router.may_forward(leader, now) {
-            let (count, frame) = self.router.next_forward();
-            let sent = self.ports.send(&peer.link, frame, Urgency::Gathered);
+            let (count, frame) = self.router.next_forward_frame();
+            let sent = self.ports.send(&peer.link, frame, Urgency::Batched);
             if sent.is_err() {
                 return;
             }
@@ -22,7 +22,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Handles proposals that a peer has forwarded. They are appended with the next flush.
+    /// Handles proposals that a peer has forwarded. They are appended to the log together with the next batch.
     pub(crate) fn receive_forwarded(&mut self, from: NodeId, proposals: Vec<Forwarded>) {
         let refusal = match &self.view.life {
             Lifecycle::Running(_) if self.is_lagging() => Some(ForwardOutcome::Busy),
@@ -30,7 +30,7 @@ impl<P: Ports> Group<P> {
             _ => Some(ForwardOutcome::NotLeader { leader: None }),
         };
         let now = self.view.now.instant;
-        let refused = self.router.receive(from, proposals, refusal, now);
+        let refused = self.router.accept_forwarded(from, proposals, refusal, now);
         self.answer_peers(refused);
     }
 
@@ -40,9 +40,9 @@ impl<P: Ports> Group<P> {
         for (peer, answer) in answers {
             by_peer.entry(peer).or_default().push(answer);
         }
-        self.router.answers.send(by_peer, |id, frame| {
-            let peer = self.view.peers.get(&id).ok_or(NotSent::Dropped)?;
-            self.ports.send(&peer.link, frame, Urgency::Gathered)
+        self.router.answer_sender.send(by_peer, |id, frame| {
+            let peer = self.view.peers.get(&id).ok_or(SendFailure::NotConnected)?;
+            self.ports.send(&peer.link, frame, Urgency::Batched)
         });
     }
 }
@@ -50,7 +50,7 @@ impl<P: Ports> Group<P> {
 impl ProposalRouter {
     /// Accepts the proposals that a peer has forwarded. If `refusal` is set, refuses them all with that answer instead.
     /// Returns the answers for the refused proposals.
-    pub(crate) fn receive(
+    pub(crate) fn accept_forwarded(
         &mut self,
         from: NodeId,
         proposals: Vec<Forwarded>,
@@ -61,7 +61,7 @@ impl ProposalRouter {
         for Forwarded { request, data } in proposals {
             let taken = match (&refusal, self.peer_budgets.get(&from)) {
                 (Some(refusal), _) => Err(refusal.clone()),
-                (None, Some(budget)) => admit(&data, self.max_command_bytes, budget),
+                (None, Some(budget)) => check_and_reserve(&data, self.max_command_bytes, budget),
                 (None, None) => Err(ForwardOutcome::NotLeader { leader: None }),
             };
             match taken {
@@ -70,7 +70,8 @@ impl ProposalRouter {
                         node: from,
                         request,
                     };
-                    // Only the peer knows the real deadline. If this node timed out earlier, the peer would resend.
+                    // Use the maximum timeout, because only the forwarding peer knows the real deadline. If this node
+                    // timed out earlier, the peer would resend the proposal.
                     let waiter = Waiter::new(to, now, now + MAX_TIMEOUT, permit);
                     self.from_peers.push(Proposal::new(asked, waiter));
                 }
@@ -82,7 +83,7 @@ impl ProposalRouter {
 }
 
 /// Checks a forwarded proposal, and reserves room for it.
-fn admit(
+fn check_and_reserve(
     data: &Bytes,
     max_command_bytes: usize,
     budget: &Arc<Budget>,
@@ -97,7 +98,7 @@ fn admit(
         let max = max_command_bytes as u64;
         return Err(ForwardOutcome::TooLarge { max });
     }
-    let permit = budget.take(data.len()).ok_or(ForwardOutcome::Busy)?;
+    let permit = budget.try_reserve(data.len()).ok_or(ForwardOutcome::Busy)?;
     Ok((asked, permit))
 }
 
@@ -106,7 +107,7 @@ fn admit(
 #[derive(Default)]
 pub(crate) struct AnswerSender {
     /// For each peer, the last [`MAX_IN_FLIGHT`] request numbers whose answers were dropped.
-    dropped: BTreeMap<NodeId, Vec<u64>>,
+    dropped_requests: BTreeMap<NodeId, Vec<u64>>,
 }
 
 impl AnswerSender {
@@ -114,9 +115,9 @@ impl AnswerSender {
     pub(crate) fn send(
         &mut self,
         mut answers: BTreeMap<NodeId, Vec<PeerAnswer>>,
-        mut send: impl FnMut(NodeId, Frame) -> Result<(), NotSent>,
+        mut send: impl FnMut(NodeId, Frame) -> Result<(), SendFailure>,
     ) {
-        while let Some((peer, requests)) = self.dropped.pop_first() {
+        while let Some((peer, requests)) = self.dropped_requests.pop_first() {
             let unknown = |request| PeerAnswer {
                 request,
                 outcome: ForwardOutcome::Unknown,
@@ -130,7 +131,7 @@ impl AnswerSender {
             let mut dropped = send_answers(answers, |frame| send(peer, frame));
             if !dropped.is_empty() {
                 dropped.drain(..dropped.len().saturating_sub(MAX_IN_FLIGHT));
-                self.dropped.insert(peer, dropped);
+                self.dropped_requests.insert(peer, dropped);
             }
         }
     }
@@ -139,7 +140,7 @@ impl AnswerSender {
 /// Sends `answers` in as many frames as needed. Returns the request numbers of answers that did not fit in the queue.
 fn send_answers(
     answers: Vec<PeerAnswer>,
-    mut send: impl FnMut(Frame) -> Result<(), NotSent>,
+    mut send: impl FnMut(Frame) -> Result<(), SendFailure>,
 ) -> Vec<u64> {
     let mut answers = answers.into_iter().peekable();
     while answers.peek().is_some() {
@@ -155,15 +156,15 @@ fn send_answers(
         let sent = match batch.last() {
             Some(last) if response_len(last) >= MAX_FRAME_BYTES => {
                 // The response may be longer than any frame. The peer must at least learn that the command was applied.
-                let short = without_response(batch.clone());
+                let short = strip_long_responses(batch.clone());
                 match send(Frame::Answers(batch)) {
-                    Err(NotSent::TooLarge) => send(Frame::Answers(short)),
+                    Err(SendFailure::TooLarge) => send(Frame::Answers(short)),
                     sent => sent,
                 }
             }
             _ => send(Frame::Answers(batch)),
         };
-        if sent == Err(NotSent::Full) {
+        if sent == Err(SendFailure::QueueFull) {
             let rest = answers.map(|answer| answer.request);
             return requests.into_iter().chain(rest).collect();
         }
@@ -179,7 +180,7 @@ fn response_len(answer: &PeerAnswer) -> usize {
 }
 
 /// Removes from `answers` the responses that may be too long for a frame.
-fn without_response(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
+fn strip_long_responses(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
     for answer in &mut answers {
         if response_len(answer) >= MAX_FRAME_BYTES
             && let ForwardOutcome::Committed { index, term, .. } = answer.outcome
@@ -200,7 +201,7 @@ mod tests {
     const PEER: NodeId = NodeId(2);
     const MAX_FRAME_LEN: usize = 1 << 20;
 
-    fn committed(request: u64, len: usize) -> PeerAnswer {
+    fn committed_answer(request: u64, len: usize) -> PeerAnswer {
         let outcome = ForwardOutcome::Committed {
             index: LogIndex(request),
             term: Term(1),
@@ -210,12 +211,12 @@ mod tests {
     }
 
     /// Sends `answers`, and returns what the peer receives if its queue has room.
-    fn received(sender: &mut AnswerSender, answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
+    fn send_and_receive(sender: &mut AnswerSender, answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
         let mut received = Vec::new();
         sender.send([(PEER, answers)].into(), |_, frame| {
             if let Frame::Answers(answers) = frame {
                 if answers.iter().map(response_len).sum::<usize>() > MAX_FRAME_LEN {
-                    return Err(NotSent::TooLarge);
+                    return Err(SendFailure::TooLarge);
                 }
                 received.extend(answers);
             }
@@ -227,11 +228,11 @@ mod tests {
     #[test]
     fn only_the_oversized_response_is_omitted() {
         let mut answers = vec![
-            committed(1, 1),
-            committed(2, MAX_FRAME_LEN + 1),
-            committed(3, 1),
+            committed_answer(1, 1),
+            committed_answer(2, MAX_FRAME_LEN + 1),
+            committed_answer(3, 1),
         ];
-        let received = received(&mut AnswerSender::default(), answers.clone());
+        let received = send_and_receive(&mut AnswerSender::default(), answers.clone());
         let (index, term) = (LogIndex(2), Term(1));
         let why = NotApplied::AnswerForgotten { index, term };
         answers[1].outcome = ForwardOutcome::NotApplied { why };
@@ -241,11 +242,11 @@ mod tests {
     #[test]
     fn dropped_answers_are_reported_to_the_peer_once() {
         let mut sender = AnswerSender::default();
-        let answers = [(PEER, vec![committed(1, 1)])].into();
-        sender.send(answers, |_, _| Err(NotSent::Full));
+        let answers = [(PEER, vec![committed_answer(1, 1)])].into();
+        sender.send(answers, |_, _| Err(SendFailure::QueueFull));
         let (request, outcome) = (1, ForwardOutcome::Unknown);
         let unknown = PeerAnswer { request, outcome };
-        assert_eq!(received(&mut sender, Vec::new()), [unknown]);
-        assert_eq!(received(&mut sender, Vec::new()), []);
+        assert_eq!(send_and_receive(&mut sender, Vec::new()), [unknown]);
+        assert_eq!(send_and_receive(&mut sender, Vec::new()), []);
     }
 }

@@ -5,7 +5,7 @@ use raft_core::LogId;
 use super::*;
 use crate::SessionId;
 use crate::delivery::Returned;
-use crate::ledger::Settlement;
+use crate::ledger::EntryOutcome;
 use crate::proposals::outcome::{Settled, from_not_applied, from_response};
 use crate::view::GroupView;
 
@@ -39,7 +39,7 @@ impl ProposalRouter {
     ) -> Vec<PeerReply> {
         let mut answers = Vec::new();
         for proposal in proposals {
-            if proposal.copies == 0 {
+            if proposal.copy_count == 0 {
                 answers.extend(proposal.answer(Err(ProposeError::Busy), now));
             } else {
                 self.wait_for_leader(proposal);
@@ -49,7 +49,7 @@ impl ProposalRouter {
     }
 
     /// Handles the leader's answers to forwarded proposals.
-    pub(crate) fn answered<L>(
+    pub(crate) fn on_leader_answers<L>(
         &mut self,
         from: NodeId,
         answers: Vec<PeerAnswer>,
@@ -67,7 +67,7 @@ impl ProposalRouter {
                     response,
                 } => {
                     let settled = from_response(&proposal.request, LogId { term, index }, response);
-                    self.settled(proposal, settled, view);
+                    self.on_commit(proposal, settled, view);
                 }
                 ForwardOutcome::Refused {
                     index,
@@ -76,72 +76,84 @@ impl ProposalRouter {
                 } => {
                     let at = LogId { term, index };
                     let answer = Err(String::from_utf8_lossy(&reason).into());
-                    let settlement = Settlement::Applied { at, answer };
-                    self.settled(proposal, Settled { at, settlement }, view);
+                    let settlement = EntryOutcome::Applied {
+                        applied_at: at,
+                        response: answer,
+                    };
+                    self.on_commit(
+                        proposal,
+                        Settled {
+                            at,
+                            outcome: settlement,
+                        },
+                        view,
+                    );
                 }
                 ForwardOutcome::NotApplied { why } => {
-                    self.settled(proposal, from_not_applied(why), view)
+                    self.on_commit(proposal, from_not_applied(why), view)
                 }
                 ForwardOutcome::TooLarge { max } => {
                     let len = proposal.command_len();
                     let max = usize::try_from(max).unwrap_or(usize::MAX);
                     proposal.answer(Err(ProposeError::TooLarge { len, max }), now);
                 }
-                ForwardOutcome::Busy if proposal.copies == 1 => {
+                ForwardOutcome::Busy if proposal.copy_count == 1 => {
                     proposal.answer(Err(ProposeError::Busy), now);
                 }
                 // This copy of the proposal is definitely not in the leader's log.
                 ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } => {
-                    proposal.copies -= 1;
+                    proposal.copy_count -= 1;
                     self.back_off_from(from, now);
                     self.wait_for_leader(proposal);
                 }
-                ForwardOutcome::Superseded => self.superseded(proposal, view),
+                ForwardOutcome::Superseded => self.on_superseded(proposal, view),
                 ForwardOutcome::Unknown => {
-                    self.may_be_applied(proposal, UnknownCause::LeaderUnsure(from), view)
+                    self.resend_if_safe(proposal, UnknownCause::LeaderUnsure(from), view)
                 }
             }
         }
     }
 
-    /// Takes back the proposals for which the applier has no final outcome.
+    /// Takes back proposals that were appended to this node's log, but for which applying the log has produced no final
+    /// outcome.
     pub(crate) fn handle_returned<L>(&mut self, proposals: Vec<Returned>, view: &GroupView<L>) {
         for returned in proposals {
             match returned {
-                Returned::Superseded(proposal) => self.superseded(proposal, view),
+                Returned::Superseded(proposal) => self.on_superseded(proposal, view),
                 Returned::MayBeApplied(proposal) => {
-                    self.may_be_applied(proposal, UnknownCause::NodeEnded, view)
+                    self.resend_if_safe(proposal, UnknownCause::NodeEnded, view)
                 }
-                Returned::Settled(proposal, settled) => self.settled(proposal, settled, view),
+                Returned::WithOutcome(proposal, settled) => self.on_commit(proposal, settled, view),
             }
         }
     }
 
     /// Handles a broken connection to `peer`. Proposals that were forwarded over it may or may not have arrived.
-    pub(crate) fn connection_lost<L>(&mut self, peer: NodeId, view: &GroupView<L>) {
+    pub(crate) fn on_connection_lost<L>(&mut self, peer: NodeId, view: &GroupView<L>) {
         for proposal in self.take_forwarded(|in_flight| in_flight.leader == peer) {
-            self.may_be_applied(proposal, UnknownCause::ConnectionLost(peer), view);
+            self.resend_if_safe(proposal, UnknownCause::ConnectionLost(peer), view);
         }
     }
 
     /// Answers a local proposal with its outcome. If the node's session has expired or is full, and no other copy was
     /// sent, the proposal is retried with a new id instead.
-    pub(crate) fn settled<L>(
+    pub(crate) fn on_commit<L>(
         &mut self,
         mut proposal: Proposal,
         settled: Settled,
         view: &GroupView<L>,
     ) {
         if proposal.ticket.is_some()
-            && let Settlement::SessionExpired | Settlement::BeyondWindow { .. } = settled.settlement
+            && let EntryOutcome::SessionExpired | EntryOutcome::SequenceTooHigh { .. } =
+                settled.outcome
             && let Request::InSession { id, command, .. } = &proposal.request
         {
-            self.own_session.expired(id.session);
-            if proposal.copies == 1 && accepts_proposals(view) {
+            self.own_session.on_expired(id.session);
+            if proposal.copy_count == 1 && accepts_proposals(view) {
                 proposal.request = Request::Plain {
                     command: command.clone(),
                 };
-                (proposal.needs_id, proposal.ticket, proposal.copies) = (true, None, 0);
+                (proposal.needs_id, proposal.ticket, proposal.copy_count) = (true, None, 0);
                 return self.wait_for_id(proposal);
             }
         }
@@ -149,18 +161,18 @@ impl ProposalRouter {
     }
 
     /// Handles a proposal after one of its copies was overwritten in the log.
-    pub(crate) fn superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
-        proposal.copies -= 1;
+    pub(crate) fn on_superseded<L>(&mut self, mut proposal: Proposal, view: &GroupView<L>) {
+        proposal.copy_count -= 1;
         let resend = !matches!(proposal.request, Request::Plain { .. }) && accepts_proposals(view);
-        match proposal.copies {
+        match proposal.copy_count {
             _ if resend => self.wait_for_leader(proposal),
             0 => drop(proposal.answer(Err(ProposeError::Superseded), view.now.instant)),
-            _ => self.may_be_applied(proposal, UnknownCause::NodeEnded, view),
+            _ => self.resend_if_safe(proposal, UnknownCause::NodeEnded, view),
         }
     }
 
     /// Handles a proposal that may have a copy in some node's log. The proposal is resent if that is safe.
-    pub(crate) fn may_be_applied<L>(
+    pub(crate) fn resend_if_safe<L>(
         &mut self,
         proposal: Proposal,
         cause: UnknownCause,
@@ -185,7 +197,7 @@ impl ProposalRouter {
         match opened {
             Ok(session) => {
                 tracing::debug!(%session, "opened a session");
-                self.own_session.opened(session, now);
+                self.own_session.on_opened(session, now);
             }
             Err(error) => self.own_session.record_open_failure(error, now),
         }

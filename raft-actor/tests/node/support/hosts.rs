@@ -1,6 +1,6 @@
-//! Nodes that create and join clusters, each on a host of its own.
+//! Helpers for tests whose nodes create and join clusters. Each node has its own address and disk.
 
-// Not every test uses everything.
+// Each test program uses only some of these helpers.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::time::{Duration, Instant};
@@ -31,16 +31,16 @@ impl Host {
         }
     }
 
-    /// The same disk at another address.
-    pub(crate) fn moved(&self) -> Self {
+    /// Returns a host with the same disk and a new address.
+    pub(crate) fn with_new_address(&self) -> Self {
         Self {
             address: free_address(),
             disk: self.disk.clone(),
         }
     }
 
-    /// An empty disk at the same address.
-    pub(crate) fn wiped(&self) -> Self {
+    /// Returns a host with the same address and an empty disk.
+    pub(crate) fn with_empty_disk(&self) -> Self {
         Self {
             address: self.address.clone(),
             disk: MemoryDisk::new(),
@@ -56,12 +56,12 @@ impl Host {
     }
 
     pub(crate) async fn lead(&self) -> Node {
-        self.node(RaftActor::lead(self.config()).await.unwrap())
+        self.wrap_actor(RaftActor::lead(self.config()).await.unwrap())
             .await
     }
 
     pub(crate) async fn join(&self, at: &[&Host]) -> Node {
-        self.node(self.try_join(at).await.unwrap()).await
+        self.wrap_actor(self.try_join(at).await.unwrap()).await
     }
 
     pub(crate) async fn try_join(&self, at: &[&Host]) -> Result<Addr<RaftActor>, StartError> {
@@ -69,7 +69,7 @@ impl Host {
         RaftActor::join(self.config(), addresses).await
     }
 
-    pub(crate) async fn node(&self, actor: Addr<RaftActor>) -> Node {
+    pub(crate) async fn wrap_actor(&self, actor: Addr<RaftActor>) -> Node {
         let id = actor.send(GetStatus).await.unwrap().id;
         Node { actor, id }
     }
@@ -97,7 +97,7 @@ impl Node {
     /// Waits until the node sees exactly these voters. There can also be learners.
     pub(crate) async fn wait_for_voters(&self, voters: &[&Node]) {
         let voters: Vec<_> = voters.iter().map(|node| node.id).collect();
-        until("these voters", async || {
+        wait_for("these voters", async || {
             let configuration = self.status().await.configuration;
             (configuration.voters.iter().eq(voters.iter()) && !configuration.is_joint())
                 .then_some(())
@@ -112,7 +112,7 @@ impl Drop for Node {
     }
 }
 
-pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         if let Some(found) = check().await {

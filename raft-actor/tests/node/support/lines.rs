@@ -7,11 +7,12 @@ use tracing::Dispatch;
 use tracing::subscriber::DefaultGuard;
 use tracing_subscriber::EnvFilter;
 
-/// The lines that were logged on the thread of a test. Its nodes must run there, too: see `Config::current_thread`.
+/// The lines that were logged on the thread of a test. The test's nodes must run on that thread too; see
+/// `Config::current_thread`.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct CapturedLogs(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Lines {
+impl Write for CapturedLogs {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().extend(bytes);
         Ok(bytes.len())
@@ -22,14 +23,16 @@ impl Write for Lines {
     }
 }
 
-/// A second dispatcher. With only one, `tracing` asks the dispatcher of the thread that first reaches a log statement
-/// whether the statement is enabled, and uses the answer for all threads. On the thread of another test, it is not.
-static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(tracing_subscriber::registry()));
+/// Keeps a second dispatcher registered. With only one, `tracing` asks the first thread that reaches a log statement
+/// whether the statement is enabled, and caches the answer for all threads. Another test's thread would then disable
+/// the statement.
+static SECOND_DISPATCHER: LazyLock<Dispatch> =
+    LazyLock::new(|| Dispatch::new(tracing_subscriber::registry()));
 
-impl Lines {
-    /// Collects lines until the guard is dropped.
-    pub(crate) fn collect(filter: &str) -> (Self, DefaultGuard) {
-        LazyLock::force(&SECOND);
+impl CapturedLogs {
+    /// Captures the log lines that match `filter` until the returned guard is dropped.
+    pub(crate) fn capture(filter: &str) -> (Self, DefaultGuard) {
+        LazyLock::force(&SECOND_DISPATCHER);
         let lines = Self::default();
         let writer = lines.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -40,7 +43,7 @@ impl Lines {
         (lines, tracing::subscriber::set_default(subscriber))
     }
 
-    pub(crate) fn all(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let text = String::from_utf8(self.0.lock().unwrap().clone()).unwrap();
         text.lines().map(str::to_owned).collect()
     }

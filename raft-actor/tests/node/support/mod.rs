@@ -25,21 +25,27 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use ports::free_port;
 
-/// Index and command, in the order of their delivery.
-pub(crate) type Log = Arc<Mutex<Vec<(u64, Bytes)>>>;
+/// The index and the content of each delivered command, in the order of delivery.
+pub(crate) type DeliveryLog = Arc<Mutex<Vec<(u64, Bytes)>>>;
 
-/// Records the events that it receives.
+/// A subscriber that records the events that are delivered to it.
 #[derive(Default)]
 pub(crate) struct Collector {
-    pub(crate) log: Log,
-    /// What it received in place of compacted commands.
-    pub(crate) compacted: Arc<Mutex<Vec<Replacement>>>,
+    pub(crate) log: DeliveryLog,
+    /// The snapshots and gaps that the subscriber received in place of compacted commands.
+    pub(crate) compactions: Arc<Mutex<Vec<CompactionEvent>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Replacement {
-    State { last: u64, sum: u64 },
-    Gap { from: u64, first: u64 },
+pub(crate) enum CompactionEvent {
+    Snapshot {
+        last_index: u64,
+        sum: u64,
+    },
+    Gap {
+        from_index: u64,
+        first_available: u64,
+    },
 }
 
 impl Actor for Collector {
@@ -70,18 +76,18 @@ impl Handler<Compacted> for Collector {
 
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) {
         let replacement = match compacted {
-            Compacted::Gap { from, first } => Replacement::Gap {
-                from: from.0,
-                first: first.0,
+            Compacted::Gap { from, first } => CompactionEvent::Gap {
+                from_index: from.0,
+                first_available: first.0,
             },
             Compacted::Snapshot(mut reader) => {
-                let last = reader.last().index.0;
-                let state: State = read_snapshot(&mut reader).unwrap();
+                let last_index = reader.last().index.0;
+                let state: AdderState = read_snapshot(&mut reader).unwrap();
                 let sum = state.sum;
-                Replacement::State { last, sum }
+                CompactionEvent::Snapshot { last_index, sum }
             }
         };
-        self.compacted.lock().unwrap().push(replacement);
+        self.compactions.lock().unwrap().push(replacement);
     }
 }
 
@@ -91,37 +97,39 @@ pub(crate) enum Command {
     Add(u64),
     Refuse,
     Panic,
-    /// The response has this many bytes.
+    /// Requests a response of the given length, in bytes.
     Long(usize),
     Sleep(u64),
 }
 
-pub(crate) fn add(n: u64) -> Propose {
+pub(crate) fn add_command(n: u64) -> Propose {
     Propose::of(&Command::Add(n)).unwrap()
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct State {
+pub(crate) struct AdderState {
     pub(crate) sum: u64,
     /// How many commands were applied.
     pub(crate) count: u64,
-    /// The ledger of the library, if the state machine has a file of its own.
+    /// The library's encoded record of sessions and proposal outcomes. It is stored here only if the state machine
+    /// persists its state in a file.
     #[serde(with = "serde_bytes")]
     ledger: Vec<u8>,
 }
 
-/// Adds numbers. It returns the sum, which shows whether a command was applied twice.
+/// A state machine that adds numbers. Each response is the running sum, which shows whether a command was applied
+/// twice.
 #[derive(Default)]
 pub(crate) struct Adder {
-    pub(crate) state: State,
-    /// If set, the responses are wrong.
+    pub(crate) state: AdderState,
+    /// If set, the state machine returns wrong responses, to simulate a replica that has diverged.
     pub(crate) is_faulty: Arc<AtomicBool>,
     /// The file that contains the state, if there is one.
-    pub(crate) file: Option<PathBuf>,
-    /// How many more times the file can be written.
+    pub(crate) state_file: Option<PathBuf>,
+    /// How many more times the state file can be written.
     pub(crate) writes_left: Option<Arc<AtomicU64>>,
     /// How often `apply` was called.
-    pub(crate) calls: Arc<AtomicU64>,
+    pub(crate) apply_calls: Arc<AtomicU64>,
 }
 
 impl StateMachine for Adder {
@@ -129,7 +137,7 @@ impl StateMachine for Adder {
     type Response = (u64, serde_bytes::ByteBuf);
 
     fn apply(&mut self, _: EntryContext, command: Command) -> Result<Self::Response, ApplyError> {
-        self.calls.fetch_add(1, Ordering::SeqCst);
+        self.apply_calls.fetch_add(1, Ordering::SeqCst);
         let mut long = 0;
         match command {
             Command::Add(n) => self.state.sum += n,
@@ -153,11 +161,11 @@ impl StateMachine for Adder {
     }
 
     fn is_persistent(&self) -> bool {
-        self.file.is_some()
+        self.state_file.is_some()
     }
 
     fn load_persisted(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(file) = &self.file else {
+        let Some(file) = &self.state_file else {
             return Ok(None);
         };
         match std::fs::File::open(file) {
@@ -171,7 +179,7 @@ impl StateMachine for Adder {
     }
 
     fn persist(&mut self, _: LogIndex, ledger: &[u8]) -> io::Result<()> {
-        let Some(file) = &self.file else {
+        let Some(file) = &self.state_file else {
             return Ok(());
         };
         self.state.ledger = ledger.to_vec();
@@ -191,15 +199,15 @@ impl StateMachine for Adder {
     }
 }
 
-type Tweak = Box<dyn Fn(Config) -> Config>;
-type NewMachine = Box<dyn Fn(u64) -> Option<Adder>>;
+type ConfigModifier = Box<dyn Fn(Config) -> Config>;
+type MachineFactory = Box<dyn Fn(u64) -> Option<Adder>>;
 
 pub(crate) struct Cluster {
     peers: Vec<(NodeId, String)>,
     pub(crate) disks: Vec<MemoryDisk>,
     pub(crate) nodes: Vec<Addr<RaftActor>>,
-    tweak: Tweak,
-    new_machine: NewMachine,
+    modify_config: ConfigModifier,
+    machine_factory: MachineFactory,
 }
 
 impl Cluster {
@@ -218,8 +226,8 @@ impl Cluster {
             peers: (1..=size).map(NodeId).zip(addresses).collect(),
             disks: (0..size).map(|_| MemoryDisk::new()).collect(),
             nodes: Vec::new(),
-            tweak: Box::new(tweak),
-            new_machine: Box::new(new_machine),
+            modify_config: Box::new(tweak),
+            machine_factory: Box::new(new_machine),
         };
         cluster.nodes = (1..=size).map(|id| cluster.spawn(id)).collect();
         cluster
@@ -234,8 +242,8 @@ impl Cluster {
         let config = Config::new(NodeId(id))
             .peers(self.peers.clone())
             .memory(disk);
-        let config = (self.tweak)(config);
-        match (self.new_machine)(id) {
+        let config = (self.modify_config)(config);
+        match (self.machine_factory)(id) {
             Some(machine) => RaftActor::spawn_with(config, machine),
             None => RaftActor::spawn(config),
         }
@@ -255,9 +263,9 @@ impl Cluster {
         1..=self.nodes.len() as u64
     }
 
-    /// The leader that all running nodes follow.
+    /// Waits until all running nodes follow the same leader, and returns its id.
     pub(crate) async fn leader(&self) -> u64 {
-        until("a leader that all nodes follow", async || {
+        wait_for("a leader that all nodes follow", async || {
             let mut statuses = Vec::new();
             for node in &self.nodes {
                 match node.send(GetStatus).await {
@@ -284,14 +292,15 @@ impl Cluster {
         }
     }
 
-    /// The sum and the number of commands on this node, including everything that was acknowledged before the call.
-    pub(crate) async fn state(&self, id: u64) -> (u64, u64) {
+    /// Returns the sum and the command count of the state machine on node `id`, including all commands that were
+    /// acknowledged before the call.
+    pub(crate) async fn sum_and_count(&self, id: u64) -> (u64, u64) {
         let read = Read::new(|adder: &Adder| (adder.state.sum, adder.state.count));
         self.node(id).send(read).await.unwrap().unwrap().value
     }
 }
 
-/// The nodes end with their test, so that they take no processor time from other tests.
+/// Stops the nodes when their test ends, so that they take no CPU time from other tests.
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &self.nodes {
@@ -300,8 +309,12 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends the message in a task. If the mailbox is full, a request is only sent while it is polled.
-pub(crate) fn send<M>(node: &Addr<RaftActor>, message: M) -> tokio::task::JoinHandle<M::Result>
+/// Sends the message from a spawned task, because a request to a full actix mailbox is only sent while its future is
+/// polled.
+pub(crate) fn spawn_send<M>(
+    node: &Addr<RaftActor>,
+    message: M,
+) -> tokio::task::JoinHandle<M::Result>
 where
     M: Message + Send + 'static,
     M::Result: Send,
@@ -312,7 +325,7 @@ where
     actix::spawn(async move { sent.await.unwrap() })
 }
 
-pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         if let Some(found) = check().await {
@@ -328,13 +341,14 @@ pub(crate) async fn status(node: &Addr<RaftActor>) -> NodeStatus {
 }
 
 /// Waits until `log` contains `count` deliveries.
-pub(crate) async fn wait_for_deliveries(log: &Log, count: usize) {
+pub(crate) async fn wait_for_deliveries(log: &DeliveryLog, count: usize) {
     let counted = async || (log.lock().unwrap().len() >= count).then_some(());
-    until(&format!("{count} deliveries"), counted).await;
+    wait_for(&format!("{count} deliveries"), counted).await;
 }
 
-/// The configurations of nodes 1 to `size`, and their disks. The log has only the entries that a test asks for.
-pub(crate) fn configs(size: u64) -> Vec<(Config, MemoryDisk)> {
+/// Returns the configurations and the disks of nodes 1 to `size`. The nodes append only the entries that a test
+/// requests.
+pub(crate) fn node_configs(size: u64) -> Vec<(Config, MemoryDisk)> {
     let addresses = (0..size).map(|_| format!("127.0.0.1:{}", free_port()));
     let peers: Vec<_> = (1..=size).map(NodeId).zip(addresses).collect();
     let config = |id: u64| {
@@ -347,7 +361,7 @@ pub(crate) fn configs(size: u64) -> Vec<(Config, MemoryDisk)> {
 }
 
 /// Starts nodes without a state machine.
-pub(crate) fn spawn(configs: &[(Config, MemoryDisk)]) -> Vec<Addr<RaftActor>> {
+pub(crate) fn spawn_nodes(configs: &[(Config, MemoryDisk)]) -> Vec<Addr<RaftActor>> {
     let spawn = |(config, _): &(Config, MemoryDisk)| RaftActor::spawn(config.clone()).unwrap();
     configs.iter().map(spawn).collect()
 }

@@ -1,4 +1,4 @@
-//! A link to a node that a test can slow down, pause and break.
+//! A TCP proxy in front of a node, with which a test can slow down, pause and break connections.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown as Direction, TcpListener, TcpStream};
@@ -10,15 +10,15 @@ use std::time::Duration;
 /// Forwards the connections to one node.
 #[derive(Default)]
 pub(crate) struct Proxy {
-    /// Limits each connection to 8 Mbit/s.
+    /// If set, each connection is limited to 8 Mbit/s.
     pub(crate) is_slow: AtomicBool,
     pub(crate) is_paused: AtomicBool,
-    /// A change closes all connections, and discards the data that they have not delivered.
+    /// Changing this counter closes all connections, and discards the data that they have not delivered.
     pub(crate) generation: AtomicU64,
 }
 
 impl Proxy {
-    /// Returns the proxy and its address.
+    /// Starts a proxy that forwards to the address `to`. Returns the proxy and the address on which it listens.
     pub(crate) fn start(to: String) -> (Arc<Self>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -32,14 +32,14 @@ impl Proxy {
                 let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
                 for (from, to) in [(near, far), back] {
                     let proxy = Arc::clone(&shared);
-                    thread::spawn(move || proxy.copy(from, to));
+                    thread::spawn(move || proxy.forward_bytes(from, to));
                 }
             }
         });
         (proxy, address)
     }
 
-    fn copy(&self, mut from: TcpStream, mut to: TcpStream) {
+    fn forward_bytes(&self, mut from: TcpStream, mut to: TcpStream) {
         let (generation, mut buffer) = (self.generation.load(SeqCst), vec![0; 64 << 10]);
         while let Ok(len @ 1..) = from.read(&mut buffer) {
             while self.is_paused.load(SeqCst) {

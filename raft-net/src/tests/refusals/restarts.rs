@@ -6,7 +6,7 @@ use super::*;
 async fn a_connecting_node_with_a_wiped_disk_is_refused() {
     let shown = Incarnation(7);
     let wiped = LocalNode::new(
-        ONE,
+        NODE_1,
         shown,
         1,
         None,
@@ -14,11 +14,11 @@ async fn a_connecting_node_with_a_wiped_disk_is_refused() {
         DiskState::default(),
     );
     let expected = Refusal::WrongIncarnation {
-        node: ONE,
-        known: folder(ONE),
+        node: NODE_1,
+        known: folder_id(NODE_1),
         shown,
     };
-    let both = exchange_refusals(wiped, TWO, local(TWO)).await;
+    let both = exchange_refusals(wiped, NODE_2, local_node(NODE_2)).await;
     assert_ne!(expected.without_secrets(), expected);
     assert_eq!(both, (expected.without_secrets(), expected));
 }
@@ -27,7 +27,7 @@ async fn a_connecting_node_with_a_wiped_disk_is_refused() {
 async fn an_accepting_node_with_a_wiped_disk_is_refused() {
     let shown = Incarnation(7);
     let wiped = LocalNode::new(
-        TWO,
+        NODE_2,
         shown,
         1,
         None,
@@ -35,23 +35,23 @@ async fn an_accepting_node_with_a_wiped_disk_is_refused() {
         DiskState::default(),
     );
     let expected = Refusal::WrongIncarnation {
-        node: TWO,
-        known: folder(TWO),
+        node: NODE_2,
+        known: folder_id(NODE_2),
         shown,
     };
-    let both = exchange_refusals(local(ONE), TWO, wiped).await;
+    let both = exchange_refusals(local_node(NODE_1), NODE_2, wiped).await;
     assert_ne!(expected.without_secrets(), expected);
     assert_eq!(both, (expected.without_secrets(), expected));
 }
 
 #[actix_rt::test]
 async fn a_node_that_connects_to_itself_is_refused() {
-    let mut one = Node::new(local(ONE));
-    let _sender = one.dial(TWO, one.address);
-    let expected = Refusal::Itself { node: ONE };
+    let mut one = Node::new(local_node(NODE_1));
+    let _sender = one.dial(NODE_2, one.address);
+    let expected = Refusal::Itself { node: NODE_1 };
     let (mut received, mut sent) = (None, None);
     while received.is_none() || sent.is_none() {
-        one.event(|event| match event {
+        one.wait_for_event(|event| match event {
             PeerEvent::Refused { reason, .. } => Some((true, reason.clone())),
             PeerEvent::Turned { reason, .. } => Some((false, reason.clone())),
             _ => None,
@@ -63,11 +63,11 @@ async fn a_node_that_connects_to_itself_is_refused() {
     assert_eq!(sent, Some(expected));
 }
 
-trait SortRefusal {
+trait StoreByDirection {
     fn store_in(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>);
 }
 
-impl SortRefusal for (bool, Refusal) {
+impl StoreByDirection for (bool, Refusal) {
     fn store_in(self, received: &mut Option<Refusal>, sent: &mut Option<Refusal>) {
         let place = if self.0 { received } else { sent };
         *place = Some(self.1);
@@ -77,15 +77,15 @@ impl SortRefusal for (bool, Refusal) {
 #[actix_rt::test]
 async fn another_process_with_the_id_of_this_node_is_refused() {
     let twin = LocalNode::new(
-        TWO,
+        NODE_2,
         Incarnation(7),
         1,
         None,
         members_without_folders(),
         DiskState::default(),
     );
-    let expected = Refusal::DuplicateNode { node: TWO };
-    let both = exchange_refusals(twin, TWO, local(TWO)).await;
+    let expected = Refusal::DuplicateNode { node: NODE_2 };
+    let both = exchange_refusals(twin, NODE_2, local_node(NODE_2)).await;
     assert_eq!(both, (expected.clone(), expected));
 }
 
@@ -101,90 +101,105 @@ async fn a_duplicate_of_a_connected_peer_is_refused() {
             DiskState::default(),
         )
     };
-    let mut two = Node::new(members_without_folders(TWO, folder(TWO)));
-    let mut one = Node::new(members_without_folders(ONE, folder(ONE)));
-    let mut twin = Node::new(members_without_folders(ONE, Incarnation(7)));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    let _twins = twin.dial(TWO, two.address);
-    assert_eq!(twin.refused().await, Refusal::DuplicateNode { node: ONE });
-    let sent = two.refused_connection().await;
-    assert_eq!(sent, (Some(ONE), Refusal::DuplicateNode { node: ONE }));
+    let mut two = Node::new(members_without_folders(NODE_2, folder_id(NODE_2)));
+    let mut one = Node::new(members_without_folders(NODE_1, folder_id(NODE_1)));
+    let mut twin = Node::new(members_without_folders(NODE_1, Incarnation(7)));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    let _twins = twin.dial(NODE_2, two.address);
+    assert_eq!(
+        twin.next_refusal().await,
+        Refusal::DuplicateNode { node: NODE_1 }
+    );
+    let sent = two.next_refused_connection().await;
+    assert_eq!(
+        sent,
+        (Some(NODE_1), Refusal::DuplicateNode { node: NODE_1 })
+    );
     assert!(to_two.is_connected());
     // Until the cluster has formed, a node with another folder can replace the first one.
     to_two.stop();
     to_two.stopped().await;
-    twin.connected(TWO).await;
+    twin.wait_until_connected(NODE_2).await;
 }
 
 #[actix_rt::test]
 async fn an_old_copy_of_a_folder_is_refused() {
     let started = |starts| {
         LocalNode::new(
-            ONE,
-            folder(ONE),
+            NODE_1,
+            folder_id(NODE_1),
             starts,
             Some(CLUSTER),
             members_with_folders(),
             DiskState::default(),
         )
     };
-    let mut two = Node::new(local(TWO));
+    let mut two = Node::new(local_node(NODE_2));
     let mut newest = Node::new(started(5));
-    let to_two = newest.dial(TWO, two.address);
-    newest.connected(TWO).await;
+    let to_two = newest.dial(NODE_2, two.address);
+    newest.wait_until_connected(NODE_2).await;
     to_two.stop();
     let mut old = Node::new(started(4));
-    let _sender = old.dial(TWO, two.address);
+    let _sender = old.dial(NODE_2, two.address);
     let expected = Refusal::OldCopy {
-        node: ONE,
+        node: NODE_1,
         seen_starts: 5,
         shown: 4,
     };
-    assert_eq!(old.refused().await, expected);
-    assert_eq!(two.refused_connection().await, (Some(ONE), expected));
+    assert_eq!(old.next_refusal().await, expected);
+    assert_eq!(
+        two.next_refused_connection().await,
+        (Some(NODE_1), expected)
+    );
 }
 
 #[actix_rt::test]
 async fn a_copy_of_a_folder_that_is_used_at_the_same_time_is_refused() {
-    let mut two = Node::new(local(TWO));
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    let mut copy = Node::new(local(ONE));
-    let _sender = copy.dial(TWO, two.address);
-    let expected = Refusal::DuplicateNode { node: ONE };
-    assert_eq!(copy.refused().await, expected);
-    assert_eq!(two.refused_connection().await, (Some(ONE), expected));
+    let mut two = Node::new(local_node(NODE_2));
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    let mut copy = Node::new(local_node(NODE_1));
+    let _sender = copy.dial(NODE_2, two.address);
+    let expected = Refusal::DuplicateNode { node: NODE_1 };
+    assert_eq!(copy.next_refusal().await, expected);
+    assert_eq!(
+        two.next_refused_connection().await,
+        (Some(NODE_1), expected)
+    );
     assert!(to_two.is_connected());
 }
 
 /// A node started on the copy has the same start count as the last process that ran on the original folder.
 #[actix_rt::test]
 async fn an_old_copy_with_the_same_number_of_starts_is_recognised() {
-    let mut two = Node::new(local(TWO));
-    let mut one = Node::new(local(ONE));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
+    let mut two = Node::new(local_node(NODE_2));
+    let mut one = Node::new(local_node(NODE_1));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
     to_two.stop();
     to_two.stopped().await;
-    two.event(|event| matches!(event, PeerEvent::Closed { .. }).then_some(()))
+    two.wait_for_event(|event| matches!(event, PeerEvent::Closed { .. }).then_some(()))
         .await;
-    let mut old = Node::new(local(ONE));
-    let _sender = old.dial(TWO, two.address);
+    let mut old = Node::new(local_node(NODE_1));
+    let _sender = old.dial(NODE_2, two.address);
     let expected = Refusal::OldCopy {
-        node: ONE,
+        node: NODE_1,
         seen_starts: 1,
         shown: 1,
     };
-    assert_eq!(old.refused().await, expected);
-    assert_eq!(two.refused_connection().await, (Some(ONE), expected));
+    assert_eq!(old.next_refusal().await, expected);
+    assert_eq!(
+        two.next_refused_connection().await,
+        (Some(NODE_1), expected)
+    );
 }
 
 #[test]
 fn shortened_ids_are_recognisable() {
     let refusal = Refusal::WrongIncarnation {
-        node: ONE,
+        node: NODE_1,
         known: Incarnation(0x1234_5678_9abc_def0_1234_5678_9abc_def0),
         shown: Incarnation(0xabcd_ef01 << 96 | 7),
     };
@@ -203,30 +218,30 @@ async fn both_sides_validate_by_the_same_rules() {
     // Node 1 has seen a higher start count for node 2 than that of the process to which it connects.
     let started = |starts| {
         LocalNode::new(
-            TWO,
-            folder(TWO),
+            NODE_2,
+            folder_id(NODE_2),
             starts,
             Some(CLUSTER),
             members_with_folders(),
             DiskState::default(),
         )
     };
-    let mut one = Node::new(local(ONE));
+    let mut one = Node::new(local_node(NODE_1));
     let mut newest = Node::new(started(5));
-    let to_one = newest.dial(ONE, one.address);
-    newest.connected(ONE).await;
+    let to_one = newest.dial(NODE_1, one.address);
+    newest.wait_until_connected(NODE_1).await;
     to_one.stop();
     let mut old = Node::new(started(4));
-    let to_two = one.dial(TWO, old.address);
+    let to_two = one.dial(NODE_2, old.address);
     let expected = Refusal::OldCopy {
-        node: TWO,
+        node: NODE_2,
         seen_starts: 5,
         shown: 4,
     };
-    assert_eq!(one.refused().await, expected);
+    assert_eq!(one.next_refusal().await, expected);
     assert!(!to_two.is_connected());
     let received = old
-        .event(|event| match event {
+        .wait_for_event(|event| match event {
             PeerEvent::Closed { reason, .. } => Some(reason.to_string()),
             _ => None,
         })
@@ -235,14 +250,14 @@ async fn both_sides_validate_by_the_same_rules() {
 }
 
 /// Returns node 1 after a restart, with this start count and this disk state.
-fn restarted(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
+fn restarted_node(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
     let held = DiskState {
         term: Term(term),
         last: LogId::new(Term(last.0), LogIndex(last.1)),
     };
     LocalNode::new(
-        ONE,
-        folder(ONE),
+        NODE_1,
+        folder_id(NODE_1),
         starts,
         Some(CLUSTER),
         members_with_folders(),
@@ -252,19 +267,19 @@ fn restarted(starts: u64, term: u64, last: (u64, u64)) -> LocalNode {
 
 /// Returns node 2 and node 1, which are connected. Node 1 has never restarted, and has acknowledged entries 1 to 10 in
 /// term 3 to node 2. The first 8 entries are committed.
-async fn acknowledged() -> (Node, Node, PeerSender) {
-    let two = Node::new(local(TWO));
-    let mut one = Node::new(restarted(1, 0, (0, 0)));
-    let to_two = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    assert!(two.local.witness(ONE, 1, claim(3, 10)));
+async fn nodes_with_acknowledged_entries() -> (Node, Node, PeerSender) {
+    let two = Node::new(local_node(NODE_2));
+    let mut one = Node::new(restarted_node(1, 0, (0, 0)));
+    let to_two = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    assert!(two.local.witness(NODE_1, 1, claim(3, 10)));
     two.local.committed(Term(3), LogIndex(8));
     (two, one, to_two)
 }
 
-fn lost(acknowledged: u64, found_term: u64, found: (u64, u64)) -> Refusal {
+fn lost_data_refusal(acknowledged: u64, found_term: u64, found: (u64, u64)) -> Refusal {
     Refusal::LostAcknowledged {
-        node: ONE,
+        node: NODE_1,
         term: Term(3),
         acknowledged: LogIndex(acknowledged),
         found_term: Term(found_term),
@@ -275,29 +290,29 @@ fn lost(acknowledged: u64, found_term: u64, found: (u64, u64)) -> Refusal {
 #[actix_rt::test]
 async fn a_disk_without_acknowledged_entries_is_refused_in_both_directions() {
     for (through, term, last) in [(10, 3, (3, 9)), (10, 2, (2, 10)), (8, 4, (4, 7))] {
-        let expected = lost(through, term, last);
-        let (mut two, _one, to_two) = acknowledged().await;
+        let expected = lost_data_refusal(through, term, last);
+        let (mut two, _one, to_two) = nodes_with_acknowledged_entries().await;
         to_two.stop();
         to_two.stopped().await;
-        let mut back = Node::new(restarted(2, term, last));
-        let _sender = back.dial(TWO, two.address);
-        assert_eq!(back.refused().await, expected);
+        let mut back = Node::new(restarted_node(2, term, last));
+        let _sender = back.dial(NODE_2, two.address);
+        assert_eq!(back.next_refusal().await, expected);
         assert_eq!(
-            two.refused_connection().await,
-            (Some(ONE), expected.clone())
+            two.next_refused_connection().await,
+            (Some(NODE_1), expected.clone())
         );
-        assert!(two.refusals().await >= 1);
+        assert!(two.refusal_count().await >= 1);
         // Messages from the refused process are ignored, and so are delayed messages from the previous process.
-        assert!(!two.local.witness(ONE, 2, None));
-        assert!(!two.local.witness(ONE, 1, claim(3, 12)));
+        assert!(!two.local.witness(NODE_1, 2, None));
+        assert!(!two.local.witness(NODE_1, 1, claim(3, 12)));
 
-        let (mut two, _one, to_two) = acknowledged().await;
+        let (mut two, _one, to_two) = nodes_with_acknowledged_entries().await;
         to_two.stop();
-        let mut back = Node::new(restarted(2, term, last));
-        let _sender = two.dial(ONE, back.address);
-        assert_eq!(two.refused().await, expected);
+        let mut back = Node::new(restarted_node(2, term, last));
+        let _sender = two.dial(NODE_1, back.address);
+        assert_eq!(two.next_refusal().await, expected);
         let received = back
-            .event(|event| match event {
+            .wait_for_event(|event| match event {
                 PeerEvent::Closed {
                     reason: DisconnectReason::Refused(refusal),
                     ..
@@ -312,21 +327,21 @@ async fn a_disk_without_acknowledged_entries_is_refused_in_both_directions() {
 #[actix_rt::test]
 async fn a_disk_with_all_acknowledged_entries_is_accepted() {
     for (term, last) in [(3, (3, 10)), (3, (3, 11)), (4, (4, 9)), (5, (2, 8))] {
-        let (two, _one, to_two) = acknowledged().await;
+        let (two, _one, to_two) = nodes_with_acknowledged_entries().await;
         to_two.stop();
         to_two.stopped().await;
-        // The disk is checked after each restart, and earlier claims remain valid.
+        // The disk is checked after each restart, and earlier acknowledgements still count.
         for starts in 2..4 {
-            let mut back = Node::new(restarted(starts, term, last));
-            let sender = back.dial(TWO, two.address);
-            back.connected(TWO).await;
+            let mut back = Node::new(restarted_node(starts, term, last));
+            let sender = back.dial(NODE_2, two.address);
+            back.wait_until_connected(NODE_2).await;
             sender.stop();
             sender.stopped().await;
         }
-        let mut back = Node::new(restarted(4, 2, last));
-        let _sender = back.dial(TWO, two.address);
+        let mut back = Node::new(restarted_node(4, 2, last));
+        let _sender = back.dial(NODE_2, two.address);
         assert!(matches!(
-            back.refused().await,
+            back.next_refusal().await,
             Refusal::LostAcknowledged { .. }
         ));
     }
@@ -334,39 +349,39 @@ async fn a_disk_with_all_acknowledged_entries_is_accepted() {
 
 #[actix_rt::test]
 async fn a_running_process_is_not_checked_again() {
-    let (two, mut one, to_two) = acknowledged().await;
+    let (two, mut one, to_two) = nodes_with_acknowledged_entries().await;
     to_two.stop();
     to_two.stopped().await;
-    let _again = one.dial(TWO, two.address);
-    one.connected(TWO).await;
-    assert!(two.local.witness(ONE, 1, claim(3, 12)));
+    let _again = one.dial(NODE_2, two.address);
+    one.wait_until_connected(NODE_2).await;
+    assert!(two.local.witness(NODE_1, 1, claim(3, 12)));
 }
 
 #[actix_rt::test]
 async fn messages_from_before_a_restart_are_ignored() {
-    let (two, _one, to_two) = acknowledged().await;
+    let (two, _one, to_two) = nodes_with_acknowledged_entries().await;
     to_two.stop();
     to_two.stopped().await;
-    let mut back = Node::new(restarted(2, 3, (3, 10)));
-    let _sender = back.dial(TWO, two.address);
-    back.connected(TWO).await;
-    // The message was delayed, so the restarted peer was not checked against its claim.
-    assert!(!two.local.witness(ONE, 1, claim(3, 12)));
-    assert!(two.local.witness(ONE, 2, claim(3, 10)));
+    let mut back = Node::new(restarted_node(2, 3, (3, 10)));
+    let _sender = back.dial(NODE_2, two.address);
+    back.wait_until_connected(NODE_2).await;
+    // The message was delayed, so the restarted peer's disk was not checked against what the message acknowledges.
+    assert!(!two.local.witness(NODE_1, 1, claim(3, 12)));
+    assert!(two.local.witness(NODE_1, 2, claim(3, 10)));
     assert!(two.local.take_lost().is_empty());
 }
 
 #[actix_rt::test]
 async fn messages_from_before_a_refused_restart_are_ignored() {
-    let (two, mut one, to_two) = acknowledged().await;
-    let mut back = Node::new(restarted(2, 3, (3, 9)));
-    let sender = back.dial(TWO, two.address);
-    assert_eq!(back.refused().await, lost(10, 3, (3, 9)));
-    assert!(two.local.take_lost().contains(&ONE));
+    let (two, mut one, to_two) = nodes_with_acknowledged_entries().await;
+    let mut back = Node::new(restarted_node(2, 3, (3, 9)));
+    let sender = back.dial(NODE_2, two.address);
+    assert_eq!(back.next_refusal().await, lost_data_refusal(10, 3, (3, 9)));
+    assert!(two.local.take_lost().contains(&NODE_1));
     assert!(two.local.take_lost().is_empty());
     // The refused process ran on a copy of the folder. The original process reconnects, and its messages are accepted.
     sender.stop();
-    one.connected(TWO).await;
+    one.wait_until_connected(NODE_2).await;
     assert!(to_two.is_connected());
-    assert!(two.local.witness(ONE, 1, claim(3, 12)));
+    assert!(two.local.witness(NODE_1, 1, claim(3, 12)));
 }

@@ -22,14 +22,14 @@ use crate::{InvalidWrite, LogReader, LogReads, MemoryDisk, OpenedStore, ReadEntr
 
 const NODE: NodeId = NodeId(2);
 
-/// Receives the results of the storage, and passes them to the test.
-struct Listener(mpsc::Sender<WriteResult>);
+/// An actor that receives the write results of the storage actor, and forwards them to the test.
+struct ResultForwarder(mpsc::Sender<WriteResult>);
 
-impl Actor for Listener {
+impl Actor for ResultForwarder {
     type Context = Context<Self>;
 }
 
-impl Handler<WriteResult> for Listener {
+impl Handler<WriteResult> for ResultForwarder {
     type Result = ();
 
     fn handle(&mut self, written: WriteResult, _: &mut Self::Context) {
@@ -41,7 +41,7 @@ impl Handler<WriteResult> for Listener {
 #[rtype(result = "()")]
 struct StopListening;
 
-impl Handler<StopListening> for Listener {
+impl Handler<StopListening> for ResultForwarder {
     type Result = ();
 
     fn handle(&mut self, _: StopListening, ctx: &mut Self::Context) {
@@ -52,7 +52,7 @@ impl Handler<StopListening> for Listener {
 /// A running storage actor, and the channel on which the test receives its results.
 struct TestStorage {
     addr: Addr<LogStorage>,
-    listener: Addr<Listener>,
+    listener: Addr<ResultForwarder>,
     results: mpsc::Receiver<WriteResult>,
     snapshots: Arc<dyn Snapshots>,
 }
@@ -62,7 +62,8 @@ impl TestStorage {
         let snapshots = store.snapshots();
         let (sender, results) = mpsc::channel();
         let arbiter = Arbiter::new();
-        let listener = Listener::start_in_arbiter(&arbiter.handle(), |_| Listener(sender));
+        let listener =
+            ResultForwarder::start_in_arbiter(&arbiter.handle(), |_| ResultForwarder(sender));
         let addr = LogStorage::start(store, listener.clone().recipient()).addr;
         Self {
             addr,
@@ -76,7 +77,7 @@ impl TestStorage {
         self.addr.do_send(Write(vec![persist]));
     }
 
-    fn next(&self) -> Result<DurableWrites, StorageError> {
+    fn next_result(&self) -> Result<DurableWrites, StorageError> {
         self.results
             .recv_timeout(Duration::from_secs(10))
             .unwrap()
@@ -88,7 +89,7 @@ impl TestStorage {
         assert!(results.is_err(), "{results:?}");
     }
 
-    /// Makes the storage block on a write, so that the next ones have to wait.
+    /// Makes the storage actor block in a write, so that later writes have to wait in its mailbox.
     fn block_on_write(&self, disk: &MemoryDisk) {
         disk.hold();
         self.addr.do_send(MetadataUpdate::default());
@@ -105,7 +106,7 @@ fn with_memory_disk(test: impl AsyncFnOnce(MemoryDisk, TestStorage)) {
     });
 }
 
-fn persist(write: u64, hard_state: Option<u64>, append: &[Entry]) -> Persist {
+fn persist_request(write: u64, hard_state: Option<u64>, append: &[Entry]) -> Persist {
     Persist {
         write: WriteId(write),
         hard_state: hard_state.map(|term| HardState {
@@ -153,7 +154,7 @@ fn receive_entries(core: &mut Raft, leader: u64, entries: &[Entry]) -> Persist {
     persist.expect("the follower writes")
 }
 
-fn follower() -> Raft {
+fn new_follower() -> Raft {
     let config = Config::new(NODE, [1, 2, 3].map(NodeId));
     Raft::new(config, Recovered::default()).unwrap()
 }
@@ -163,7 +164,7 @@ fn accepted_outcome(matched: u64) -> AppendOutcome {
     AppendOutcome::Accepted { matched }
 }
 
-fn outcomes(durable: &DurableWrites) -> Vec<(NodeId, AppendOutcome)> {
+fn append_outcomes(durable: &DurableWrites) -> Vec<(NodeId, AppendOutcome)> {
     let outcome = |(to, message): &(NodeId, DurableMessage)| match message {
         DurableMessage::AppendResponse(AppendResponse { outcome, .. }) => (*to, outcome.clone()),
         other => panic!("{other:?}"),
@@ -176,10 +177,10 @@ fn writes_that_arrive_during_a_sync_are_combined() {
     with_memory_disk(async |disk, storage| {
         storage.block_on_write(&disk);
         for index in 1..=10 {
-            storage.write(persist(index, None, &[entry(1, index, 10)]));
+            storage.write(persist_request(index, None, &[entry(1, index, 10)]));
         }
         disk.release();
-        assert_eq!(storage.next().unwrap().through, WriteId(10));
+        assert_eq!(storage.next_result().unwrap().through, WriteId(10));
         assert_eq!(disk.syncs(), 2, "one for what blocked, one for all ten");
         storage.expect_no_result();
     });
@@ -189,12 +190,15 @@ fn writes_that_arrive_during_a_sync_are_combined() {
 fn nothing_is_confirmed_before_the_sync() {
     with_memory_disk(async |disk, storage| {
         disk.hold();
-        storage.write(receive_entries(&mut follower(), 1, &[entry(1, 1, 5)]));
+        storage.write(receive_entries(&mut new_follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
         storage.expect_no_result();
         disk.release();
-        let durable = storage.next().unwrap();
-        assert_eq!(outcomes(&durable), [(NodeId(1), accepted_outcome(1))]);
+        let durable = storage.next_result().unwrap();
+        assert_eq!(
+            append_outcomes(&durable),
+            [(NodeId(1), accepted_outcome(1))]
+        );
     });
 }
 
@@ -202,10 +206,10 @@ fn nothing_is_confirmed_before_the_sync() {
 fn a_crash_before_the_sync_releases_no_message() {
     with_memory_disk(async |disk, storage| {
         disk.hold();
-        storage.write(receive_entries(&mut follower(), 1, &[entry(1, 1, 5)]));
+        storage.write(receive_entries(&mut new_follower(), 1, &[entry(1, 1, 5)]));
         disk.wait_until_held();
         disk.crash();
-        assert!(matches!(storage.next(), Err(StorageError::Crashed)));
+        assert!(matches!(storage.next_result(), Err(StorageError::Crashed)));
         storage.expect_no_result();
     });
 }
@@ -213,7 +217,7 @@ fn a_crash_before_the_sync_releases_no_message() {
 #[test]
 fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
     with_memory_disk(async |disk, storage| {
-        let mut core = follower();
+        let mut core = new_follower();
         let first = receive_entries(&mut core, 1, &[1, 2, 3].map(|index| entry(1, index, 5)));
         assert_eq!(first.then.peek().len(), 1);
         let second = receive_entries(&mut core, 3, &[entry(2, 1, 5)]);
@@ -223,9 +227,12 @@ fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
         storage.write(first);
         storage.write(second);
         disk.release();
-        let durable = storage.next().unwrap();
+        let durable = storage.next_result().unwrap();
         assert_eq!(durable.through, through);
-        assert_eq!(outcomes(&durable), [(NodeId(3), accepted_outcome(1))]);
+        assert_eq!(
+            append_outcomes(&durable),
+            [(NodeId(3), accepted_outcome(1))]
+        );
         storage.addr.send(Close).await.unwrap().unwrap();
         assert_eq!(
             disk.open(Some(NODE)).unwrap().recovered.last,
@@ -237,14 +244,14 @@ fn an_acknowledgement_of_entries_that_the_same_batch_removes_is_dropped() {
 #[test]
 fn messages_of_separate_batches_are_released_in_order() {
     with_memory_disk(async |_, storage| {
-        let mut core = follower();
+        let mut core = new_follower();
         for matched in 1..=5 {
             let entries = (1..=matched).map(|index| entry(1, index, 5));
             storage.write(receive_entries(&mut core, 1, &entries.collect::<Vec<_>>()));
         }
         let mut results = Vec::new();
         while results.len() < 5 {
-            results.extend(outcomes(&storage.next().unwrap()));
+            results.extend(append_outcomes(&storage.next_result().unwrap()));
         }
         let all = [1, 2, 3, 4, 5].map(|matched| (NodeId(1), accepted_outcome(matched)));
         assert_eq!(results, all);
@@ -254,10 +261,10 @@ fn messages_of_separate_batches_are_released_in_order() {
 #[test]
 fn a_vote_alone_and_an_empty_write_are_confirmed() {
     with_memory_disk(async |disk, storage| {
-        storage.write(persist(1, Some(4), &[]));
-        assert_eq!(storage.next().unwrap().through, WriteId(1));
-        storage.write(persist(2, None, &[]));
-        assert_eq!(storage.next().unwrap().through, WriteId(2));
+        storage.write(persist_request(1, Some(4), &[]));
+        assert_eq!(storage.next_result().unwrap().through, WriteId(1));
+        storage.write(persist_request(2, None, &[]));
+        assert_eq!(storage.next_result().unwrap().through, WriteId(2));
         assert_eq!(disk.syncs(), 1, "all before the second is durable already");
     });
 }
@@ -267,10 +274,10 @@ fn a_large_batch_is_written_before_the_mailbox_is_empty() {
     with_memory_disk(async |disk, storage| {
         storage.block_on_write(&disk);
         for index in 1..=12 {
-            storage.write(persist(index, None, &[entry(1, index, 1 << 20)]));
+            storage.write(persist_request(index, None, &[entry(1, index, 1 << 20)]));
         }
         disk.release();
-        let throughs = [(); 3].map(|()| storage.next().unwrap().through.0);
+        let throughs = [(); 3].map(|()| storage.next_result().unwrap().through.0);
         assert_eq!(throughs, [4, 8, 12]);
     });
 }
@@ -279,12 +286,12 @@ fn a_large_batch_is_written_before_the_mailbox_is_empty() {
 fn a_failed_write_is_reported_once_and_nothing_is_written_after_it() {
     with_memory_disk(async |disk, storage| {
         disk.fail_write(2);
-        storage.write(persist(1, None, &[entry(1, 1, 5)]));
-        storage.next().unwrap();
-        storage.write(persist(2, Some(3), &[]));
-        assert!(matches!(storage.next(), Err(StorageError::Injected)));
+        storage.write(persist_request(1, None, &[entry(1, 1, 5)]));
+        storage.next_result().unwrap();
+        storage.write(persist_request(2, Some(3), &[]));
+        assert!(matches!(storage.next_result(), Err(StorageError::Injected)));
         for write in 3..6 {
-            storage.write(persist(write, None, &[]));
+            storage.write(persist_request(write, None, &[]));
         }
         let recorded = storage.addr.send(MetadataUpdate::default()).await.unwrap();
         assert!(matches!(recorded, Err(StorageError::Injected)));
@@ -316,12 +323,12 @@ fn a_snapshot_is_written_in_one_batch_with_other_writes() {
                 log_start: last,
                 replaces_log: true,
             })),
-            ..persist(2, Some(3), &[])
+            ..persist_request(2, Some(3), &[])
         };
-        let before = persist(1, None, &[entry(1, 1, 5)]);
-        let behind = persist(3, None, &[entry(3, 101, 5)]);
+        let before = persist_request(1, None, &[entry(1, 1, 5)]);
+        let behind = persist_request(3, None, &[entry(3, 101, 5)]);
         storage.addr.do_send(Write(vec![before, install, behind]));
-        assert_eq!(storage.next().unwrap().through, WriteId(3));
+        assert_eq!(storage.next_result().unwrap().through, WriteId(3));
         assert_eq!(disk.syncs(), 1);
         storage.addr.send(Close).await.unwrap().unwrap();
         let recovered = disk.open(Some(NODE)).unwrap().recovered;
@@ -344,11 +351,11 @@ fn a_write_that_refers_to_a_missing_snapshot_fails() {
                 log_start: last,
                 replaces_log: false,
             })),
-            ..persist(2, None, &[])
+            ..persist_request(2, None, &[])
         };
-        let before = persist(1, None, &[entry(1, 1, 5)]);
+        let before = persist_request(1, None, &[entry(1, 1, 5)]);
         storage.addr.do_send(Write(vec![before, taken]));
-        let error = storage.next().unwrap_err();
+        let error = storage.next_result().unwrap_err();
         assert!(
             matches!(
                 error,
@@ -361,7 +368,7 @@ fn a_write_that_refers_to_a_missing_snapshot_fails() {
 
 /// A store that counts the calls of `settle`, and panics on a write.
 struct PanickingStore {
-    settled: Arc<AtomicU64>,
+    periodic_sync_count: Arc<AtomicU64>,
 }
 
 impl LogStore for PanickingStore {
@@ -374,7 +381,7 @@ impl LogStore for PanickingStore {
     }
 
     fn settle(&mut self) -> Result<(), StorageError> {
-        self.settled.fetch_add(1, Ordering::Relaxed);
+        self.periodic_sync_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -399,9 +406,11 @@ impl LogStore for PanickingStore {
 fn a_panic_is_reported_like_any_other_failure() {
     System::new().block_on(async {
         let settled = Arc::default();
-        let storage = TestStorage::new(Box::new(PanickingStore { settled }));
-        storage.write(persist(1, None, &[entry(1, 1, 1)]));
-        let error = storage.next().unwrap_err();
+        let storage = TestStorage::new(Box::new(PanickingStore {
+            periodic_sync_count: settled,
+        }));
+        storage.write(persist_request(1, None, &[entry(1, 1, 1)]));
+        let error = storage.next_result().unwrap_err();
         assert!(
             matches!(&error, StorageError::Panicked(why) if why == "on purpose"),
             "{error}"
@@ -412,14 +421,14 @@ fn a_panic_is_reported_like_any_other_failure() {
 }
 
 #[test]
-fn an_idle_store_settles_within_a_second() {
+fn an_idle_store_is_synced_within_a_second() {
     System::new().block_on(async {
         let settled = Arc::<AtomicU64>::default();
         let store = PanickingStore {
-            settled: settled.clone(),
+            periodic_sync_count: settled.clone(),
         };
         let _bench = TestStorage::new(Box::new(store));
-        // The store should settle within a second, but the machine may be slow.
+        // The periodic sync should run within a second, but wait longer because the machine may be slow.
         let begun = Instant::now();
         while settled.load(Ordering::Relaxed) == 0 && begun.elapsed() < Duration::from_secs(10) {
             thread::sleep(Duration::from_millis(10));
@@ -433,7 +442,11 @@ async fn check_close_writes_pending_data(open: impl Fn() -> OpenedStore) {
     let reads = LogReads::start(opened.store.reader());
     let storage = TestStorage::new(opened.store);
     for index in 1..=100 {
-        storage.write(persist(index, Some(index), &[entry(index, index, 10)]));
+        storage.write(persist_request(
+            index,
+            Some(index),
+            &[entry(index, index, 10)],
+        ));
     }
     storage.addr.send(Close).await.unwrap().unwrap();
 
@@ -443,7 +456,7 @@ async fn check_close_writes_pending_data(open: impl Fn() -> OpenedStore) {
         LogId::new(Term(100), LogIndex(100))
     );
     assert_eq!(reopened.recovered.hard_state.term, Term(100));
-    while storage.next().unwrap().through < WriteId(100) {}
+    while storage.next_result().unwrap().through < WriteId(100) {}
     let read = ReadEntries {
         from: LogIndex(1),
         through: LogIndex(100),
@@ -476,7 +489,7 @@ fn close_writes_pending_data_and_releases_the_disk() {
 fn the_actor_ends_when_its_listener_has_ended() {
     with_memory_disk(async |disk, storage| {
         storage.listener.send(StopListening).await.unwrap();
-        storage.write(persist(1, None, &[entry(1, 1, 5)]));
+        storage.write(persist_request(1, None, &[entry(1, 1, 5)]));
         wait_until("the disk is free", || disk.open(Some(NODE)).is_ok());
     });
 }
@@ -484,8 +497,8 @@ fn the_actor_ends_when_its_listener_has_ended() {
 #[test]
 fn the_actor_ends_when_its_last_address_is_dropped() {
     with_memory_disk(async |disk, storage| {
-        storage.write(persist(1, None, &[entry(1, 1, 5)]));
-        storage.next().unwrap();
+        storage.write(persist_request(1, None, &[entry(1, 1, 5)]));
+        storage.next_result().unwrap();
         drop(storage.addr);
         wait_until("the disk is free", || disk.open(Some(NODE)).is_ok());
         assert!(
@@ -500,7 +513,7 @@ fn all_waiting_writes_are_written_when_the_last_address_is_dropped() {
     with_memory_disk(async |disk, storage| {
         storage.block_on_write(&disk);
         for index in 1..=1000 {
-            storage.write(persist(index, None, &[entry(1, index, 5)]));
+            storage.write(persist_request(index, None, &[entry(1, index, 5)]));
         }
         drop(storage.addr);
         disk.release();
@@ -512,9 +525,9 @@ fn all_waiting_writes_are_written_when_the_last_address_is_dropped() {
 
 #[test]
 fn writes_that_are_dropped_with_the_system_are_reported() {
-    struct Results(mpsc::Sender<WriteResult>);
+    struct ChannelListener(mpsc::Sender<WriteResult>);
 
-    impl WriteListener for Results {
+    impl WriteListener for ChannelListener {
         fn hear(&mut self, written: WriteResult) {
             self.0.send(written).unwrap();
         }
@@ -527,10 +540,10 @@ fn writes_that_are_dropped_with_the_system_are_reported() {
     let (sender, results) = mpsc::channel();
     let storage = System::new().block_on(async {
         let store = MemoryDisk::new().open(Some(NODE)).unwrap().store;
-        let storage = LogStorage::start_on_current_thread(store, Results(sender));
+        let storage = LogStorage::start_on_current_thread(store, ChannelListener(sender));
         let started = storage.addr.send(MetadataUpdate::default());
         started.await.unwrap().unwrap();
-        let write = persist(1, None, &[entry(1, 1, 5)]);
+        let write = persist_request(1, None, &[entry(1, 1, 5)]);
         storage.addr.do_send(Write(vec![write]));
         storage
     });
@@ -541,7 +554,7 @@ fn writes_that_are_dropped_with_the_system_are_reported() {
 
 #[test]
 fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
-    /// Blocks until the test has dropped the sender.
+    /// A log reader whose reads block until the test drops the sender of its channel.
     struct BlockedReader(std::sync::Mutex<mpsc::Receiver<()>>);
 
     impl LogReader for BlockedReader {
@@ -568,13 +581,13 @@ fn all_waiting_reads_are_answered_when_the_last_address_is_dropped() {
 }
 
 #[test]
-fn a_store_settles_although_writes_never_pause() {
-    /// Requests another full batch during each write, so that the mailbox is never empty.
+fn the_periodic_sync_runs_although_writes_never_pause() {
+    /// A store that sends another full batch to the actor during each write, so that the mailbox is never empty.
     struct BusyStore(Arc<std::sync::OnceLock<Addr<LogStorage>>>, mpsc::Sender<()>);
 
     impl LogStore for BusyStore {
         fn write(&mut self, _: &Batch) -> Result<(), StorageError> {
-            let large = persist(1, None, &[entry(1, 1, MAX_BATCH_BYTES)]);
+            let large = persist_request(1, None, &[entry(1, 1, MAX_BATCH_BYTES)]);
             self.0.wait().do_send(Write(vec![large]));
             thread::sleep(Duration::from_millis(50));
             Ok(())
@@ -607,7 +620,7 @@ fn a_store_settles_although_writes_never_pause() {
         let (addr, (sender, settled)) = (Arc::default(), mpsc::channel());
         let storage = TestStorage::new(Box::new(BusyStore(Arc::clone(&addr), sender)));
         addr.set(storage.addr.clone()).unwrap();
-        storage.write(persist(1, None, &[]));
+        storage.write(persist_request(1, None, &[]));
         settled.recv_timeout(Duration::from_secs(10)).unwrap();
     });
 }

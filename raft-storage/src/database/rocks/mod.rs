@@ -5,7 +5,7 @@
 //! - Runs before the start of the log get no tombstones. Because keys only increase, the table files do not overlap,
 //!   and old ones are deleted as a whole.
 //! - RocksDB's recovery removes what it cannot read. So an existing database is first opened for reading only.
-//! - RocksDB only reads its MANIFEST after [`manifest::check`] has accepted it.
+//! - RocksDB only reads its MANIFEST after [`manifest::check_readable`] has accepted it.
 
 mod options;
 mod scan;
@@ -21,20 +21,21 @@ use raft_core::LogIndex;
 use rocksdb::{ColumnFamily, DB, IteratorMode, Options, WriteBatch, WriteOptions};
 
 use super::{
-    Change, Database, Item, LogPart, Purpose, Records, Written,
+    Change, Database, Item, OpenMode, Records, ScanItem, Written,
     manifest::{self, TornManifest},
 };
 use crate::{OpenError, StorageError, folder::DATABASE, format::run, snapshot::random_id};
 use options::{LOG, STATE};
 
-const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
-/// A temporary folder within the data folder. The name must stay, because the first release deletes it by this name.
-const LINKS_FOLDER: &str = "judge";
+const BACKGROUND_ERRORS_PROPERTY: &str = "rocksdb.background-errors";
+/// The name of the temporary subfolder in which a database with a torn MANIFEST is checked. Do not change the name,
+/// because the first release deletes the folder by this name.
+const MANIFEST_REPAIR_FOLDER: &str = "judge";
 /// How often small table files are merged. Such files appear at each restart, and also while a node often writes
 /// records other than log entries.
 const MERGE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An open database.
+/// An open RocksDB database that holds the log and the node's other records.
 pub(crate) struct RocksDb {
     db: DB,
     path: PathBuf,
@@ -48,15 +49,15 @@ pub(crate) struct RocksDb {
 /// damaged, a temporary copy of the database with only the intact part of the MANIFEST is opened and checked instead.
 pub(super) fn open_checked<T>(
     dir: &Path,
-    purpose: Purpose,
+    purpose: OpenMode,
     check: impl Fn(&dyn Database) -> Result<T, OpenError>,
 ) -> Result<(Box<dyn Database>, T), OpenError> {
     let path = dir.join(DATABASE);
     let links = match purpose {
-        Purpose::Create | Purpose::Start => dir.join(LINKS_FOLDER),
+        OpenMode::Create | OpenMode::WriteExisting => dir.join(MANIFEST_REPAIR_FOLDER),
         _ => std::env::temp_dir().join(format!("raft-links-{}", random_id()?)),
     };
-    manifest::remove(&links).map_err(StorageError::io("remove", &links))?;
+    manifest::remove_links_dir(&links).map_err(StorageError::io("remove", &links))?;
     let damage = match RocksDb::open(&path, purpose) {
         Ok(db) => {
             let checked = check(&db)?;
@@ -66,10 +67,10 @@ pub(super) fn open_checked<T>(
         Err(error) => return Err(error.into()),
     };
     let torn_manifest = TornManifest::find(&path, links)?;
-    let Some(torn_manifest) = torn_manifest.filter(|_| purpose != Purpose::Create) else {
+    let Some(torn_manifest) = torn_manifest.filter(|_| purpose != OpenMode::Create) else {
         return Err(damage.into());
     };
-    // If the disk is full or too many files are open, the folder is not damaged.
+    // Report a failure here as an I/O error: a full disk or too many open files do not mean that the folder is damaged.
     let database_error = |error| StorageError::io("repair the list of files in", dir)(error);
     let opened = RocksDb::open(torn_manifest.link_files().map_err(database_error)?, purpose);
     let opened = opened.map_err(OpenError::from);
@@ -97,12 +98,12 @@ pub(super) fn open_checked<T>(
 impl RocksDb {
     /// Opens the database in `path`. While a node writes to it, this can fail, because the node may delete a file that
     /// is about to be read.
-    pub(super) fn open(path: &Path, purpose: Purpose) -> Result<Self, StorageError> {
-        if purpose == Purpose::Create {
+    pub(super) fn open(path: &Path, purpose: OpenMode) -> Result<Self, StorageError> {
+        if purpose == OpenMode::Create {
             return Self::open_writable(path, true);
         }
         let families = options::column_families(&existing_families(path)?);
-        let options = options::read_only(purpose == Purpose::ReadInUse);
+        let options = options::read_only_options(purpose == OpenMode::ReadWhileInUse);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false);
         Self::from_db(path, db, None)
     }
@@ -110,8 +111,8 @@ impl RocksDb {
     /// Opens the database for writing. If `fresh` is set, a missing database is created.
     fn open_writable(path: &Path, fresh: bool) -> Result<Self, StorageError> {
         let families = options::column_families(&existing_families(path)?);
-        let db = DB::open_cf_descriptors(&options::database(fresh), path, families);
-        Self::from_db(path, db, Some(options::synced_writes()))
+        let db = DB::open_cf_descriptors(&options::database_options(fresh), path, families);
+        Self::from_db(path, db, Some(options::write_options()))
     }
 
     fn from_db(
@@ -132,7 +133,7 @@ impl RocksDb {
     }
 
     /// Adds deletions to the batch for all runs of entries that start at `from` or later.
-    fn delete_runs(
+    fn delete_entries(
         &self,
         batch: &mut WriteBatch,
         from: LogIndex,
@@ -143,8 +144,9 @@ impl RocksDb {
             batch.delete_range_cf(log, run::key(from), options::upper_bound(last));
             return Ok(());
         }
-        // A truncation deletes only a few keys. A range tombstone would slow down every later read.
-        (self as &dyn Database).runs(from, last, |run, _| {
+        // Delete the keys one by one. A truncation affects only a few keys, and a range tombstone would slow down every
+        // later read.
+        (self as &dyn Database).for_each_run(from, last, |run, _| {
             batch.delete_cf(log, run::key(run.first.index));
             Ok(true)
         })
@@ -163,7 +165,7 @@ impl Database for RocksDb {
         rows.map_err(database_error(&self.path, "read"))
     }
 
-    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool) {
         scan::scan(self, from, through, each);
     }
 
@@ -185,14 +187,14 @@ impl Database for RocksDb {
 
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
         let (log, state) = (self.family(LOG), self.family(STATE));
-        // Otherwise, the buffer of the batch would grow step by step, and copy its content each time.
+        // Allocate the batch's buffer up front. Otherwise, it would grow step by step, and copy its content each time.
         let mut batch = WriteBatch::with_capacity_bytes(change.size_bytes() + 1024);
         for item in change.items() {
             match item {
-                Item::Record { key, value } => batch.put_cf(state, key, value),
+                Item::PutRecord { key, value } => batch.put_cf(state, key, value),
                 Item::DeleteRecord { key } => batch.delete_cf(state, key),
-                Item::Run { first, value } => batch.put_cf(log, run::key(first), value),
-                Item::DeleteRuns { from, last } => self.delete_runs(&mut batch, from, last)?,
+                Item::PutRun { first, value } => batch.put_cf(log, run::key(first), value),
+                Item::DeleteRuns { from, last } => self.delete_entries(&mut batch, from, last)?,
                 Item::Unknown => unreachable!("a change has no method that adds one"),
             }
         }
@@ -204,8 +206,8 @@ impl Database for RocksDb {
 
     /// Checks whether a flush or a compaction has failed in the background. No other call reports such a failure if
     /// RocksDB retries successfully, or while nothing is written.
-    fn check(&self) -> Result<(), StorageError> {
-        let errors = self.db.property_int_value(BACKGROUND_ERRORS);
+    fn check_health(&self) -> Result<(), StorageError> {
+        let errors = self.db.property_int_value(BACKGROUND_ERRORS_PROPERTY);
         let errors = errors
             .map_err(database_error(&self.path, "report its errors"))?
             .unwrap_or(0);
@@ -238,13 +240,13 @@ impl Database for RocksDb {
     }
 }
 
-/// Returns the column families of a database. This is called before a database is opened, so the list of files is
-/// scanned before RocksDB reads it.
+/// Returns the names of the column families of the database in `path`. This runs before a database is opened, and
+/// validates the MANIFEST before RocksDB reads it.
 fn existing_families(path: &Path) -> Result<Vec<String>, StorageError> {
     if !path.join("CURRENT").exists() {
         return Ok(Vec::new());
     }
-    manifest::check(path)?;
+    manifest::check_readable(path)?;
     let listed = DB::list_cf(&Options::default(), path);
     listed.map_err(database_error(path, "be listed"))
 }

@@ -7,11 +7,11 @@ use rocksdb::{
     Options, ReadOptions, WriteOptions,
 };
 
-use crate::{folder::limits::files_limit, format::run};
+use crate::{folder::limits::open_files_limit, format::run};
 
 /// The column family of the log entries.
 pub(super) const LOG: &str = "log";
-/// The column family of the other records.
+/// The column family for everything other than log entries, such as the term and the vote.
 pub(super) const STATE: &str = "state";
 
 /// The size of a memtable with log entries. A restart has to read up to this much from the write-ahead log, and a
@@ -19,19 +19,20 @@ pub(super) const STATE: &str = "state";
 /// write throughput. 64 MiB needs twice the memory and disk space of 32 MiB, and takes 1.7 times as long to open. In
 /// one measurement, 8 MiB halved the throughput with batches of 1,024 entries.
 const MEMTABLE_BYTES: usize = 32 << 20;
-/// Table files are passed to the disk in pieces of this size.
+/// RocksDB writes table files to the disk in pieces of this many bytes.
 const TABLE_WRITE_BYTES: u64 = 256 << 10;
 /// The number of old write-ahead log files that are kept for reuse.
-const LOG_FILES_RECYCLED: usize = 2;
+const RECYCLED_WAL_FILES: usize = 2;
 /// The minimum and the maximum number of table files that stay open. Within this range, the number is a quarter of the
 /// process's limit of open files, so that enough file descriptors are left for connections.
 const OPEN_TABLES_RANGE: (u64, u64) = (20, 128);
-/// The memtable size for the other records. They take a few hundred bytes, and are rewritten with each vote.
+/// The memtable size for records other than log entries. These records take a few hundred bytes, and are rewritten with
+/// each vote.
 const STATE_MEMTABLE_BYTES: usize = 4 << 20;
 
 /// Returns the options of the database. If `fresh` is set, the database may be created, because nothing depends on it
 /// yet. Otherwise, a missing database or column family means that data was lost, and must be reported.
-pub(super) fn database(fresh: bool) -> Options {
+pub(super) fn database_options(fresh: bool) -> Options {
     let mut options = Options::default();
     options.create_if_missing(fresh);
     options.create_missing_column_families(fresh);
@@ -41,7 +42,8 @@ pub(super) fn database(fresh: bool) -> Options {
     options.set_manual_wal_flush(false);
     // Every write is synced anyway. An additional sync in the background would only slow it down.
     options.set_wal_bytes_per_sync(0);
-    // Otherwise a whole table file reaches the disk at once, and the syncs of the log wait behind it.
+    // Sync table files in small pieces. Otherwise, a whole table file reaches the disk at once, and the syncs of the
+    // log wait behind it.
     options.set_bytes_per_sync(TABLE_WRITE_BYTES);
     options.set_writable_file_max_buffer_size(TABLE_WRITE_BYTES);
     // A power failure can damage the last record, and after that, the database must open. So recovery stops at the
@@ -49,7 +51,7 @@ pub(super) fn database(fresh: bool) -> Options {
     // mark file detects this. The alternatives are worse: tolerate-tail refuses some ordinary power failures and
     // accepts some real losses, and skip-any opens a database with gaps.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // RocksDB itself refuses a closed log file that is missing or too short.
+    // Make RocksDB refuse to open if a closed write-ahead log file is missing or too short.
     options.set_track_and_verify_wals_in_manifest(true);
     // Log files are written over old ones, whose blocks and length are already on disk. So a sync does not have to wait
     // for the journal of the file system. In a direct comparison, this gave 1.4 to 1.9 times the entries per second,
@@ -57,7 +59,7 @@ pub(super) fn database(fresh: bool) -> Options {
     // after the end are recognised. Point-in-time recovery continues with the next file only if it continues where this
     // one ends (tests/recycled_log.rs simulates incomplete writes). The first two log files after a restart are new,
     // because RocksDB does not reuse the files of an earlier process.
-    options.set_recycle_log_file_num(LOG_FILES_RECYCLED);
+    options.set_recycle_log_file_num(RECYCLED_WAL_FILES);
     // Both column families are flushed together. Otherwise, if a log file is damaged, recovery could find entries
     // without the vote from the same time.
     options.set_atomic_flush(true);
@@ -68,7 +70,7 @@ pub(super) fn database(fresh: bool) -> Options {
     // Without a limit, every table file would stay open. Their number grows with the log, until the process cannot open
     // more files. If a file was closed, reading old entries has to open it and read its index again.
     options.set_max_open_files(
-        (files_limit() / 4).clamp(OPEN_TABLES_RANGE.0, OPEN_TABLES_RANGE.1) as i32,
+        (open_files_limit() / 4).clamp(OPEN_TABLES_RANGE.0, OPEN_TABLES_RANGE.1) as i32,
     );
     // By default, RocksDB starts 16 threads per column family at startup, although there are only a few files to open.
     options.set_max_file_opening_threads(1);
@@ -83,8 +85,8 @@ pub(super) fn database(fresh: bool) -> Options {
 
 /// Returns the options for a read-only database. If another process is writing to it, all its files are opened up
 /// front, so that they stay readable if that process deletes them. A long log then needs a high limit of open files.
-pub(super) fn read_only(written: bool) -> Options {
-    let mut options = database(false);
+pub(super) fn read_only_options(written: bool) -> Options {
+    let mut options = database_options(false);
     if written {
         options.set_max_open_files(-1);
     }
@@ -99,11 +101,11 @@ pub(super) fn column_families(existing_families: &[String]) -> Vec<ColumnFamilyD
     names.extend(others.filter(|name| ![LOG, STATE].contains(name)));
     names
         .into_iter()
-        .map(|name| ColumnFamilyDescriptor::new(name, column_family(name)))
+        .map(|name| ColumnFamilyDescriptor::new(name, column_family_options(name)))
         .collect()
 }
 
-fn column_family(name: &str) -> Options {
+fn column_family_options(name: &str) -> Options {
     let mut options = Options::default();
     let memtable = if name == LOG {
         MEMTABLE_BYTES
@@ -114,7 +116,7 @@ fn column_family(name: &str) -> Options {
     // Old entries are deleted as whole table files, which RocksDB does not do in level 0. A flushed file does not
     // overlap with any other, so it is moved to level 1 without rewriting it.
     options.set_level_zero_file_num_compaction_trigger(1);
-    // LZ4 needs little CPU time. Data in memory is not compressed.
+    // LZ4 needs little CPU time. It only applies to table files: data in memory is not compressed.
     options.set_compression_type(DBCompressionType::Lz4);
     let mut table = BlockBasedOptions::default();
     // There is no Bloom filter, because the log is read in order, starting from an existing key. Values have up to 64
@@ -125,16 +127,16 @@ fn column_family(name: &str) -> Options {
 }
 
 /// Returns the options for writes. Every write is synced.
-pub(super) fn synced_writes() -> WriteOptions {
+pub(super) fn write_options() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.set_sync(true);
     options.disable_wal(false);
     options
 }
 
-/// Returns the options for an iterator over the runs of this group that start at or before `through`. Without limits,
-/// an iterator would also visit the tombstones of removed entries, and other groups.
-pub(super) fn iterator(through: LogIndex) -> ReadOptions {
+/// Returns the options for an iterator over the runs of entries of this Raft group that start at or before `through`.
+/// Without limits, an iterator would also visit the tombstones of removed entries, and other groups.
+pub(super) fn iterator_options(through: LogIndex) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(run::key(LogIndex::ZERO));
     options.set_iterate_upper_bound(upper_bound(through));
@@ -145,7 +147,7 @@ pub(super) fn iterator(through: LogIndex) -> ReadOptions {
     options
 }
 
-/// Returns the first key after all runs of this group that start at or before `last`.
+/// Returns the first key after all runs of entries of this Raft group that start at or before `last`.
 pub(super) fn upper_bound(last: LogIndex) -> [u8; 16] {
     let next = last.0.checked_add(1).map(|next| run::key(LogIndex(next)));
     next.unwrap_or_else(run::key_of_next_group)

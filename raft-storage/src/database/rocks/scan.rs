@@ -11,20 +11,20 @@ use rocksdb::DBRawIterator;
 use super::{RocksDb, database_error, options};
 use crate::{
     Damage, StorageError, StoredItem,
-    database::{Database, LogPart},
+    database::{Database, ScanItem},
     format::run::{self, Run},
 };
 
-/// See [`Database::scan`].
+/// Implements [`Database::scan`] for RocksDB.
 pub(super) fn scan(
     db: &RocksDb,
     from: LogIndex,
     through: LogIndex,
-    each: &mut dyn FnMut(LogPart<'_>) -> bool,
+    each: &mut dyn FnMut(ScanItem<'_>) -> bool,
 ) {
-    let bounds = options::iterator(through);
+    let bounds = options::iterator_options(through);
     let mut runs = db.db.raw_iterator_cf_opt(db.family(options::LOG), bounds);
-    // The run that contains `from` can start before it.
+    // The stored run of entries that contains `from` can start at a lower index, so seek backwards.
     runs.seek_for_prev(run::key(from));
     if !runs.valid() && runs.status().is_ok() {
         runs.seek_to_first();
@@ -32,16 +32,16 @@ pub(super) fn scan(
     // The first index that has not been passed to `each` yet.
     let mut next = from;
     loop {
-        let should_continue = match current(db, &runs) {
+        let should_continue = match current_run(db, &runs) {
             Ok(None) => false,
             Ok(Some((run, value))) => {
-                next = next.max(run.last().next());
-                run.last() < from || each(LogPart::Run(run, value))
+                next = next.max(run.last_index().next());
+                run.last_index() < from || each(ScanItem::Entries(run, value))
             }
-            Err(error @ StorageError::Damaged { .. }) => each(LogPart::Damaged(error)),
+            Err(error @ StorageError::Damaged { .. }) => each(ScanItem::Damaged(error)),
             Err(cause) => {
                 let found = skip_unreadable(db, &mut runs, next);
-                let unreadable = LogPart::Unreadable {
+                let unreadable = ScanItem::Unreadable {
                     from: next,
                     through: found.map(LogIndex::prev),
                     cause,
@@ -62,7 +62,7 @@ pub(super) fn scan(
 }
 
 /// Returns the run of entries at the iterator's position, and its value. Only the header and the checksum are checked.
-fn current<'i>(
+fn current_run<'i>(
     db: &dyn Database,
     runs: &'i DBRawIterator<'_>,
 ) -> Result<Option<(Run, &'i [u8])>, StorageError> {
@@ -70,10 +70,11 @@ fn current<'i>(
         runs.status().map_err(database_error(db.path(), "read"))?;
         return Ok(None);
     };
-    let first = run::first_of(key).ok_or_else(|| db.damaged(StoredItem::Key, Damage::Length))?;
-    match run::header(first, value) {
+    let first = run::first_index_from_key(key)
+        .ok_or_else(|| db.damage_error(StoredItem::Key, Damage::Length))?;
+    match run::decode_header(first, value) {
         Ok(run) => Ok(Some((run, value))),
-        Err(damage) => Err(db.damaged(StoredItem::Run(first), damage)),
+        Err(damage) => Err(db.damage_error(StoredItem::Run(first), damage)),
     }
 }
 
@@ -83,14 +84,14 @@ fn skip_unreadable(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) -
     let mut distance: u64 = 1;
     let mut first = loop {
         runs.seek(run::key(LogIndex(from.0.checked_add(distance)?)));
-        if let Ok(found) = current(db, runs) {
+        if let Ok(found) = current_run(db, runs) {
             break found?.0.first.index;
         }
         distance = distance.checked_mul(2)?;
     };
     loop {
         runs.prev();
-        match current(db, runs) {
+        match current_run(db, runs) {
             Ok(Some((run, _))) if run.first.index >= from => first = run.first.index,
             _ => return Some(first),
         }

@@ -12,29 +12,29 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions};
 use super::{RocksDb, database_error, options::LOG};
 use crate::{StorageError, format::run};
 
-/// Files below this size are merged with their neighbours.
+/// Table files below this size in bytes are merged with their neighbours.
 const SMALL_TABLE_BYTES: usize = 4 << 20;
 /// Files with more entries than this are not merged. If commands compress well, even a full memtable produces a small
 /// table file. Merging such files would cost a node under full load a tenth of its CPU time.
 const SMALL_TABLE_ENTRIES: u64 = 4096;
-/// Small files are merged as soon as there are this many.
+/// Neighbouring small table files are merged as soon as there are this many.
 const MIN_TABLES_PER_MERGE: usize = 8;
 /// The maximum number of files that are merged at a time, so that closing the database does not take long.
 const MAX_TABLES_PER_MERGE: usize = 16;
 
-/// A table file of the log.
+/// The key range and the size of a RocksDB table file that contains log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Table {
-    first: Vec<u8>,
-    last: Vec<u8>,
-    bytes: usize,
+struct TableFile {
+    first_key: Vec<u8>,
+    last_key: Vec<u8>,
+    size_bytes: usize,
 }
 
-impl Table {
-    /// Returns the approximate number of entries in the file. The last run is counted as one entry.
-    fn entries(&self) -> u64 {
-        let index = |key| run::first_of(key).map_or(0, |first| first.0);
-        index(&self.last).saturating_sub(index(&self.first)) + 1
+impl TableFile {
+    /// Returns the approximate number of log entries in the file. All entries under the last key are counted as one.
+    fn approx_entry_count(&self) -> u64 {
+        let index = |key| run::first_index_from_key(key).map_or(0, |first| first.0);
+        index(&self.last_key).saturating_sub(index(&self.first_key)) + 1
     }
 }
 
@@ -46,7 +46,7 @@ impl RocksDb {
     ) -> Result<(), StorageError> {
         let mut tables = self.log_tables()?;
         while should_continue()
-            && let Some((first, last)) = next_merge(&tables)
+            && let Some((first, last)) = next_merge_range(&tables)
         {
             let mut options = CompactOptions::default();
             options.set_exclusive_manual_compaction(false);
@@ -56,8 +56,8 @@ impl RocksDb {
                 .compact_range_cf_opt(self.family(LOG), Some(first), Some(last), &options);
             let before = std::mem::replace(&mut tables, self.log_tables()?).len();
             if tables.len() >= before {
-                // Either the merge has failed, which `Database::check` reports, or the node creates files faster than
-                // they can be merged.
+                // The number of files did not decrease. Either the merge has failed, which `Database::check_health`
+                // reports, or the node creates files faster than they can be merged.
                 break;
             }
         }
@@ -65,32 +65,33 @@ impl RocksDb {
     }
 
     /// Returns the table files of the log, in the order of their keys.
-    fn log_tables(&self) -> Result<Vec<Table>, StorageError> {
+    fn log_tables(&self) -> Result<Vec<TableFile>, StorageError> {
         let files = self.db.live_files();
         let mut tables: Vec<_> = files
             .map_err(database_error(&self.path, "list its files"))?
             .into_iter()
             .filter(|file| file.column_family_name == LOG)
-            .map(|file| Table {
-                first: file.start_key.unwrap_or_default(),
-                last: file.end_key.unwrap_or_default(),
-                bytes: file.size,
+            .map(|file| TableFile {
+                first_key: file.start_key.unwrap_or_default(),
+                last_key: file.end_key.unwrap_or_default(),
+                size_bytes: file.size,
             })
             .collect();
-        tables.sort_by(|one, other| one.first.cmp(&other.first));
+        tables.sort_by(|one, other| one.first_key.cmp(&other.first_key));
         Ok(tables)
     }
 }
 
 /// Returns the first and the last key of the next small files to merge.
-fn next_merge(tables: &[Table]) -> Option<(&[u8], &[u8])> {
-    let small =
-        |table: &Table| table.bytes < SMALL_TABLE_BYTES && table.entries() < SMALL_TABLE_ENTRIES;
+fn next_merge_range(tables: &[TableFile]) -> Option<(&[u8], &[u8])> {
+    let small = |table: &TableFile| {
+        table.size_bytes < SMALL_TABLE_BYTES && table.approx_entry_count() < SMALL_TABLE_ENTRIES
+    };
     let groups = tables.chunk_by(|one, next| small(one) && small(next));
     let mut groups = groups.filter(|group| group.len() >= MIN_TABLES_PER_MERGE);
     let group = groups.next()?;
     let last = group.get(MAX_TABLES_PER_MERGE - 1).or(group.last())?;
-    Some((&group[0].first, &last.last))
+    Some((&group[0].first_key, &last.last_key))
 }
 
 #[cfg(test)]
@@ -99,42 +100,49 @@ mod tests {
 
     use super::*;
 
-    /// Returns the numbers of the first and the last table to merge, given their sizes and the entries per table.
-    fn merged_with_entries(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
-        let table = |(at, bytes): (u64, &usize)| Table {
-            first: run::key(LogIndex(at * entries)).into(),
-            last: run::key(LogIndex((at + 1) * entries - 1)).into(),
-            bytes: *bytes,
+    /// Returns the positions of the first and the last table file to merge, given the files' sizes and the number of
+    /// entries per file.
+    fn merge_range_with_entry_count(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
+        let table = |(at, bytes): (u64, &usize)| TableFile {
+            first_key: run::key(LogIndex(at * entries)).into(),
+            last_key: run::key(LogIndex((at + 1) * entries - 1)).into(),
+            size_bytes: *bytes,
         };
         let tables: Vec<_> = (0..).zip(sizes).map(table).collect();
-        let number = |key| run::first_of(key).unwrap().0 / entries;
-        next_merge(&tables).map(|(first, last)| (number(first), number(last)))
+        let number = |key| run::first_index_from_key(key).unwrap().0 / entries;
+        next_merge_range(&tables).map(|(first, last)| (number(first), number(last)))
     }
 
-    fn merged_range(sizes: &[usize]) -> Option<(u64, u64)> {
-        merged_with_entries(10, sizes)
+    fn merge_range_for_sizes(sizes: &[usize]) -> Option<(u64, u64)> {
+        merge_range_with_entry_count(10, sizes)
     }
 
     #[test]
     fn only_neighbouring_small_tables_are_merged() {
         let large = SMALL_TABLE_BYTES;
-        assert_eq!(merged_range(&[]), None);
-        assert_eq!(merged_range(&[1; MIN_TABLES_PER_MERGE - 1]), None);
-        assert_eq!(merged_range(&[1; MIN_TABLES_PER_MERGE]), Some((0, 7)));
-        assert_eq!(merged_range(&[large; 100]), None);
-        assert_eq!(merged_range(&[1; 100]), Some((0, 15)));
+        assert_eq!(merge_range_for_sizes(&[]), None);
+        assert_eq!(merge_range_for_sizes(&[1; MIN_TABLES_PER_MERGE - 1]), None);
+        assert_eq!(
+            merge_range_for_sizes(&[1; MIN_TABLES_PER_MERGE]),
+            Some((0, 7))
+        );
+        assert_eq!(merge_range_for_sizes(&[large; 100]), None);
+        assert_eq!(merge_range_for_sizes(&[1; 100]), Some((0, 15)));
         let mut parted = vec![1; 15];
         parted[7] = large;
-        assert_eq!(merged_range(&parted), None);
+        assert_eq!(merge_range_for_sizes(&parted), None);
         parted.push(1);
-        assert_eq!(merged_range(&parted), Some((8, 15)));
+        assert_eq!(merge_range_for_sizes(&parted), Some((8, 15)));
     }
 
     #[test]
     fn tables_with_many_compressed_entries_are_not_merged() {
-        assert_eq!(merged_with_entries(SMALL_TABLE_ENTRIES, &[1; 100]), None);
         assert_eq!(
-            merged_with_entries(SMALL_TABLE_ENTRIES - 1, &[1; 100]),
+            merge_range_with_entry_count(SMALL_TABLE_ENTRIES, &[1; 100]),
+            None
+        );
+        assert_eq!(
+            merge_range_with_entry_count(SMALL_TABLE_ENTRIES - 1, &[1; 100]),
             Some((0, 15))
         );
     }

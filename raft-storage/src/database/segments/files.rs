@@ -8,7 +8,8 @@
 //! - The content of a spare does not matter. Its frames have the number of an older segment in their checksums.
 //! - The name of a segment is durable before anything is written to it.
 //! - Segments are removed one by one, oldest first, and the folder is synced each time. So a gap is always damage.
-//! - No segment is reused while another process reads the log. Such a process holds a shared lock on [`LOCK`].
+//! - No segment is reused while another process reads the log. Such a process holds a shared lock on
+//!   [`READER_LOCK_FILE`].
 
 use std::{
     collections::BTreeSet,
@@ -19,75 +20,78 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::folder::files::{list_folder, private_file, remove_file};
+use crate::folder::files::{list_folder, private_file_options, remove_file};
 use crate::{StorageError, folder::sync_folder, lock::lock};
 
-pub(crate) const SEGMENT: &str = "segment";
-const SPARE: &str = "spare";
-const LOCK: &str = "LOCK";
+pub(crate) const SEGMENT_EXTENSION: &str = "segment";
+const SPARE_EXTENSION: &str = "spare";
+const READER_LOCK_FILE: &str = "LOCK";
 
-/// The size of the first segment. Each further one is twice as large, so that small logs need little space.
+/// The size of the first segment file. Each further segment is twice as large as the previous one, so that small logs
+/// need little space.
 pub(super) const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 /// The size up to which segments grow.
 const MAX_SEGMENT_BYTES: u64 = 32 << 20;
-/// The maximum number of old segments kept for reuse. A compaction with the default settings frees this many.
-const MAX_SPARES: usize = 8;
-/// If no segment was started for this long, all spare files but one are deleted.
-const SPARE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of zero bytes that are written and synced at a time. It is small, so that the log's syncs are not
-/// delayed.
+/// The maximum number of old segment files that are kept for reuse. A compaction with the default settings frees this
+/// many segments.
+const MAX_SPARE_FILES: usize = 8;
+/// If no segment was started for this long, all but one of the spare files (files kept to become future segments) are
+/// deleted.
+const SPARE_FILE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many zero bytes are written and synced at a time when a file is prepared for a future segment. The amount is
+/// small, so that the log's syncs are not delayed.
 const ZERO_FILL_BYTES: u64 = 128 << 10;
 
-/// The files in the folder of the database.
+/// Manages the segment files in the database folder, and the spare files that are kept to become future segments.
 pub(super) struct SegmentFiles {
     pub(super) dir: PathBuf,
-    pub(super) max_bytes: u64,
-    spares: Mutex<Spares>,
+    pub(super) max_segment_bytes: u64,
+    spare_files: Mutex<SpareFiles>,
 }
 
 #[derive(Default)]
-struct Spares {
-    numbers: BTreeSet<u64>,
+struct SpareFiles {
+    file_numbers: BTreeSet<u64>,
     /// When the newest segment was started.
-    last_needed: Option<Instant>,
+    segment_started_at: Option<Instant>,
 }
 
 impl SegmentFiles {
     pub(super) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
-            max_bytes: MAX_SEGMENT_BYTES,
-            spares: Mutex::default(),
+            max_segment_bytes: MAX_SEGMENT_BYTES,
+            spare_files: Mutex::default(),
         }
     }
 
-    fn spares(&self) -> MutexGuard<'_, Spares> {
-        lock(&self.spares)
+    fn spares(&self) -> MutexGuard<'_, SpareFiles> {
+        lock(&self.spare_files)
     }
 
-    pub(super) fn has_spare(&self) -> bool {
-        !self.spares().numbers.is_empty()
+    pub(super) fn has_spare_file(&self) -> bool {
+        !self.spares().file_numbers.is_empty()
     }
 
     pub(super) fn path(&self, segment: u64) -> PathBuf {
-        self.dir.join(format!("{segment:012}.{SEGMENT}"))
+        self.dir.join(format!("{segment:012}.{SEGMENT_EXTENSION}"))
     }
 
     fn spare_path(&self, number: u64) -> PathBuf {
-        self.path(number).with_extension(SPARE)
+        self.path(number).with_extension(SPARE_EXTENSION)
     }
 
     /// Returns the capacity of a segment in bytes. A segment only exceeds it if it holds a single, larger frame.
     pub(super) fn capacity(&self, segment: u64) -> u64 {
-        (FIRST_SEGMENT_BYTES << segment.saturating_sub(1).min(16)).min(self.max_bytes)
+        (FIRST_SEGMENT_BYTES << segment.saturating_sub(1).min(16)).min(self.max_segment_bytes)
     }
 
-    /// Returns the numbers of the segments.
-    pub(super) fn segments(&self) -> Result<BTreeSet<u64>, StorageError> {
-        self.list(SEGMENT)
+    /// Lists the numbers of the segment files that exist in the folder.
+    pub(super) fn list_segments(&self) -> Result<BTreeSet<u64>, StorageError> {
+        self.list_file_numbers(SEGMENT_EXTENSION)
     }
 
-    fn list(&self, extension: &str) -> Result<BTreeSet<u64>, StorageError> {
+    fn list_file_numbers(&self, extension: &str) -> Result<BTreeSet<u64>, StorageError> {
         let files = list_folder(&self.dir)?;
         let number = |file: &fs::DirEntry| {
             let path = file.path();
@@ -97,35 +101,38 @@ impl SegmentFiles {
         Ok(files.iter().filter_map(number).collect())
     }
 
-    /// Prevents the reuse of segments until the result is dropped. If the lock file is missing, no node is running.
+    /// Takes a shared lock that prevents segment files from being reused until the returned file is dropped. If the
+    /// lock file is missing, no node is running.
     pub(super) fn lock_for_reading(&self) -> Option<File> {
-        let lock = File::open(self.dir.join(LOCK)).ok()?;
+        let lock = File::open(self.dir.join(READER_LOCK_FILE)).ok()?;
         lock.lock_shared().ok().map(|()| lock)
     }
 
-    /// Prepares the folder for a writer whose log ends in `segment`. Later segments contain no complete frame.
+    /// Prepares the folder for a writer whose log ends in `segment`. Later segment files contain no complete frame, and
+    /// are deleted.
     pub(super) fn start_writing(&self, segment: u64) -> Result<(), StorageError> {
-        create(&self.dir.join(LOCK))?;
-        for later in self.segments()?.range(segment + 1..) {
+        open_or_create(&self.dir.join(READER_LOCK_FILE))?;
+        for later in self.list_segments()?.range(segment + 1..) {
             remove_file(&self.path(*later))?;
         }
-        self.spares().numbers = self.list(SPARE)?;
+        self.spares().file_numbers = self.list_file_numbers(SPARE_EXTENSION)?;
         Ok(())
     }
 
     /// Opens a segment for writing, and creates it if it is missing.
     pub(super) fn open(&self, segment: u64) -> Result<File, StorageError> {
-        let file = create(&self.path(segment))?;
+        let file = open_or_create(&self.path(segment))?;
         sync_folder(&self.dir)?;
         Ok(file)
     }
 
-    /// Opens a new segment for writing, and reuses a spare file for it if there is one.
-    pub(super) fn begin(&self, segment: u64) -> Result<File, StorageError> {
+    /// Opens a new segment for writing. If a spare file (an old segment or a zero-filled file) exists, it is renamed
+    /// and reused.
+    pub(super) fn open_new_segment(&self, segment: u64) -> Result<File, StorageError> {
         let spare = {
             let mut spares = self.spares();
-            spares.last_needed = Some(Instant::now());
-            spares.numbers.pop_last()
+            spares.segment_started_at = Some(Instant::now());
+            spares.file_numbers.pop_last()
         };
         if let Some(spare) = spare.map(|number| self.spare_path(number)) {
             match fs::rename(&spare, self.path(segment)) {
@@ -136,16 +143,16 @@ impl SegmentFiles {
         self.open(segment)
     }
 
-    /// Deletes the segments before `oldest`, or keeps them as spares.
+    /// Deletes the segment files before `oldest`, or keeps them as spare files for reuse.
     pub(super) fn remove_before(&self, oldest: u64) -> Result<(), StorageError> {
         let capacity = self.capacity(oldest + 1);
-        for &segment in self.segments()?.range(..oldest) {
+        for &segment in self.list_segments()?.range(..oldest) {
             let path = self.path(segment);
             let bytes = fs::metadata(&path).map_or(0, |file| file.len());
             let fits = (capacity / 2..=capacity).contains(&bytes);
-            let lock = File::open(self.dir.join(LOCK));
+            let lock = File::open(self.dir.join(READER_LOCK_FILE));
             let reuse = fits
-                && self.spares().numbers.len() < MAX_SPARES
+                && self.spares().file_numbers.len() < MAX_SPARE_FILES
                 && lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok());
             if reuse {
                 let renamed = fs::rename(&path, self.spare_path(segment));
@@ -155,13 +162,13 @@ impl SegmentFiles {
             }
             drop(lock);
             sync_folder(&self.dir)?;
-            self.spares().numbers.extend(reuse.then_some(segment));
+            self.spares().file_numbers.extend(reuse.then_some(segment));
         }
         Ok(())
     }
 
     /// Creates a zero-filled spare file for `segment`, unless a spare exists or the log may soon need the disk space.
-    pub(super) fn write_spare(
+    pub(super) fn create_spare_file(
         &self,
         segment: u64,
         should_continue: &dyn Fn() -> bool,
@@ -170,11 +177,11 @@ impl SegmentFiles {
         let disk = rustix::fs::statvfs(&self.dir);
         let is_full =
             disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 4 * bytes);
-        if is_full || self.has_spare() {
+        if is_full || self.has_spare_file() {
             return Ok(());
         }
-        // An existing file with this name may be a spare that the writer has just taken.
-        let mut file = match private_file().create_new(true).open(&path) {
+        // Never overwrite an existing file: the writer may have just chosen that file as its next segment.
+        let mut file = match private_file_options().create_new(true).open(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
             created => created.map_err(StorageError::io("create", &path))?,
         };
@@ -185,31 +192,31 @@ impl SegmentFiles {
                 return Err(StorageError::io("write", &path)(error));
             }
         }
-        self.spares().numbers.insert(segment);
+        self.spares().file_numbers.insert(segment);
         Ok(())
     }
 
     /// Deletes the spare files that are not needed soon. Returns the delay until the next call.
-    pub(super) fn remove_spares(&self) -> Result<Duration, StorageError> {
+    pub(super) fn remove_excess_spares(&self) -> Result<Duration, StorageError> {
         loop {
             let mut spares = self.spares();
-            if spares.numbers.len() <= 1 {
+            if spares.file_numbers.len() <= 1 {
                 return Ok(Duration::MAX);
             }
             if spares
-                .last_needed
-                .is_some_and(|at| at.elapsed() < SPARE_TIMEOUT)
+                .segment_started_at
+                .is_some_and(|at| at.elapsed() < SPARE_FILE_TIMEOUT)
             {
-                return Ok(SPARE_TIMEOUT);
+                return Ok(SPARE_FILE_TIMEOUT);
             }
-            let oldest = spares.numbers.pop_first().unwrap_or_default();
+            let oldest = spares.file_numbers.pop_first().unwrap_or_default();
             drop(spares);
             remove_file(&self.spare_path(oldest))?;
         }
     }
 }
 
-fn create(path: &Path) -> Result<File, StorageError> {
-    let file = private_file().open(path);
+fn open_or_create(path: &Path) -> Result<File, StorageError> {
+    let file = private_file_options().open(path);
     file.map_err(StorageError::io("create", path))
 }

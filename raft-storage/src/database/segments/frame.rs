@@ -31,8 +31,9 @@ use crate::{
     },
 };
 
-/// Frames begin at multiples of this, so that a write never changes a sector that contains an earlier frame.
-pub(crate) const SECTOR: usize = 512;
+/// Frames begin at multiples of this sector size, so that a write never changes a sector that contains an earlier
+/// frame.
+pub(crate) const SECTOR_BYTES: usize = 512;
 pub(crate) const HEADER_LEN: usize = 36;
 
 /// A segment number and a byte offset in that segment.
@@ -53,28 +54,29 @@ impl Position {
     }
 }
 
-/// The header of a frame.
+/// The header of a frame, the unit in which one atomic change is written to a segment file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
-    pub(crate) version: u8,
-    pub(crate) log: u64,
-    pub(crate) number: u64,
-    len: u64,
+    pub(crate) format_version: u8,
+    pub(crate) log_uid: u64,
+    pub(crate) frame_number: u64,
+    frame_len: u64,
     items_checksum: u32,
 }
 
 impl Header {
-    /// Returns the header at the start of `bytes`, if it was written for this position.
+    /// Decodes the frame header at the start of `bytes`. Returns `None` unless the header was written for the position
+    /// `at`.
     pub(crate) fn decode(bytes: &[u8], at: Position) -> Option<Self> {
         let header = bytes.first_chunk::<HEADER_LEN>()?;
         let ([version @ VERSION_3..=u8::MAX, 0, 0, 0], mut rest) = header.split_at(4) else {
             return None;
         };
         let decoded = Self {
-            version: *version,
-            log: rest.get_u64(),
-            number: rest.get_u64(),
-            len: rest.get_u64(),
+            format_version: *version,
+            log_uid: rest.get_u64(),
+            frame_number: rest.get_u64(),
+            frame_len: rest.get_u64(),
             items_checksum: rest.get_u32(),
         };
         (rest.get_u32() == header_checksum(header, at)).then_some(decoded)
@@ -82,21 +84,21 @@ impl Header {
 
     /// Returns the frame at the start of `bytes`, if it is intact.
     pub(crate) fn intact_frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
-        let frame = bytes.get(..usize::try_from(self.len).ok()?)?;
+        let frame = bytes.get(..usize::try_from(self.frame_len).ok()?)?;
         let mut runs_intact = true;
         let (sum, padding) = items_checksum(frame.get(HEADER_LEN..)?, |key, value| {
             runs_intact &= checksummed::is_intact(key, value);
         });
-        let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR)
+        let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR_BYTES)
             && padding.iter().all(|byte| *byte == 0);
         (sum == self.items_checksum && runs_intact && padded).then_some(frame)
     }
 }
 
-/// Turns a change into the frame with this number, and returns its bytes.
+/// Encodes `change` in place as the frame with the sequence number `number`, and returns the frame's bytes.
 pub(crate) fn encode(change: &mut Change, log: u64, number: u64, at: Position) -> &[u8] {
     let frame = &mut change.bytes;
-    frame.resize(frame.len().next_multiple_of(SECTOR), 0);
+    frame.resize(frame.len().next_multiple_of(SECTOR_BYTES), 0);
     write_header(frame, log, number, at);
     frame
 }
@@ -124,7 +126,7 @@ fn items_checksum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u
     let mut sum = 0;
     while let Some((item, len)) = Item::decode(rest) {
         let mut covered = len;
-        if let Item::Run { first, value } = item {
+        if let Item::PutRun { first, value } = item {
             each_run(&run::key(first), value);
             covered -= value.len().saturating_sub(checksummed::HEADER_LEN);
         }
@@ -142,7 +144,7 @@ pub(crate) fn items(bytes: &[u8], offset: u64) -> impl Iterator<Item = (Item<'_>
         loop {
             let rest = bytes.get((at - offset) as usize..)?;
             match *rest.first()? {
-                0 => at = (at + 1).next_multiple_of(SECTOR as u64),
+                0 => at = (at + 1).next_multiple_of(SECTOR_BYTES as u64),
                 VERSION_3 => at += HEADER_LEN as u64,
                 _ => {
                     let (item, len) = Item::decode(rest)?;

@@ -13,10 +13,12 @@ use raft_core::LogIndex;
 use super::frame::{self, Position};
 use crate::{Damage, database::Item, format::run};
 
-/// The target size of an extent. A run that begins at least this far into an extent starts a new extent.
+/// The target size of an extent, the byte range of a segment that one index element covers. Entries that are stored at
+/// least this far into an extent start a new extent.
 const EXTENT_BYTES: u64 = 128 << 10;
 
-/// Consecutive runs of entries in one segment. There can be other items, headers and padding between the runs.
+/// A byte range of one segment file that holds consecutive log entries. The range can also contain other items, frame
+/// headers and padding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) first: LogIndex,
@@ -26,9 +28,9 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Returns the runs of this extent that contain `from` or later entries, or the offset of the damage. `bytes` are
-    /// the content of the extent.
-    pub(crate) fn runs<'b>(
+    /// Decodes the stored runs of entries in this extent that contain `from` or later indexes. A damaged run yields its
+    /// offset. `bytes` is the content of the extent.
+    pub(crate) fn decode_runs<'b>(
         &self,
         bytes: &'b [u8],
         from: LogIndex,
@@ -39,7 +41,7 @@ impl Extent {
             while next <= last {
                 let expected = std::mem::replace(&mut next, last.next());
                 let found = items.find_map(|(item, range)| match item {
-                    Item::Run { first, value } => Some((first, value, range)),
+                    Item::PutRun { first, value } => Some((first, value, range)),
                     _ => None,
                 });
                 let Some((first, value, range)) = found.filter(|run| run.0 == expected) else {
@@ -48,7 +50,7 @@ impl Extent {
                 let run_last = run::unchecked_last(first, value);
                 (next, at) = (run_last.next(), range.end);
                 if run_last >= from {
-                    return Some(match run::header(first, value) {
+                    return Some(match run::decode_header(first, value) {
                         Ok(run) => Ok((run, value)),
                         Err(newer @ Damage::NewerVersion { .. }) => Err(newer),
                         Err(_) => Err(Damage::NoRecord { at: range.start }),
@@ -62,23 +64,24 @@ impl Extent {
 
 /// Maps log indexes to positions in the segments.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(crate) struct SegmentIndex {
     extents: VecDeque<Extent>,
-    /// Whether the last extent ends with deleted runs, so that it cannot grow.
+    /// Whether the log was truncated within the last extent. That extent then ends with deleted entries, and cannot
+    /// grow.
     last_is_truncated: bool,
     /// The number of times that the log was truncated.
-    pub(crate) truncations: u64,
-    /// The newest segment with a durable frame.
+    pub(crate) truncation_count: u64,
+    /// The number of the newest segment file that contains a durable frame.
     pub(crate) newest: u64,
 }
 
-impl Index {
-    /// Adds a durable frame.
-    pub(crate) fn apply(&mut self, frame: &[u8], at: Position) {
+impl SegmentIndex {
+    /// Updates the index with the appends and truncations in a durable frame that is stored at `at`.
+    pub(crate) fn apply_frame(&mut self, frame: &[u8], at: Position) {
         self.newest = at.segment;
         for (item, bytes) in frame::items(frame, at.offset) {
             match item {
-                Item::Run { first, value } => self.push(Extent {
+                Item::PutRun { first, value } => self.push(Extent {
                     first,
                     last: run::unchecked_last(first, value),
                     segment: at.segment,
@@ -115,7 +118,7 @@ impl Index {
             extent.last = extent.last.min(from.prev());
         }
         self.last_is_truncated = true;
-        self.truncations += 1;
+        self.truncation_count += 1;
     }
 
     /// Returns the extents that contain `from` or later entries.

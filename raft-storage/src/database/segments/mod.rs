@@ -30,72 +30,75 @@ use std::{
 
 use raft_core::LogIndex;
 
-use super::{Change, Database, LogPart, Purpose, Records, Written};
+use super::{Change, Database, OpenMode, Records, ScanItem, Written};
 use crate::{
     Damage, StorageError, StoredItem,
     folder::{files::WatchedFile, mark::MarkRecord},
     lock::lock,
     snapshot::random_id,
 };
-pub(crate) use files::SEGMENT;
+pub(crate) use files::SEGMENT_EXTENSION;
 use files::SegmentFiles;
 use frame::Position;
-use index::{Extent, Index};
-use replay::Replay;
+use index::{Extent, SegmentIndex};
+use replay::ReplayState;
 
-/// Spare files are only filled with zeros while the average frame is smaller than this. With larger frames, writing
-/// the zeros takes more time than it saves.
+/// A zero-filled file is only prepared for the next segment while the average frame is smaller than this. With larger
+/// frames, writing the zeros takes more time than it saves.
 const SMALL_FRAME_BYTES: u64 = 64 << 10;
 /// The maximum number of extents that a scan copies from the index each time it takes the lock.
 const EXTENTS_PER_BATCH: usize = 64;
 
-/// Identifies a frame. The mark file records the last durable one.
+/// Identifies a frame (one atomic write to a segment file). The mark file records the id of the last durable frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FrameId {
     pub(crate) segment: u64,
-    pub(crate) number: u64,
+    pub(crate) frame_number: u64,
 }
 
-/// An open database.
-pub(crate) struct Segments {
+/// An open database that stores the log in append-only segment files.
+pub(crate) struct SegmentDatabase {
     files: SegmentFiles,
-    index: Mutex<Index>,
-    writer: Mutex<Writer>,
-    /// The segment for which a spare should be prepared, or 0.
-    wanted_spare: AtomicU64,
-    damage: Vec<StorageError>,
-    /// The last frame, if it is not known to be durable.
+    index: Mutex<SegmentIndex>,
+    writer: Mutex<WriterState>,
+    /// The number of the future segment for which the maintenance thread should prepare a zero-filled file, or 0 for
+    /// none.
+    segment_to_prepare: AtomicU64,
+    replay_errors: Vec<StorageError>,
+    /// The position and the bytes of the last frame found on startup, if that frame is not known to be durable.
     unconfirmed_frame: Option<(Position, Vec<u8>)>,
-    /// The segment files of a running node. They are kept open, because the node may delete them.
+    /// When this process reads the folder of a running node: the open segment files, by number. They are kept open,
+    /// because the node may delete them.
     open_segments: BTreeMap<u64, File>,
     _read_lock: Option<File>,
 }
 
-struct Writer {
-    log: u64,
+struct WriterState {
+    log_uid: u64,
     records: Records,
-    /// The number of the last frame. `end` is the position after that frame.
-    number: u64,
-    end: Position,
-    /// The newest segment, or `None` if the database is read-only.
+    /// The sequence number of the last frame that was written. `end_position` is the position after that frame.
+    last_frame_number: u64,
+    end_position: Position,
+    /// The open file of the newest segment, or `None` if the database is read-only.
     file: Option<(File, WatchedFile)>,
     /// The length that the newest segment had when it was opened. Frames beyond it extend the file.
-    prepared_bytes: u64,
+    preallocated_bytes: u64,
     /// A moving average of the lengths of the frames.
     average_frame_bytes: u64,
-    /// The last segment for which a spare was requested.
-    requested_spare: u64,
+    /// The number of the last segment for which the writer has asked for a zero-filled file to be prepared.
+    last_requested_segment: u64,
 }
 
-impl Writer {
-    /// Returns whether small frames are growing the file of a large segment, which would take them very long to fill.
-    fn extends_slowly(&self) -> bool {
+impl WriterState {
+    /// Returns whether small frames are being appended beyond the preallocated end of a large segment file. Such
+    /// appends are slower than overwrites, and would take very long to fill the segment.
+    fn is_growing_by_small_frames(&self) -> bool {
         self.average_frame_bytes < SMALL_FRAME_BYTES
-            && self.end.offset >= self.prepared_bytes.max(files::FIRST_SEGMENT_BYTES)
+            && self.end_position.offset >= self.preallocated_bytes.max(files::FIRST_SEGMENT_BYTES)
     }
 
     fn set_file(&mut self, file: File, path: &Path) -> Result<(), StorageError> {
-        self.prepared_bytes = file.metadata().map_or(0, |file| file.len());
+        self.preallocated_bytes = file.metadata().map_or(0, |file| file.len());
         self.file = Some((file, WatchedFile::new(path)?));
         Ok(())
     }
@@ -103,29 +106,29 @@ impl Writer {
 
 /// Returns whether there are segments in `dir`.
 pub(super) fn has_segments(dir: &Path) -> Result<bool, StorageError> {
-    Ok(!SegmentFiles::new(dir).segments()?.is_empty())
+    Ok(!SegmentFiles::new(dir).list_segments()?.is_empty())
 }
 
-impl Segments {
-    /// Reads all segments in `dir`. If a node is running, it may be writing the frames after the one that `mark`
-    /// records, so invalid data there is not damage.
+impl SegmentDatabase {
+    /// Opens the database by replaying all segment files in `dir`. A running node may still be writing the frames after
+    /// the last frame that `mark` records as durable, so in that case, invalid data there does not count as damage.
     pub(super) fn open(
         dir: &Path,
         mark: &MarkRecord,
-        purpose: Purpose,
+        purpose: OpenMode,
     ) -> Result<Self, StorageError> {
         let files = SegmentFiles::new(dir);
-        let is_read_only = matches!(purpose, Purpose::Read | Purpose::ReadInUse);
+        let is_read_only = matches!(purpose, OpenMode::Read | OpenMode::ReadWhileInUse);
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
-        let (mut segments, mut open_segments) = (files.segments()?, BTreeMap::new());
-        let mut replay = Replay::default();
-        if purpose == Purpose::ReadInUse {
-            replay.last_complete_frame = Some(mark.frame.number);
+        let (mut segments, mut open_segments) = (files.list_segments()?, BTreeMap::new());
+        let mut replay = ReplayState::default();
+        if purpose == OpenMode::ReadWhileInUse {
+            replay.last_complete_frame = Some(mark.frame.frame_number);
             for &segment in &segments {
                 let path = files.path(segment);
                 match File::open(&path) {
                     Ok(file) => drop(open_segments.insert(segment, file)),
-                    // The node has just removed it, and all older ones.
+                    // The running node has just removed this segment, and all older segments.
                     Err(error) if error.kind() == ErrorKind::NotFound => open_segments.clear(),
                     Err(error) => return Err(StorageError::io("open", &path)(error)),
                 }
@@ -143,29 +146,29 @@ impl Segments {
             read.map_err(StorageError::io("read", &path))?;
             replay.read_segment(segment, &bytes);
         }
-        replay.finish(mark.frame, mark.claim.position.index);
-        let writer = Writer {
-            log: replay
-                .log
+        replay.finish(mark.frame, mark.required.position.index);
+        let writer = WriterState {
+            log_uid: replay
+                .log_uid
                 .map_or_else(|| random_id().map(|id| id as u64), Ok)?,
             records: replay.records,
-            number: replay.number,
-            end: replay.end.max(Position::start_of(1)),
+            last_frame_number: replay.last_frame_number,
+            end_position: replay.end_position.max(Position::start_of(1)),
             file: None,
-            prepared_bytes: 0,
+            preallocated_bytes: 0,
             average_frame_bytes: 0,
-            requested_spare: 0,
+            last_requested_segment: 0,
         };
         let damage = replay.damage.into_iter();
         let damage = damage.map(|(segment, damage)| damaged(&files, segment, damage));
         Ok(Self {
             index: replay.index.into(),
             writer: writer.into(),
-            wanted_spare: 0.into(),
-            damage: damage.collect(),
+            segment_to_prepare: 0.into(),
+            replay_errors: damage.collect(),
             unconfirmed_frame: replay
                 .last_frame
-                .filter(|_| replay.number > mark.frame.number),
+                .filter(|_| replay.last_frame_number > mark.frame.frame_number),
             open_segments,
             _read_lock: read_lock,
             files,
@@ -173,7 +176,7 @@ impl Segments {
     }
 
     /// Reads the bytes of an extent into `bytes`.
-    fn read(&self, extent: &Extent, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
+    fn read_extent(&self, extent: &Extent, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
         let (path, at) = (self.files.path(extent.segment), extent.bytes.start);
         bytes.resize((extent.bytes.end - at) as usize, 0);
         let read = match self.open_segments.get(&extent.segment) {
@@ -187,27 +190,30 @@ impl Segments {
         })
     }
 
-    /// Scans one extent, and returns whether the scan continues.
+    /// Reads the byte range `extent`, and passes its runs of entries to `each`. Returns whether the scan should
+    /// continue.
     fn scan_extent(
         &self,
         extent: &Extent,
         (from, through): (LogIndex, LogIndex),
         bytes: &mut Vec<u8>,
-        each: &mut dyn FnMut(LogPart<'_>) -> bool,
+        each: &mut dyn FnMut(ScanItem<'_>) -> bool,
     ) -> bool {
-        if let Err(cause) = self.read(extent, bytes) {
+        if let Err(cause) = self.read_extent(extent, bytes) {
             let (from, through) = (extent.first, Some(extent.last));
-            return each(LogPart::Unreadable {
+            return each(ScanItem::Unreadable {
                 from,
                 through,
                 cause,
             });
         }
-        extent.runs(bytes, from).all(|run| match run {
+        extent.decode_runs(bytes, from).all(|run| match run {
             Ok((run, value)) => {
-                run.first.index <= through && each(LogPart::Run(run, value)) && run.last() < through
+                run.first.index <= through
+                    && each(ScanItem::Entries(run, value))
+                    && run.last_index() < through
             }
-            Err(damage) => each(LogPart::Damaged(damaged(
+            Err(damage) => each(ScanItem::Damaged(damaged(
                 &self.files,
                 extent.segment,
                 damage,
@@ -222,42 +228,43 @@ impl Segments {
         file.sync_data().map_err(|error| failed("sync", error))
     }
 
-    /// Requests a spare file for the next segment if small frames have filled half of the current segment, or are
-    /// growing its file.
-    fn request_spare(&self, writer: &mut Writer) -> bool {
-        let Position { segment, offset } = writer.end;
-        let is_due = writer.requested_spare <= segment
+    /// Asks for a zero-filled file to be prepared for the next segment, if small frames have filled half of the current
+    /// segment or are extending its file. Returns whether a file was requested.
+    fn request_spare_if_due(&self, writer: &mut WriterState) -> bool {
+        let Position { segment, offset } = writer.end_position;
+        let is_due = writer.last_requested_segment <= segment
             && writer.average_frame_bytes < SMALL_FRAME_BYTES
-            && (offset >= self.files.capacity(segment) / 2 || writer.extends_slowly());
+            && (offset >= self.files.capacity(segment) / 2 || writer.is_growing_by_small_frames());
         if is_due {
-            writer.requested_spare = segment + 1;
-            self.wanted_spare.store(segment + 1, Ordering::Relaxed);
+            writer.last_requested_segment = segment + 1;
+            self.segment_to_prepare
+                .store(segment + 1, Ordering::Relaxed);
         }
         is_due
     }
 }
 
-impl Database for Segments {
+impl Database for SegmentDatabase {
     fn path(&self) -> &Path {
         &self.files.dir
     }
 
     fn damage(&self) -> &[StorageError] {
-        &self.damage
+        &self.replay_errors
     }
 
     fn records(&self) -> Result<Records, StorageError> {
         Ok(lock(&self.writer).records.clone())
     }
 
-    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(LogPart<'_>) -> bool) {
+    fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool) {
         let (mut next, mut bytes) = (from, Vec::new());
         // The index's truncation count when the scan found its first run. If the count changes later, the log was
         // truncated during the scan.
         let mut truncations_at_start = None;
         loop {
             let index = lock(&self.index);
-            let truncations = index.truncations;
+            let truncations = index.truncation_count;
             if truncations_at_start.is_some_and(|count| count != truncations) {
                 return;
             }
@@ -265,10 +272,11 @@ impl Database for Segments {
             let extents: Vec<Extent> = extents.take(EXTENTS_PER_BATCH).cloned().collect();
             drop(index);
             let mut outdated = false;
-            let mut each = |part: LogPart<'_>| {
-                // A truncation copies the rest of a run to the newest segment. Its old segment can then be removed.
-                let failed = !matches!(part, LogPart::Run(..));
-                outdated = failed && lock(&self.index).truncations != truncations;
+            let mut each = |part: ScanItem<'_>| {
+                // A failed read is not damage if the log was truncated meanwhile: a truncation copies the remaining
+                // entries of a run to the newest segment, and their old segment can then be removed.
+                let failed = !matches!(part, ScanItem::Entries(..));
+                outdated = failed && lock(&self.index).truncation_count != truncations;
                 !outdated && {
                     truncations_at_start = Some(truncations);
                     each(part)
@@ -284,15 +292,16 @@ impl Database for Segments {
     }
 
     fn limit_segments(&mut self, max_bytes: u64) {
-        self.files.max_bytes = max_bytes.clamp(1, self.files.max_bytes);
+        self.files.max_segment_bytes = max_bytes.clamp(1, self.files.max_segment_bytes);
     }
 
     fn into_writable(mut self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
-        // After a failed sync, the page cache can contain a frame that the disk lacks. Another sync would not write it.
+        // Write the last frame again. After a failed sync, the page cache can contain a frame that the disk lacks, and
+        // another sync alone would not write that frame.
         if let Some((at, frame)) = self.unconfirmed_frame.take() {
             self.write_synced(&self.files.open(at.segment)?, &frame, at)?;
         }
-        let segment = lock(&self.writer).end.segment;
+        let segment = lock(&self.writer).end_position.segment;
         self.files.start_writing(segment)?;
         let file = self.files.open(segment)?;
         lock(&self.writer).set_file(file, &self.files.path(segment))?;
@@ -301,36 +310,41 @@ impl Database for Segments {
 
     fn write(&self, change: &mut Change) -> Result<Written, StorageError> {
         let writer = &mut *lock(&self.writer);
-        let Position { segment, offset } = writer.end;
+        let Position { segment, offset } = writer.end_position;
         let is_full = offset + change.size_bytes() as u64 > self.files.capacity(segment);
-        if offset > 0 && (is_full || writer.extends_slowly() && self.files.has_spare()) {
-            let file = self.files.begin(segment + 1)?;
+        if offset > 0
+            && (is_full || writer.is_growing_by_small_frames() && self.files.has_spare_file())
+        {
+            let file = self.files.open_new_segment(segment + 1)?;
             writer.set_file(file, &self.files.path(segment + 1))?;
-            writer.end = Position::start_of(segment + 1);
+            writer.end_position = Position::start_of(segment + 1);
         }
         for item in change.items() {
-            replay::apply(&mut writer.records, item);
+            replay::apply_to_records(&mut writer.records, item);
         }
-        let (at, number) = (writer.end, writer.number + 1);
+        let (at, frame_number) = (writer.end_position, writer.last_frame_number + 1);
         if at.offset == 0 {
             for (key, value) in &writer.records {
                 change.put_record(key, value);
             }
         }
-        let frame = frame::encode(change, writer.log, number, at);
+        let frame = frame::encode(change, writer.log_uid, frame_number, at);
         let (file, _) = writer.file.as_ref().ok_or(StorageError::Closed)?;
         self.write_synced(file, frame, at)?;
-        lock(&self.index).apply(frame, at);
-        (writer.number, writer.end) = (number, at.plus(frame.len()));
+        lock(&self.index).apply_frame(frame, at);
+        (writer.last_frame_number, writer.end_position) = (frame_number, at.plus(frame.len()));
         writer.average_frame_bytes = (7 * writer.average_frame_bytes + frame.len() as u64) / 8;
         let segment = at.segment;
         Ok(Written {
-            frame: FrameId { segment, number },
-            needs_maintenance: self.request_spare(writer),
+            frame: FrameId {
+                segment,
+                frame_number,
+            },
+            needs_maintenance: self.request_spare_if_due(writer),
         })
     }
 
-    fn check(&self) -> Result<(), StorageError> {
+    fn check_health(&self) -> Result<(), StorageError> {
         let writer = lock(&self.writer);
         writer.file.iter().try_for_each(|(_, known)| known.check())
     }
@@ -341,11 +355,11 @@ impl Database for Segments {
     }
 
     fn maintain(&self, should_continue: &dyn Fn() -> bool) -> Result<Duration, StorageError> {
-        match self.wanted_spare.swap(0, Ordering::Relaxed) {
+        match self.segment_to_prepare.swap(0, Ordering::Relaxed) {
             0 => {}
-            segment => self.files.write_spare(segment, should_continue)?,
+            segment => self.files.create_spare_file(segment, should_continue)?,
         }
-        self.files.remove_spares()
+        self.files.remove_excess_spares()
     }
 }
 

@@ -13,8 +13,8 @@ use raft_core::LogIndex;
 
 use super::{
     FrameId,
-    frame::{self, Header, Position, SECTOR},
-    index::Index,
+    frame::{self, Header, Position, SECTOR_BYTES},
+    index::SegmentIndex,
 };
 use crate::{
     Damage,
@@ -27,37 +27,38 @@ use crate::{
 
 /// The state that is rebuilt from the segments read so far.
 #[derive(Debug, Default)]
-pub(crate) struct Replay {
-    /// The id of the log, from its first frame.
-    pub(crate) log: Option<u64>,
+pub(crate) struct ReplayState {
+    /// The random id that distinguishes this log from the logs of other folders, taken from the first frame.
+    pub(crate) log_uid: Option<u64>,
     pub(crate) records: Records,
-    pub(crate) index: Index,
+    pub(crate) index: SegmentIndex,
     /// The number of the last frame that was written completely, or 0.
-    pub(crate) number: u64,
+    pub(crate) last_frame_number: u64,
     /// The expected position of the next frame, unless that frame starts a new segment.
-    pub(crate) end: Position,
-    /// The last intact frame.
+    pub(crate) end_position: Position,
+    /// The position and the bytes of the last intact frame.
     pub(crate) last_frame: Option<(Position, Vec<u8>)>,
     /// The damage that was found, each with the number of its segment.
     pub(crate) damage: Vec<(u64, Damage)>,
-    /// If a node is writing, the last frame that is known to be complete. Later frames are used up to the first gap.
+    /// If a running node is writing to the segments, the number of the last frame that is known to be complete. Later
+    /// frames are used up to the first gap.
     pub(crate) last_complete_frame: Option<u64>,
-    segments: Vec<u64>,
+    segment_numbers: Vec<u64>,
 }
 
-impl Replay {
-    /// Reads the next segment.
+impl ReplayState {
+    /// Replays the frames in `bytes`, the content of the next segment file.
     pub(crate) fn read_segment(&mut self, segment: u64, bytes: &[u8]) {
-        if self.segments.is_empty() {
-            self.end = Position::start_of(segment);
+        if self.segment_numbers.is_empty() {
+            self.end_position = Position::start_of(segment);
         }
-        self.segments.push(segment);
+        self.segment_numbers.push(segment);
         let (mut offset, mut last_frame) = (0, None);
         while offset < bytes.len() {
             let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
             let header = Header::decode(rest, at);
             let frame = header.and_then(|header| self.read_frame(header, rest, at));
-            offset += frame.map_or(SECTOR, <[u8]>::len);
+            offset += frame.map_or(SECTOR_BYTES, <[u8]>::len);
             last_frame = frame.map(|frame| (at, frame)).or(last_frame);
         }
         if let Some((at, frame)) = last_frame {
@@ -65,55 +66,58 @@ impl Replay {
         }
     }
 
-    /// Handles a header, and returns its frame if it is intact.
+    /// Replays the frame that begins with `header`, and returns the frame's bytes if it is intact.
     fn read_frame<'b>(&mut self, header: Header, rest: &'b [u8], at: Position) -> Option<&'b [u8]> {
-        if header.log != *self.log.get_or_insert(header.log) {
-            // This file is from another folder. Later in a file, such a header could just be part of an old command.
+        if header.log_uid != *self.log_uid.get_or_insert(header.log_uid) {
+            // The header belongs to another log. At the start of a file, this means that the file is from another
+            // folder. At a later offset, the header could just be part of an old command.
             let foreign = (at.segment, Damage::NoRecord { at: 0 });
             self.damage.extend((at.offset == 0).then_some(foreign));
             return None;
         }
-        if !(self.number + 1..u64::MAX).contains(&header.number) {
+        if !(self.last_frame_number + 1..u64::MAX).contains(&header.frame_number) {
             return None;
         }
         // The oldest segment can begin with any frame number.
-        let is_next = header.number == self.number + 1 || self.number == 0 && at == self.end;
-        let begins_segment = self.end.offset > 0 && at == self.next_segment();
-        if !is_next || at != self.end && !begins_segment {
+        let is_next = header.frame_number == self.last_frame_number + 1
+            || self.last_frame_number == 0 && at == self.end_position;
+        let begins_segment = self.end_position.offset > 0 && at == self.next_segment_start();
+        if !is_next || at != self.end_position && !begins_segment {
             if self
                 .last_complete_frame
-                .is_some_and(|last| last <= self.number)
+                .is_some_and(|last| last <= self.last_frame_number)
             {
                 return None;
             }
             self.report_gap(at);
         }
         // The writer started this frame, so the previous frame must have been synced.
-        (self.number, self.end) = (header.number - 1, at);
-        if header.version > VERSION_3 {
-            self.report_newer(at, header.version);
+        (self.last_frame_number, self.end_position) = (header.frame_number - 1, at);
+        if header.format_version > VERSION_3 {
+            self.report_newer_version(at, header.format_version);
         }
         let frame = header.intact_frame(rest)?;
         for (item, _) in frame::items(frame, at.offset) {
             if item == Item::Unknown {
-                self.report_newer(at, VERSION_3 + 1);
+                self.report_newer_version(at, VERSION_3 + 1);
             }
-            apply(&mut self.records, item);
+            apply_to_records(&mut self.records, item);
         }
-        self.index.apply(frame, at);
-        (self.number, self.end) = (header.number, at.plus(frame.len()));
+        self.index.apply_frame(frame, at);
+        (self.last_frame_number, self.end_position) = (header.frame_number, at.plus(frame.len()));
         Some(frame)
     }
 
-    /// Checks both ends of the log after all segments were read. The mark file requires `frame` and `entry` to exist.
+    /// After all segments were read, checks that nothing is missing at the start or the end of the log. `frame` and
+    /// `entry` are the last frame and the last entry that the mark file records as durable.
     pub(crate) fn finish(&mut self, frame: FrameId, entry: LogIndex) {
-        if self.number < frame.number {
+        if self.last_frame_number < frame.frame_number {
             let (segment, offset) = (frame.segment, u64::MAX);
             self.report_gap(Position { segment, offset });
         }
         let pointer = records::find::<SnapshotPointer>(&self.records, "snapshot");
         if let (Ok(pointer), [], [oldest @ 2..=u64::MAX, ..]) =
-            (pointer, &self.damage[..], &self.segments[..])
+            (pointer, &self.damage[..], &self.segment_numbers[..])
         {
             let first = pointer.unwrap_or_default().log_start.index.next();
             let found = self.index.iter_from(first).next();
@@ -123,25 +127,25 @@ impl Replay {
         }
     }
 
-    fn next_segment(&self) -> Position {
-        Position::start_of(self.end.segment.saturating_add(1))
+    fn next_segment_start(&self) -> Position {
+        Position::start_of(self.end_position.segment.saturating_add(1))
     }
 
     /// Reports the next frame as missing, because a frame with a higher number exists at `later`.
     fn report_gap(&mut self, later: Position) {
-        let next = self.next_segment();
-        let lost = match self.end.offset > 0 && later > next {
+        let next = self.next_segment_start();
+        let lost = match self.end_position.offset > 0 && later > next {
             true => next,
-            false => self.end,
+            false => self.end_position,
         };
         self.damage
-            .push(match self.segments.contains(&lost.segment) {
+            .push(match self.segment_numbers.contains(&lost.segment) {
                 true => (lost.segment, Damage::NoRecord { at: lost.offset }),
                 false => (lost.segment, Damage::Absent),
             });
     }
 
-    fn report_newer(&mut self, at: Position, found: u8) {
+    fn report_newer_version(&mut self, at: Position, found: u8) {
         let known = VERSION_3;
         let damage = Damage::NewerVersion { found, known };
         self.damage.push((at.segment, damage));
@@ -149,9 +153,9 @@ impl Replay {
 }
 
 /// Applies an item to `records`, if it sets or deletes a record.
-pub(super) fn apply(records: &mut Records, item: Item<'_>) {
+pub(super) fn apply_to_records(records: &mut Records, item: Item<'_>) {
     match item {
-        Item::Record { key, value } => drop(records.insert(key.to_vec(), value.to_vec())),
+        Item::PutRecord { key, value } => drop(records.insert(key.to_vec(), value.to_vec())),
         Item::DeleteRecord { key } => drop(records.remove(key)),
         _ => {}
     }

@@ -10,15 +10,15 @@ use crate::{
     test_stores::SEGMENT_BYTES,
 };
 
-fn open(dir: &Path) -> Result<OpenedStore, OpenError> {
+fn open_store(dir: &Path) -> Result<OpenedStore, OpenError> {
     open_small_segments(dir, None, SEGMENT_BYTES)
 }
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(dir.join("db")).unwrap();
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|found| found == extension));
@@ -34,9 +34,9 @@ fn wait_until(what: &str, is_true: impl Fn() -> bool) {
     }
 }
 
-/// Returns a store with the entries up to `last`, each in a frame of its own.
-fn store_with(dir: &Path, last: u64) -> Box<dyn LogStore> {
-    let mut store = open(dir).unwrap().store;
+/// Returns a store with the entries up to the index `last`, each written as a separate frame.
+fn store_with_entries(dir: &Path, last: u64) -> Box<dyn LogStore> {
+    let mut store = open_store(dir).unwrap().store;
     for index in 1..=last {
         store.write(&batch_of(1, index..=index)).unwrap();
     }
@@ -74,7 +74,7 @@ fn the_encoding_does_not_change() {
     let mut change = Change::new();
     change.put_record(b"k", b"v");
     change.delete_record(b"d");
-    change.delete_runs(LogIndex(5), LogIndex(6));
+    change.delete_entries(LogIndex(5), LogIndex(6));
     change.put_entries(Term(1), &batch_of(2, 5..=5).entries().collect::<Vec<_>>());
     let frame = frame::encode(&mut change, 7, 9, Position::start_of(2).plus(512));
     let header = b"\x03\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\x02\0";
@@ -86,18 +86,18 @@ fn the_encoding_does_not_change() {
 #[test]
 fn every_flipped_bit_is_refused_with_the_file_and_the_offset_of_its_frame() {
     let dir = tempfile::tempdir().unwrap();
-    drop(store_with(dir.path(), 17));
-    let segments = files(dir.path(), SEGMENT);
+    drop(store_with_entries(dir.path(), 17));
+    let segments = files_with_extension(dir.path(), SEGMENT_EXTENSION);
     assert_eq!(segments.len(), 3);
     let mark = crate::folder::mark::Mark::read(dir.path())
         .unwrap()
         .unwrap();
-    // The last segment can be a spare with zeros after its two frames.
+    // The last segment can be a preallocated file with zeros after its two frames, so only the used bytes are tested.
     for (path, used) in segments.iter().zip([4096, 4096, 1024]) {
         let file = File::options().write(true).open(path).unwrap();
         for (at, byte) in (0..used).zip(fs::read(path).unwrap()) {
             file.write_all_at(&[byte ^ 1 << (at % 8)], at).unwrap();
-            let db = Segments::open(&dir.path().join("db"), &mark, Purpose::Read).unwrap();
+            let db = SegmentDatabase::open(&dir.path().join("db"), &mark, OpenMode::Read).unwrap();
             let [
                 StorageError::Damaged {
                     path: named,
@@ -120,27 +120,30 @@ fn every_flipped_bit_is_refused_with_the_file_and_the_offset_of_its_frame() {
 #[test]
 fn a_missing_segment_is_refused_with_its_path() {
     let dir = tempfile::tempdir().unwrap();
-    drop(store_with(dir.path(), 17));
-    for path in files(dir.path(), SEGMENT) {
+    drop(store_with_entries(dir.path(), 17));
+    for path in files_with_extension(dir.path(), SEGMENT_EXTENSION) {
         fs::rename(&path, dir.path().join("db/away")).unwrap();
-        let error = open(dir.path()).unwrap_err().to_string();
+        let error = open_store(dir.path()).unwrap_err().to_string();
         let expected = format!("{}: this segment of the log is missing; if", path.display());
         assert!(error.contains(&expected), "{error}");
         fs::rename(dir.path().join("db/away"), path).unwrap();
     }
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, 17));
+    assert_eq!(
+        open_store(dir.path()).unwrap().recovered.last,
+        log_id(1, 17)
+    );
 }
 
 #[test]
 fn a_segment_of_another_folder_is_refused_and_not_deleted() {
     let [dir, other] = [1, 10].map(|last| {
         let dir = tempfile::tempdir().unwrap();
-        drop(store_with(dir.path(), last));
+        drop(store_with_entries(dir.path(), last));
         dir
     });
     let name = "db/000000000002.segment";
     fs::copy(other.path().join(name), dir.path().join(name)).unwrap();
-    let error = open(dir.path()).unwrap_err().to_string();
+    let error = open_store(dir.path()).unwrap_err().to_string();
     assert!(
         error.contains(name) && dir.path().join(name).exists(),
         "{error}"
@@ -148,9 +151,9 @@ fn a_segment_of_another_folder_is_refused_and_not_deleted() {
 }
 
 #[test]
-fn a_running_node_is_read_beyond_an_outdated_mark() {
+fn frames_after_the_last_recorded_frame_of_a_running_node_are_read() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = store_with(dir.path(), 1);
+    let mut store = store_with_entries(dir.path(), 1);
     let mark = fs::read(dir.path().join("mark")).unwrap();
     for index in 2..=20 {
         store.write(&batch_of(1, index..=index)).unwrap();
@@ -160,22 +163,22 @@ fn a_running_node_is_read_beyond_an_outdated_mark() {
         assert_eq!(offline::verify(dir.path()).unwrap().problems, []);
         offline::status(dir.path()).unwrap().content.unwrap().last
     };
-    assert_eq!(last(), id(1, 20));
+    assert_eq!(last(), log_id(1, 20));
     // Simulate a reader that passed the frame of entry 11 before it was written, and then finds later frames.
     let file = File::options()
         .write(true)
-        .open(&files(dir.path(), SEGMENT)[1]);
+        .open(&files_with_extension(dir.path(), SEGMENT_EXTENSION)[1]);
     file.unwrap().write_all_at(&[0; 512], 1536).unwrap();
-    assert_eq!(last(), id(1, 10));
+    assert_eq!(last(), log_id(1, 10));
 }
 
 #[test]
-fn zeros_are_not_written_into_a_spare_that_the_writer_has_taken() {
+fn preallocation_does_not_overwrite_a_file_that_the_writer_has_taken() {
     let dir = tempfile::tempdir().unwrap();
     let taken = dir.path().join("000000000002.spare");
     fs::write(&taken, "a frame").unwrap();
     SegmentFiles::new(dir.path())
-        .write_spare(2, &|| true)
+        .create_spare_file(2, &|| true)
         .unwrap();
     assert!(fs::read(taken).unwrap() == b"a frame");
 }
@@ -183,15 +186,19 @@ fn zeros_are_not_written_into_a_spare_that_the_writer_has_taken() {
 #[test]
 fn a_scan_ends_without_damage_if_its_segment_is_reused_after_a_truncation() {
     let dir = tempfile::tempdir().unwrap();
-    drop(store_with(dir.path(), 10));
-    crate::test_stores::rewrite(dir.path(), |db, _| {
+    drop(store_with_entries(dir.path(), 10));
+    crate::test_stores::edit_database(dir.path(), |db, _| {
         let mut found = Vec::new();
-        let scanned = db.runs(LogIndex(1), LogIndex::MAX, |run, _| {
+        let scanned = db.for_each_run(LogIndex(1), LogIndex::MAX, |run, _| {
             if found.is_empty() {
                 let mut change = Change::new();
-                change.delete_runs(LogIndex(8), LogIndex(10));
+                change.delete_entries(LogIndex(8), LogIndex(10));
                 db.write(&mut change).unwrap();
-                fs::write(&files(dir.path(), SEGMENT)[1], "reused").unwrap();
+                fs::write(
+                    &files_with_extension(dir.path(), SEGMENT_EXTENSION)[1],
+                    "reused",
+                )
+                .unwrap();
             }
             found.push(run.first.index.0);
             Ok(true)
@@ -201,14 +208,14 @@ fn a_scan_ends_without_damage_if_its_segment_is_reused_after_a_truncation() {
 }
 
 #[test]
-fn an_item_of_an_unknown_kind_is_a_newer_format() {
+fn an_unknown_item_kind_is_reported_as_a_newer_format() {
     let dir = tempfile::tempdir().unwrap();
-    drop(store_with(dir.path(), 1));
-    crate::test_stores::rewrite(dir.path(), |_, change| {
+    drop(store_with_entries(dir.path(), 1));
+    crate::test_stores::edit_database(dir.path(), |_, change| {
         change.delete_record(b"key");
         change.bytes[frame::HEADER_LEN] = 99;
     });
-    let error = open(dir.path()).unwrap_err();
+    let error = open_store(dir.path()).unwrap_err();
     assert!(
         matches!(error, OpenError::NewerFormat { known: 3, .. }),
         "{error}"
@@ -233,7 +240,7 @@ fn a_frame_can_be_larger_than_a_segment() {
     batch.push(None, None, (1..=70).map(entry).collect());
     store.write(&batch).unwrap();
     drop(store);
-    let store = open(dir.path()).unwrap().store;
+    let store = open_store(dir.path()).unwrap().store;
     let read = store
         .reader()
         .read(LogIndex(1), LogIndex::MAX, usize::MAX)
@@ -245,17 +252,17 @@ fn a_frame_can_be_larger_than_a_segment() {
 fn truncated_entries_do_not_return_when_older_segments_are_deleted() {
     for from in 48..58 {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = store_with(dir.path(), 100);
+        let mut store = store_with_entries(dir.path(), 100);
         truncate(&mut *store, from);
         store.write(&batch_of(2, from..=60)).unwrap();
-        compact(&mut *store, id(2, 60));
+        compact(&mut *store, log_id(2, 60));
         wait_until("old segments remain", || {
-            files(dir.path(), SEGMENT).len() == 1
+            files_with_extension(dir.path(), SEGMENT_EXTENSION).len() == 1
         });
         drop(store);
         assert_eq!(
-            open(dir.path()).unwrap().recovered.last,
-            id(2, 60),
+            open_store(dir.path()).unwrap().recovered.last,
+            log_id(2, 60),
             "{from}"
         );
     }
@@ -264,7 +271,7 @@ fn truncated_entries_do_not_return_when_older_segments_are_deleted() {
 #[test]
 fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = store_with(dir.path(), 40);
+    let mut store = store_with_entries(dir.path(), 40);
     let (reader, last, stop) = (store.reader(), AtomicU64::new(40), AtomicBool::new(false));
     let began = Instant::now();
     let read = || {
@@ -298,16 +305,16 @@ fn readers_never_see_damage_while_segments_are_deleted_and_reused() {
                 store.write(&batch_of(term, index..=index)).unwrap();
                 last.store(index, Ordering::Relaxed);
             }
-            compact(&mut *store, id(term, from));
+            compact(&mut *store, log_id(term, from));
         }
         stop.store(true, Ordering::Relaxed);
     });
 }
 
 #[test]
-fn old_segments_are_freed_but_not_overwritten_for_another_reader() {
+fn old_segments_are_not_reused_while_another_process_reads() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = store_with(dir.path(), 200);
+    let mut store = store_with_entries(dir.path(), 200);
     let mut seen = 0;
     let range = offline::EntryRange {
         from: LogIndex(1),
@@ -315,9 +322,9 @@ fn old_segments_are_freed_but_not_overwritten_for_another_reader() {
     };
     let read = offline::entries(dir.path(), range, |_| {
         if seen == 0 {
-            compact(&mut *store, id(1, 200));
+            compact(&mut *store, log_id(1, 200));
             wait_until("old segments remain", || {
-                files(dir.path(), SEGMENT).len() == 1
+                files_with_extension(dir.path(), SEGMENT_EXTENSION).len() == 1
             });
             for index in 201..=300 {
                 store.write(&batch_of(1, index..=index)).unwrap();
@@ -331,64 +338,67 @@ fn old_segments_are_freed_but_not_overwritten_for_another_reader() {
         (Ok(()), 200)
     );
 
-    compact(&mut *store, id(1, 300));
-    let count = |extension| files(dir.path(), extension).len();
+    compact(&mut *store, log_id(1, 300));
+    let count = |extension| files_with_extension(dir.path(), extension).len();
     wait_until("space is not freed", || {
-        (count(SEGMENT), count("spare")) == (1, 1)
+        (count(SEGMENT_EXTENSION), count("spare")) == (1, 1)
     });
     for index in 301..=308 {
         store.write(&batch_of(1, index..=index)).unwrap();
     }
     drop(store);
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, 308));
+    assert_eq!(
+        open_store(dir.path()).unwrap().recovered.last,
+        log_id(1, 308)
+    );
 }
 
 #[test]
-fn an_old_segment_becomes_a_new_one() {
+fn an_old_segment_file_is_reused_for_a_new_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut files = SegmentFiles::new(dir.path());
-    files.max_bytes = 4;
+    files.max_segment_bytes = 4;
     files.start_writing(1).unwrap();
     fs::write(files.path(1), "old").unwrap();
     files.remove_before(2).unwrap();
-    files.begin(3).unwrap();
-    assert_eq!(files.segments().unwrap(), [3].into());
+    files.open_new_segment(3).unwrap();
+    assert_eq!(files.list_segments().unwrap(), [3].into());
     assert_eq!(fs::read(files.path(3)).unwrap(), b"old");
 }
 
 #[test]
 fn a_store_fails_when_its_newest_segment_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = store_with(dir.path(), 1);
-    fs::remove_file(&files(dir.path(), SEGMENT)[0]).unwrap();
+    let mut store = store_with_entries(dir.path(), 1);
+    fs::remove_file(&files_with_extension(dir.path(), SEGMENT_EXTENSION)[0]).unwrap();
     assert!(matches!(store.settle(), Err(StorageError::Deleted { .. })));
 }
 
 #[test]
-fn the_index_needs_less_than_a_thousandth_of_the_log() {
-    let (mut index, mut change) = (Index::default(), Change::new());
+fn the_index_is_smaller_than_a_thousandth_of_the_log() {
+    let (mut index, mut change) = (SegmentIndex::default(), Change::new());
     let mut value = Vec::new();
     let batch = batch_of(1, 1..=1);
     crate::format::run::encode(Term(1), &batch.entries().collect::<Vec<_>>(), &mut value);
-    let frames_per_segment = (32 << 20) / frame::SECTOR;
+    let frames_per_segment = (32 << 20) / frame::SECTOR_BYTES;
     for frame in 0..1_000_000 {
         change.clear();
-        change.put_run(LogIndex(frame as u64 + 1), &value);
+        change.put_encoded_entries(LogIndex(frame as u64 + 1), &value);
         let at = Position::start_of((frame / frames_per_segment) as u64);
-        let at = at.plus(frame % frames_per_segment * frame::SECTOR);
-        // The index does not look at the header.
-        index.apply(
+        let at = at.plus(frame % frames_per_segment * frame::SECTOR_BYTES);
+        // The index ignores the frame header, so pass only the items.
+        index.apply_frame(
             &change.bytes[frame::HEADER_LEN..],
             at.plus(frame::HEADER_LEN),
         );
-        let log_bytes = (frame + 1) * frame::SECTOR;
+        let log_bytes = (frame + 1) * frame::SECTOR_BYTES;
         assert!(index.size_bytes() < 1000 + log_bytes / 1000, "{frame}");
     }
     assert_eq!(index.iter_from(LogIndex(1_000_000)).count(), 1);
 }
 
 #[test]
-fn small_frames_switch_to_a_spare_once_it_is_ready() {
+fn small_writes_move_to_a_preallocated_file_once_it_is_ready() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open_small_segments(dir.path(), None, u64::MAX)
         .unwrap()
@@ -397,7 +407,7 @@ fn small_frames_switch_to_a_spare_once_it_is_ready() {
     let mut append = |bytes: usize| {
         last += 1;
         let entry = Entry {
-            id: id(1, last),
+            id: log_id(1, last),
             kind: EntryKind::Command,
             data: vec![7; bytes].into(),
         };
@@ -407,8 +417,8 @@ fn small_frames_switch_to_a_spare_once_it_is_ready() {
     };
     // Fill a quarter of the fourth segment with large frames, which do not cause a spare file to be prepared.
     (0..9).for_each(|_| append(1_000_000));
-    let count = |extension| files(dir.path(), extension).len();
-    assert_eq!((count(SEGMENT), count("spare")), (4, 0));
+    let count = |extension| files_with_extension(dir.path(), extension).len();
+    assert_eq!((count(SEGMENT_EXTENSION), count("spare")), (4, 0));
 
     (0..50).for_each(|_| append(1));
     let is_full_size = |path: &PathBuf| fs::metadata(path).is_ok_and(|f| f.len() == 16 << 20);
@@ -416,9 +426,12 @@ fn small_frames_switch_to_a_spare_once_it_is_ready() {
     let began = (0..12_000).any(|_| {
         thread::sleep(Duration::from_millis(5));
         append(1);
-        count(SEGMENT) == 5
+        count(SEGMENT_EXTENSION) == 5
     });
-    assert!(began && is_full_size(&files(dir.path(), SEGMENT)[4]));
+    assert!(began && is_full_size(&files_with_extension(dir.path(), SEGMENT_EXTENSION)[4]));
     drop(store);
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(1, last));
+    assert_eq!(
+        open_store(dir.path()).unwrap().recovered.last,
+        log_id(1, last)
+    );
 }

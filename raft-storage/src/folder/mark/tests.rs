@@ -1,4 +1,4 @@
-//! Tests of the mark file: incomplete or damaged slots, and lowering the position.
+//! Tests of the mark file: incomplete or damaged copies of its record, and lowering the recorded log position.
 
 use raft_core::{HardState, LogIndex, Term};
 
@@ -7,7 +7,7 @@ use super::*;
 const NODE: NodeId = NodeId(7);
 const INCARNATION: Incarnation = Incarnation(0xfeed);
 
-fn claim(term: u64, position: (u64, u64)) -> DurableState {
+fn durable_state(term: u64, position: (u64, u64)) -> DurableState {
     DurableState {
         starts: 1,
         records: 4,
@@ -15,27 +15,27 @@ fn claim(term: u64, position: (u64, u64)) -> DurableState {
             term: Term(term),
             voted_for: Some(NodeId(2)),
         },
-        position: id(position.0, position.1),
+        position: log_id(position.0, position.1),
     }
 }
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-fn record(node: Option<NodeId>) -> MarkRecord {
+fn new_record(node: Option<NodeId>) -> MarkRecord {
     MarkRecord::new(node, INCARNATION, StoreKind::RocksDb)
 }
 
 #[test]
-fn only_the_mark_of_an_enabled_rocksdb_folder_has_version_1() {
-    let version = |store, conversion| {
+fn only_an_enabled_rocksdb_folder_uses_format_version_1() {
+    let version = |store, conversion_id| {
         encode(
             1,
             &MarkRecord {
                 store,
-                conversion,
-                ..record(None)
+                conversion_id,
+                ..new_record(None)
             },
         )[MAGIC.len()]
     };
@@ -47,115 +47,119 @@ fn only_the_mark_of_an_enabled_rocksdb_folder_has_version_1() {
 #[test]
 fn the_first_frame_of_a_segment_is_synced_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(None)).unwrap();
+    let mut mark = Mark::create(dir.path(), new_record(None)).unwrap();
     for (segment, number, is_synced) in [(1, 1, true), (1, 2, false), (2, 3, true)] {
-        mark.set_frame(FrameId { segment, number });
+        mark.set_frame(FrameId {
+            segment,
+            frame_number: number,
+        });
         mark.write_records(number).unwrap();
         assert_eq!(mark.unsynced_since.is_none(), is_synced, "frame {number}");
     }
 }
 
-fn claim_after_reopen(dir: &Path) -> DurableState {
-    Mark::open(dir).unwrap().unwrap().record().claim
+fn state_after_reopen(dir: &Path) -> DurableState {
+    Mark::open(dir).unwrap().unwrap().record().required
 }
 
-fn overwrite(dir: &Path, slot: usize, bytes: &[u8]) {
+fn overwrite_record_copy(dir: &Path, slot: usize, bytes: &[u8]) {
     let file = OpenOptions::new().write(true).open(dir.join(FILE)).unwrap();
-    file.write_all_at(bytes, SLOT_OFFSETS[slot]).unwrap();
+    file.write_all_at(bytes, COPY_OFFSETS[slot]).unwrap();
 }
 
-fn slot_claim(dir: &Path, slot: usize) -> DurableState {
+fn state_in_record_copy(dir: &Path, slot: usize) -> DurableState {
     let file = File::open(dir.join(FILE)).unwrap();
-    read_slot(&file, SLOT_OFFSETS[slot])
+    read_copy(&file, COPY_OFFSETS[slot])
         .unwrap()
         .unwrap()
         .1
-        .claim
+        .required
 }
 
 #[test]
-fn a_new_mark_claims_nothing_and_a_missing_one_is_none() {
+fn a_new_file_requires_no_data_and_a_missing_file_is_none() {
     let dir = tempfile::tempdir().unwrap();
     assert!(Mark::open(dir.path()).unwrap().is_none());
-    Mark::create(dir.path(), record(None)).unwrap();
+    Mark::create(dir.path(), new_record(None)).unwrap();
     let record = Mark::open(dir.path()).unwrap().unwrap().record();
-    assert_eq!((record.node, record.incarnation), (None, INCARNATION));
-    assert_eq!(record.claim, DurableState::default());
+    assert_eq!((record.owner, record.incarnation), (None, INCARNATION));
+    assert_eq!(record.required, DurableState::default());
     assert!(!dir.path().join(NEW_FILE).exists());
 }
 
 #[test]
-fn written_marks_are_read_again() {
+fn the_written_state_is_read_back() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
-    mark.write_synced(claim(3, (2, 9))).unwrap();
-    assert_eq!(claim_after_reopen(dir.path()), claim(3, (2, 9)));
+    let mut mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
+    mark.write_synced(durable_state(3, (2, 9))).unwrap();
+    assert_eq!(state_after_reopen(dir.path()), durable_state(3, (2, 9)));
     for index in 10..20 {
-        mark.write_position(id(3, index)).unwrap();
-        assert_eq!(claim_after_reopen(dir.path()), claim(3, (3, index)));
+        mark.write_position(log_id(3, index)).unwrap();
+        assert_eq!(state_after_reopen(dir.path()), durable_state(3, (3, index)));
     }
-    mark.settle().unwrap();
-    assert_eq!(claim_after_reopen(dir.path()), claim(3, (3, 19)));
+    mark.sync_if_dirty().unwrap();
+    assert_eq!(state_after_reopen(dir.path()), durable_state(3, (3, 19)));
 }
 
 #[test]
-fn the_slot_that_was_synced_last_is_not_written() {
+fn the_copy_that_was_synced_last_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
+    let mut mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
     for round in 1..=5 {
-        mark.write_synced(claim(round, (round, 10 * round)))
+        mark.write_synced(durable_state(round, (round, 10 * round)))
             .unwrap();
-        let synced = 1 - mark.writable_slot;
+        let synced = 1 - mark.next_copy_index;
         for step in 1..=3 {
-            mark.write_position(id(round, 10 * round + step)).unwrap();
+            mark.write_position(log_id(round, 10 * round + step))
+                .unwrap();
             assert_eq!(
-                slot_claim(dir.path(), synced),
-                claim(round, (round, 10 * round))
+                state_in_record_copy(dir.path(), synced),
+                durable_state(round, (round, 10 * round))
             );
         }
-        // The power fails, and the data that was not synced is incomplete.
-        overwrite(dir.path(), 1 - synced, &[0xaa; 100]);
+        // Simulate a power failure by corrupting the copy of the record that was not synced.
+        overwrite_record_copy(dir.path(), 1 - synced, &[0xaa; 100]);
         assert_eq!(
-            claim_after_reopen(dir.path()),
-            claim(round, (round, 10 * round))
+            state_after_reopen(dir.path()),
+            durable_state(round, (round, 10 * round))
         );
     }
 }
 
 #[test]
-fn a_damaged_slot_is_written_first() {
+fn a_damaged_copy_is_overwritten_first() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
-    mark.write_synced(claim(1, (1, 1))).unwrap();
-    let torn = mark.writable_slot;
-    overwrite(dir.path(), torn, &[0; SLOT_LEN]);
+    let mut mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
+    mark.write_synced(durable_state(1, (1, 1))).unwrap();
+    let torn = mark.next_copy_index;
+    overwrite_record_copy(dir.path(), torn, &[0; COPY_LEN]);
     let mark = Mark::open(dir.path()).unwrap().unwrap();
-    assert_eq!(mark.writable_slot, torn);
+    assert_eq!(mark.next_copy_index, torn);
 }
 
 #[test]
-fn a_lowered_position_is_in_both_slots() {
+fn a_lowered_log_position_is_written_to_both_copies() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
-    mark.write_synced(claim(1, (1, 50))).unwrap();
-    mark.write_position(id(1, 60)).unwrap();
-    mark.lower_position(id(1, 40)).unwrap();
-    assert_eq!(slot_claim(dir.path(), 0).position, id(1, 40));
-    assert_eq!(slot_claim(dir.path(), 1).position, id(1, 40));
-    mark.lower_position(id(1, 45)).unwrap();
+    let mut mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
+    mark.write_synced(durable_state(1, (1, 50))).unwrap();
+    mark.write_position(log_id(1, 60)).unwrap();
+    mark.lower_position(log_id(1, 40)).unwrap();
+    assert_eq!(state_in_record_copy(dir.path(), 0).position, log_id(1, 40));
+    assert_eq!(state_in_record_copy(dir.path(), 1).position, log_id(1, 40));
+    mark.lower_position(log_id(1, 45)).unwrap();
     assert_eq!(
-        claim_after_reopen(dir.path()).position,
-        id(1, 40),
+        state_after_reopen(dir.path()).position,
+        log_id(1, 40),
         "nothing is raised"
     );
 }
 
 #[test]
-fn two_damaged_slots_are_refused() {
+fn a_file_with_two_damaged_copies_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    Mark::create(dir.path(), record(Some(NODE))).unwrap();
+    Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
     for slot in 0..2 {
-        overwrite(dir.path(), slot, &[0; SLOT_LEN]);
+        overwrite_record_copy(dir.path(), slot, &[0; COPY_LEN]);
     }
     let error = Mark::open(dir.path()).unwrap_err();
     assert!(matches!(error, OpenError::MarkDamaged { .. }), "{error}");
@@ -173,13 +177,13 @@ fn two_damaged_slots_are_refused() {
 }
 
 #[test]
-fn a_newer_mark_is_refused_with_both_versions() {
+fn the_error_for_a_newer_format_names_both_versions() {
     let dir = tempfile::tempdir().unwrap();
-    let mark = Mark::create(dir.path(), record(Some(NODE))).unwrap();
+    let mark = Mark::create(dir.path(), new_record(Some(NODE))).unwrap();
     let mut slot = encode(9, &mark.record());
     slot[MAGIC.len()] = 4;
-    checksummed::finish(MAGIC, &mut slot[MAGIC.len()..]);
-    overwrite(dir.path(), 1, &slot);
+    checksummed::write_checksum(MAGIC, &mut slot[MAGIC.len()..]);
+    overwrite_record_copy(dir.path(), 1, &slot);
     let error = Mark::open(dir.path()).unwrap_err();
     assert!(
         matches!(
@@ -195,19 +199,19 @@ fn a_newer_mark_is_refused_with_both_versions() {
 }
 
 #[test]
-fn any_flipped_bit_invalidates_a_slot() {
+fn any_flipped_bit_invalidates_a_record_copy() {
     let mark = MarkRecord {
-        claim: claim(5, (4, 1000)),
+        required: durable_state(5, (4, 1000)),
         frame: FrameId {
             segment: 2,
-            number: 9,
+            frame_number: 9,
         },
-        conversion: Some(8),
+        conversion_id: Some(8),
         ..MarkRecord::new(Some(NODE), INCARNATION, StoreKind::Segments)
     };
-    let slot: [u8; SLOT_LEN] = encode(3, &mark).try_into().unwrap();
+    let slot: [u8; COPY_LEN] = encode(3, &mark).try_into().unwrap();
     assert_eq!(decode(&slot), Ok((3, mark)));
-    for bit in 0..SLOT_LEN * 8 {
+    for bit in 0..COPY_LEN * 8 {
         let mut damaged = slot;
         damaged[bit / 8] ^= 1 << (bit % 8);
         assert!(decode(&damaged).is_err(), "bit {bit}");
@@ -215,14 +219,18 @@ fn any_flipped_bit_invalidates_a_slot() {
 }
 
 #[test]
-fn the_owner_is_written_to_both_slots() {
+fn the_owner_is_written_to_both_copies() {
     let dir = tempfile::tempdir().unwrap();
-    let mut mark = Mark::create(dir.path(), record(None)).unwrap();
-    mark.write_both(Some(NODE), claim(2, (1, 5))).unwrap();
+    let mut mark = Mark::create(dir.path(), new_record(None)).unwrap();
+    mark.write_both(Some(NODE), durable_state(2, (1, 5)))
+        .unwrap();
     drop(mark);
     let file = File::open(dir.path().join(FILE)).unwrap();
-    for at in SLOT_OFFSETS {
-        let (_, record) = read_slot(&file, at).unwrap().unwrap();
-        assert_eq!((record.node, record.claim), (Some(NODE), claim(2, (1, 5))));
+    for at in COPY_OFFSETS {
+        let (_, record) = read_copy(&file, at).unwrap().unwrap();
+        assert_eq!(
+            (record.owner, record.required),
+            (Some(NODE), durable_state(2, (1, 5)))
+        );
     }
 }

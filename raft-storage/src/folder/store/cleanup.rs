@@ -21,13 +21,13 @@ use std::{
 use super::SharedDatabase;
 use crate::{StorageError, snapshot::files::SnapshotFiles};
 
-/// How long the thread waits after the maintenance has failed.
+/// How long the cleanup thread waits before it retries database maintenance that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A handle to the cleanup thread.
 pub(super) struct CleanupThread {
-    wake: Option<Sender<()>>,
-    stopping: Arc<AtomicBool>,
+    wake_sender: Option<Sender<()>>,
+    stop_requested: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -38,36 +38,37 @@ impl CleanupThread {
     ) -> Result<Self, StorageError> {
         let (wake, woken) = mpsc::channel();
         let thread = Builder::new().name("raft-cleanup".to_owned());
-        let stopping = Arc::new(AtomicBool::new(false));
-        let stops = Arc::clone(&stopping);
-        let thread = thread.spawn(move || run(&shared, &snapshots, &woken, &stops));
+        let stop_requested = Arc::new(AtomicBool::new(false));
+        let stops = Arc::clone(&stop_requested);
+        let thread = thread.spawn(move || run_cleanup_loop(&shared, &snapshots, &woken, &stops));
         let thread = thread.map_err(StorageError::io("start a thread for", "the data folder"))?;
         Ok(Self {
-            wake: Some(wake),
-            stopping,
+            wake_sender: Some(wake),
+            stop_requested,
             thread: Some(thread),
         })
     }
 
     /// Wakes the thread. Call this after a compaction, after a new snapshot, or when the database needs maintenance.
     pub(super) fn wake(&self) {
-        if let Some(wake) = &self.wake {
-            // The thread only stops early if it panics. In that case, the space is freed after the next restart.
+        if let Some(wake) = &self.wake_sender {
+            // Sending only fails if the cleanup thread has panicked. In that case, the disk space is freed after the
+            // next restart.
             let _ = wake.send(());
         }
     }
 
     /// Ends the thread after its current operation.
     pub(super) fn stop(&mut self) {
-        self.stopping.store(true, Ordering::Relaxed);
-        self.wake = None;
+        self.stop_requested.store(true, Ordering::Relaxed);
+        self.wake_sender = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-fn run(
+fn run_cleanup_loop(
     shared: &SharedDatabase,
     snapshots: &SnapshotFiles,
     woken: &Receiver<()>,
@@ -77,7 +78,7 @@ fn run(
     loop {
         match woken.recv_timeout(pause) {
             Ok(()) => {
-                // One cleanup serves all pending requests.
+                // Discard the other pending wake-ups, because one cleanup covers them all.
                 while woken.try_recv().is_ok() {}
                 let cleaned = shared.drop_files().and_then(|()| snapshots.remove_older());
                 warn_on_error(

@@ -16,34 +16,36 @@ use crate::{
         records::FolderOwner,
         run::{self, Run},
     },
-    outline::LogOutline,
-    store::check_node,
+    outline::LogSummary,
+    store::check_store_owner,
 };
 
-/// The maximum total size of the newest entries that are passed to `raft_core`, for followers that are slightly behind.
+/// The maximum total size of the newest log entries that are loaded on startup and passed to `raft_core`, so that
+/// slightly lagging followers can be served from memory.
 const MAX_TAIL_BYTES: usize = 1 << 20;
 
-/// Everything in a database, except for older entries.
+/// What a node loads from a database on startup: the records, a summary of the log, and the newest entries.
 pub(crate) struct DatabaseContent {
-    pub(crate) state: NodeRecords,
-    pub(crate) outline: LogOutline,
-    /// The configurations in the log and the one forced by an operator, if any, with their indexes.
+    pub(crate) records: NodeRecords,
+    pub(crate) outline: LogSummary,
+    /// The cluster configurations in the log, each with its index. Includes the configuration that an operator has
+    /// forced in a recovery, if any.
     pub(crate) configurations: Vec<(LogIndex, Configuration)>,
-    tail: Vec<Entry>,
+    newest_entries: Vec<Entry>,
 }
 
 impl DatabaseContent {
-    /// Reads the whole log once, and checks it.
+    /// Loads the records and scans the whole log once, checking that nothing is damaged or missing.
     pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
         let state = NodeRecords::load(db)?;
-        let mut content = Self::scan(db, state)?;
+        let mut content = Self::scan_log(db, state)?;
         let (outline, configurations) = (&content.outline, &mut content.configurations);
-        if let Some(forced) = &content.state.forced {
-            // A forced configuration takes effect at the index where the log ended when it was forced. It stays in
-            // effect even if the log was truncated below that index since.
+        if let Some(forced) = &content.records.forced {
+            // A configuration that an operator forced in a recovery takes effect at the index where the log ended at
+            // that time. It stays in effect even if the log was later truncated below that index.
             let at = forced.through.min(outline.last().index);
             configurations.retain(|(index, _)| *index > forced.through);
-            if at > outline.covered().index {
+            if at > outline.snapshot_last().index {
                 configurations.insert(0, (at, forced.configuration.clone()));
             }
         }
@@ -51,28 +53,32 @@ impl DatabaseContent {
     }
 
     /// Reads the log, and checks that nothing is damaged or missing.
-    fn scan(db: &dyn Database, state: NodeRecords) -> Result<Self, StorageError> {
-        let pointer = state.pointer.clone().unwrap_or_default();
+    fn scan_log(db: &dyn Database, records: NodeRecords) -> Result<Self, StorageError> {
+        let pointer = records.pointer.clone().unwrap_or_default();
         let (start, covered) = (pointer.log_start, pointer.meta.last);
-        let mut outline = LogOutline::new(start, covered);
+        let mut outline = LogSummary::new(start, covered);
         let mut configurations = Vec::new();
-        // The first index and the size of each of the newest runs, and the total size of these runs.
+        // The first index and the size of each of the newest stored runs of entries, and the total size of these runs.
         let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
         // The run that contains the first entry of the log can also contain compacted entries, which are ignored.
         let first = start.index.next();
-        // Check compacted runs, too. Otherwise, RocksDB would only find their damage after the folder was modified.
-        db.runs(LogIndex::ZERO, LogIndex::MAX, |run, value| {
-            if run.last() < first || run.first.index < pointer.first_run {
+        // Scan from index 0, to check compacted entries too. Otherwise, RocksDB would only find their damage after the
+        // folder was modified.
+        db.for_each_run(LogIndex::ZERO, LogIndex::MAX, |run, value| {
+            if run.last_index() < first || run.first.index < pointer.first_run_index {
                 return Ok(true);
             }
-            check_follows(&outline, run, first).map_err(db.damaged_run(run))?;
+            check_follows(&outline, run, first).map_err(db.run_damage_error(run))?;
             let begins = run.first.index.max(first);
-            outline.append(LogId::new(run.first.term, begins), run.last());
-            for (index, data) in run::configurations(run, value).map_err(db.damaged_run(run))? {
+            outline.append(LogId::new(run.first.term, begins), run.last_index());
+            for (index, data) in
+                run::configurations(run, value).map_err(db.run_damage_error(run))?
+            {
                 if index >= first {
                     let decoded = Configuration::decode(data);
-                    let named =
-                        |error| db.damaged(StoredItem::Entry(index), Damage::Configuration(error));
+                    let named = |error| {
+                        db.damage_error(StoredItem::Entry(index), Damage::Configuration(error))
+                    };
                     configurations.push((index, decoded.map_err(named)?));
                 }
             }
@@ -84,49 +90,51 @@ impl DatabaseContent {
             Ok(true)
         })?;
         if covered.index < start.index || outline.id_at(covered.index) != Some(covered) {
-            return Err(db.damaged(StoredItem::Record("snapshot"), Damage::Outside));
+            return Err(db.damage_error(StoredItem::Record("snapshot"), Damage::Outside));
         }
         let mut tail = Vec::new();
         if let Some(&(from, _)) = last_runs.front() {
-            each_entry(db, from, LogIndex::MAX, |entry| {
+            for_each_entry(db, from, LogIndex::MAX, |entry| {
                 tail.push(entry);
                 true
             })?;
         }
         Ok(Self {
-            state,
+            records,
             outline,
             configurations,
-            tail,
+            newest_entries: tail,
         })
     }
 
     pub(crate) fn hard_state(&self) -> HardState {
-        self.state.hard_state
+        self.records.hard_state
     }
 
-    /// Returns the state that the mark file should record for this content and this number of starts.
-    pub(crate) fn claim(&self, starts: u64) -> DurableState {
+    /// Returns the durable state that the mark file should record for this database, given the number of times that the
+    /// folder was opened.
+    pub(crate) fn durable_state(&self, starts: u64) -> DurableState {
         DurableState {
             starts,
-            records: self.state.records,
+            records: self.records.revision,
             hard_state: self.hard_state(),
             position: self.outline.last(),
         }
     }
 
-    /// Returns the state for `raft_core`.
-    pub(crate) fn recovered(&mut self) -> Recovered {
-        let snapshot = self.state.pointer.as_ref();
+    /// Moves out the state with which `raft_core` restarts: the term, the vote, the snapshot, and the log's summary and
+    /// newest entries.
+    pub(crate) fn take_recovered(&mut self) -> Recovered {
+        let snapshot = self.records.pointer.as_ref();
         let snapshot: Option<SnapshotMeta> = snapshot.map(|pointer| pointer.meta.clone());
         Recovered {
-            hard_state: self.state.hard_state,
+            hard_state: self.records.hard_state,
             snapshot,
             log_start: self.outline.start(),
             last: self.outline.last(),
-            terms: self.outline.terms().to_vec(),
+            terms: self.outline.term_starts().to_vec(),
             configurations: std::mem::take(&mut self.configurations),
-            tail: std::mem::take(&mut self.tail),
+            tail: std::mem::take(&mut self.newest_entries),
             applied: LogIndex::ZERO,
         }
     }
@@ -138,20 +146,20 @@ impl DatabaseContent {
         db: &dyn Database,
         record: MarkRecord,
     ) -> Result<FolderOwner, OpenError> {
-        let Some(owner) = self.state.owner else {
-            if self.outline != LogOutline::default() {
+        let Some(owner) = self.records.owner else {
+            if self.outline != LogSummary::default() {
                 let item = StoredItem::Record("identity");
-                return Err(db.damaged(item, Damage::Absent).into());
+                return Err(db.damage_error(item, Damage::Absent).into());
             }
             // The database was created, but its identity was not written. If the mark file requires more than an empty
             // database, the next check reports that.
             return Ok(FolderOwner {
-                node: record.node,
+                node: record.owner,
                 incarnation: record.incarnation,
-                starts: 0,
+                start_count: 0,
             });
         };
-        check_node(folder.path(), owner.node, record.node)?;
+        check_store_owner(folder.path(), owner.node, record.owner)?;
         if owner.incarnation != record.incarnation {
             return Err(OpenError::Mixed {
                 dir: folder.path().to_owned(),
@@ -162,21 +170,21 @@ impl DatabaseContent {
         Ok(owner)
     }
 
-    /// Checks that the database contains everything that the mark file claims. It can contain more, because it is
-    /// written first.
+    /// Checks that the database contains everything that the mark file records as synced. The database can contain
+    /// more, because it is written first.
     ///
     /// If only the mark file contains a term or a vote, the value is not restored from there. The database is synced
     /// before the mark file, so the database must have lost a synced write, and with it everything that the node
     /// acknowledged later.
-    pub(crate) fn check_claim(
+    pub(crate) fn check_no_data_lost(
         &self,
         folder: &Folder,
         record: MarkRecord,
         owner: FolderOwner,
     ) -> Result<(), OpenError> {
         let dir = folder.path().to_owned();
-        let (marked, starts) = (record.claim, owner.starts);
-        let (ours, theirs) = (marked.hard_state, self.state.hard_state);
+        let (marked, starts) = (record.required, owner.start_count);
+        let (ours, theirs) = (marked.hard_state, self.records.hard_state);
         if ours.term == theirs.term
             && let (Some(marked), Some(found)) = (ours.voted_for, theirs.voted_for)
             && marked != found
@@ -190,15 +198,15 @@ impl DatabaseContent {
             });
         }
         let lost = starts < marked.starts
-            || owner.node.is_none() && record.node.is_some()
-            || self.state.records < marked.records
+            || owner.node.is_none() && record.owner.is_some()
+            || self.records.revision < marked.records
             || theirs.term < ours.term
             || theirs.term == ours.term && theirs.voted_for.is_none() && ours.voted_for.is_some()
             || !self.outline.contains_or_compacted(marked.position);
         if lost {
             let found = DurableState {
                 position: self.entry_at_or_last(marked.position.index),
-                ..self.claim(starts)
+                ..self.durable_state(starts)
             };
             let (marked, found) = (marked.into(), found.into());
             return Err(OpenError::LogLost { dir, marked, found });
@@ -206,15 +214,15 @@ impl DatabaseContent {
         Ok(())
     }
 
-    /// Returns the entry at `index`, or the last one if there is none.
+    /// Returns the id of the entry at `index`, or of the last log entry if the log does not contain that index.
     fn entry_at_or_last(&self, index: LogIndex) -> LogId {
         self.outline.id_at(index).unwrap_or(self.outline.last())
     }
 }
 
-/// Checks that a run follows the part of the log that was already read. `first` is the index of the first entry in the
-/// log.
-fn check_follows(outline: &LogOutline, run: Run, first: LogIndex) -> Result<(), Damage> {
+/// Checks that a stored run of entries directly follows the entries that were already read. `first` is the index of the
+/// first entry in the log.
+fn check_follows(outline: &LogSummary, run: Run, first: LogIndex) -> Result<(), Damage> {
     let expected = outline.last().index.next();
     let holds_first = expected == first && run.first.index <= first;
     if run.first.index != expected && !holds_first {
@@ -233,27 +241,27 @@ fn check_follows(outline: &LogOutline, run: Run, first: LogIndex) -> Result<(), 
 
 /// Calls `each` with the entries in `from..=through` until `each` returns false, and checks that the entries are
 /// consecutive. If the database lacks the entry at `from`, `each` is never called.
-pub(crate) fn each_entry(
+pub(crate) fn for_each_entry(
     db: &dyn Database,
     from: LogIndex,
     through: LogIndex,
     mut each: impl FnMut(Entry) -> bool,
 ) -> Result<(), StorageError> {
     let mut previous: Option<Run> = None;
-    db.runs(from, through, |run, value| {
+    db.for_each_run(from, through, |run, value| {
         match previous.replace(run) {
             None if run.first.index > from => return Ok(false),
-            Some(previous) if run.first.index != previous.last().next() => {
-                let expected = previous.last().next();
-                return Err(db.damaged_run(run)(Damage::Hole { expected }));
+            Some(previous) if run.first.index != previous.last_index().next() => {
+                let expected = previous.last_index().next();
+                return Err(db.run_damage_error(run)(Damage::Hole { expected }));
             }
             Some(previous) if run.term_before != previous.first.term => {
-                return Err(db.damaged_run(run)(Damage::Unchained));
+                return Err(db.run_damage_error(run)(Damage::Unchained));
             }
             _ => {}
         }
         let mut should_continue = true;
-        // The entries of a run share this copy.
+        // Copy the stored value once. All entries that are decoded from it share the copy.
         let decoded = run::decode(run, &Bytes::copy_from_slice(value), from, |entry| {
             should_continue = entry.id.index < through;
             should_continue &= each(entry);
@@ -261,6 +269,6 @@ pub(crate) fn each_entry(
         });
         decoded
             .map(|()| should_continue)
-            .map_err(db.damaged_run(run))
+            .map_err(db.run_damage_error(run))
     })
 }

@@ -8,22 +8,22 @@ use crate::StorageError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
     /// The data folder was created and locked, and is empty.
-    FolderMade,
+    FolderCreated,
     /// The mark file was created. There is no database.
-    MarkMade,
+    MarkFileCreated,
     /// The database was created. It does not contain an identity yet.
-    DatabaseMade,
-    /// The database contains its identity. The mark file has not recorded this yet.
+    DatabaseCreated,
+    /// The folder's identity was written to the database. The mark file has not recorded that write yet.
     IdentityWritten,
     /// The database has recorded its owner. The mark file does not have an owner yet.
-    NodeWritten,
-    /// The mark file claims fewer entries. The log is not truncated yet.
-    MarkLowered,
-    /// The batch is in the database. The mark file has not recorded this yet.
+    OwnerWritten,
+    /// The log position in the mark file was lowered in preparation for a truncation. The log is not truncated yet.
+    MarkPositionLowered,
+    /// The batch was written to the database. The mark file has not recorded that write yet.
     BatchWritten,
-    /// A conversion has created the disabled copy.
-    CopyMade,
-    /// A conversion has disabled the original. The copy is still disabled, too.
+    /// A conversion to the other kind of store has created the new folder, which is still disabled.
+    ConvertedCopyCreated,
+    /// A conversion to the other kind of store has disabled the original folder. The new folder is still disabled, too.
     OriginalDisabled,
 }
 
@@ -32,14 +32,14 @@ thread_local! {
     static STOP_AT: std::cell::Cell<Option<CrashPoint>> = const { std::cell::Cell::new(None) };
 }
 
-/// Makes the next call on this thread stop at `point`.
+/// Makes the next store operation on this thread simulate a crash when it reaches `point`.
 #[cfg(test)]
-pub(crate) fn stop_at(point: CrashPoint) {
+pub(crate) fn request_crash_at(point: CrashPoint) {
     STOP_AT.set(Some(point));
 }
 
 /// Returns an error if a test has requested a crash at this point.
-pub(crate) fn reached(point: CrashPoint) -> Result<(), StorageError> {
+pub(crate) fn crash_if_requested(point: CrashPoint) -> Result<(), StorageError> {
     #[cfg(test)]
     if STOP_AT.get() == Some(point) {
         STOP_AT.set(None);

@@ -35,7 +35,7 @@ use crate::{
         records::{FolderOwner, SnapshotPointer},
         run,
     },
-    outline::LogOutline,
+    outline::LogSummary,
     snapshot::files::SnapshotFiles,
 };
 use cleanup::CleanupThread;
@@ -45,24 +45,25 @@ use state::NodeRecords;
 
 /// The log store of an open data folder.
 struct FolderStore {
-    shared: Arc<SharedDatabase>,
+    shared_db: Arc<SharedDatabase>,
     mark: Mark,
     hard_state: HardState,
-    outline: LogOutline,
-    /// The records in the database. The term, the vote and the snapshot are those from when the store was opened.
-    state: NodeRecords,
+    outline: LogSummary,
+    /// An in-memory copy of the database's records. The term, the vote and the snapshot in this copy are not updated
+    /// after the store was opened.
+    records: NodeRecords,
     snapshots: SnapshotFiles,
     cleanup: CleanupThread,
     /// The error that has disabled further writes. While a write is in progress, this holds an error saying that the
     /// write was interrupted.
     failure: Option<StorageError>,
-    /// The change that is being prepared. It is kept so that its memory is used again.
-    change: Change,
+    /// The database change that is being built. It is kept between writes, so that its buffer is reused.
+    pending_change: Change,
     /// The folder itself, and the files that must stay in it while the store is open.
     watched_files: Vec<WatchedFile>,
     /// The snapshot to which the database refers.
     snapshot_file: Option<WatchedFile>,
-    /// Released last, after the database and the mark file were closed.
+    /// The locked data folder. Its lock is released last, after the database and the mark file were closed.
     folder: Option<Folder>,
 }
 
@@ -76,7 +77,8 @@ impl FolderStore {
             return Err(cause.clone());
         }
         self.failure = Some(StorageError::Panicked("inside the store".to_owned()));
-        // A deleted folder can cause all kinds of errors.
+        // If the folder or one of its files was deleted, report that instead of the error, because a deletion can cause
+        // all kinds of errors.
         let result = call(self).map_err(|error| self.check_files().err().unwrap_or(error));
         self.failure = result.clone().err();
         result
@@ -97,12 +99,12 @@ impl FolderStore {
             Some((SnapshotMeta { last, .. }, _)) => Some(self.snapshots.reserve(*last)?),
             None => None,
         };
-        let shared = self.shared.clone();
-        let guard = shared.lock();
+        let shared = self.shared_db.clone();
+        let guard = shared.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
 
         if let Some(hard_state) = batch.hard_state() {
-            state::put(&mut self.change, "hard_state", &hard_state);
+            state::put(&mut self.pending_change, "hard_state", &hard_state);
         }
         let records_changed = self.remove_entries(db, batch)?;
         self.append_entries(batch);
@@ -110,18 +112,19 @@ impl FolderStore {
             let pointer = SnapshotPointer {
                 meta: meta.clone(),
                 log_start,
-                id: file.id,
-                bytes: file.bytes,
-                first_run: first_run(db, batch, &after, log_start)?,
+                snapshot_id: file.snapshot_id,
+                size_bytes: file.size_bytes,
+                first_run_index: first_run_index(db, batch, &after, log_start)?,
             };
-            state::put(&mut self.change, "snapshot", &pointer);
+            state::put(&mut self.pending_change, "snapshot", &pointer);
         }
         if batch.replaced().is_some() {
-            self.shared.announce_replacement(self.outline.last().index);
+            self.shared_db
+                .announce_replacement(self.outline.last().index);
         }
         self.write_change(db)?;
-        self.shared.set_range(&after);
-        crash_point::reached(CrashPoint::BatchWritten)?;
+        self.shared_db.publish_log_bounds(&after);
+        crash_point::crash_if_requested(CrashPoint::BatchWritten)?;
 
         self.outline = after;
         self.update_mark(batch, records_changed)?;
@@ -134,8 +137,8 @@ impl FolderStore {
     }
 
     fn write_change(&mut self, db: &dyn Database) -> Result<(), StorageError> {
-        let written = db.write(&mut self.change)?;
-        self.change.clear();
+        let written = db.write(&mut self.pending_change)?;
+        self.pending_change.clear();
         self.mark.set_frame(written.frame);
         if written.needs_maintenance {
             self.cleanup.wake();
@@ -148,24 +151,25 @@ impl FolderStore {
     fn remove_entries(&mut self, db: &dyn Database, batch: &Batch) -> Result<bool, StorageError> {
         let last = self.outline.last().index;
         let remaining = if batch.replaced().is_some() {
-            self.change.delete_runs(LogIndex::ZERO, last);
-            // A snapshot that replaces the log comes from the recovered cluster, and contains its configuration.
+            self.pending_change.delete_entries(LogIndex::ZERO, last);
+            // A snapshot that replaces the log ends any configuration that an operator forced in a recovery: the
+            // snapshot comes from the recovered cluster, and contains that cluster's configuration.
             LogId::ZERO
         } else if let Some(from) = batch.truncate_from().filter(|from| *from <= last) {
             self.truncate(db, from)?;
-            self.outline.last_below(from)
+            self.outline.last_entry_before(from)
         } else {
             return Ok(false);
         };
         self.mark.lower_position(remaining)?;
-        crash_point::reached(CrashPoint::MarkLowered)?;
+        crash_point::crash_if_requested(CrashPoint::MarkPositionLowered)?;
         Ok(self.truncate_forced_configuration(remaining))
     }
 
     fn append_entries(&mut self, batch: &Batch) {
         let mut before = self.term_before_entries(batch);
-        run::split(batch.entries(), |run| {
-            self.change.put_entries(before, run);
+        run::split_into_runs(batch.entries(), |run| {
+            self.pending_change.put_entries(before, run);
             before = run[0].id.term;
         });
     }
@@ -180,20 +184,20 @@ impl FolderStore {
             self.mark.write_synced(DurableState {
                 hard_state: self.hard_state,
                 position: self.outline.last(),
-                ..self.mark.record().claim
+                ..self.mark.record().required
             })?;
         }
         if records_changed {
-            self.mark.write_records(self.state.records)?;
+            self.mark.write_records(self.records.revision)?;
         }
         Ok(())
     }
 
-    /// Returns the term of the entry before those in the batch.
+    /// Returns the term of the entry that precedes the first entry of the batch.
     fn term_before_entries(&self, batch: &Batch) -> Term {
         match (batch.replaced(), batch.truncate_from()) {
             (Some(start), _) => start.term,
-            (None, Some(from)) => self.outline.last_below(from).term,
+            (None, Some(from)) => self.outline.last_entry_before(from).term,
             (None, None) => self.outline.last().term,
         }
     }
@@ -203,7 +207,7 @@ impl FolderStore {
     /// range come from the recovered cluster, and must not be overridden. Returns whether the record has changed.
     fn truncate_forced_configuration(&mut self, last: LogId) -> bool {
         let Some(forced) = self
-            .state
+            .records
             .forced
             .as_mut()
             .filter(|f| f.through > last.index)
@@ -211,8 +215,8 @@ impl FolderStore {
             return false;
         };
         forced.through = last.index;
-        state::put(&mut self.change, "forced", forced);
-        self.state.count_change(&mut self.change);
+        state::put(&mut self.pending_change, "forced", forced);
+        self.records.count_change(&mut self.pending_change);
         true
     }
 
@@ -220,19 +224,19 @@ impl FolderStore {
     fn truncate(&mut self, db: &dyn Database, from: LogIndex) -> Result<(), StorageError> {
         let last = self.outline.last().index;
         let Some((run, value)) = db.run_containing(from)? else {
-            return Err(db.damaged(StoredItem::Entry(from), Damage::Absent));
+            return Err(db.damage_error(StoredItem::Entry(from), Damage::Absent));
         };
-        self.change.delete_runs(run.first.index, last);
+        self.pending_change.delete_entries(run.first.index, last);
         let mut kept: Vec<Entry> = Vec::new();
         let decoded = run::decode(run, &value, run.first.index, |entry| {
             let keep = entry.id.index < from;
             kept.extend(keep.then_some(entry));
             keep
         });
-        decoded.map_err(db.damaged_run(run))?;
+        decoded.map_err(db.run_damage_error(run))?;
         if !kept.is_empty() {
             let kept: Vec<_> = kept.iter().collect();
-            self.change.put_entries(run.term_before, &kept);
+            self.pending_change.put_entries(run.term_before, &kept);
         }
         Ok(())
     }
@@ -240,34 +244,34 @@ impl FolderStore {
     /// Returns whether the node has never taken part in a cluster. The node may have an id from a list of peers, but
     /// has never voted with that id.
     fn is_unused(&self) -> bool {
-        self.state.known().is_none()
-            && self.state.cluster.is_none()
+        self.records.last_known_members().is_none()
+            && self.records.cluster.is_none()
             && self.hard_state == HardState::default()
-            && self.outline == LogOutline::default()
+            && self.outline == LogSummary::default()
     }
 
-    fn try_record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        let owner = self.state.owner;
+    fn try_update_metadata(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
+        let owner = self.records.owner;
         let node = owner.and_then(|owner| owner.node);
         let bound = node.filter(|_| !self.is_unused());
-        let checked = record.check(bound, self.state.cluster);
+        let checked = record.check_allowed(bound, self.records.cluster);
         checked.map_err(StorageError::Refused)?;
         let given = record.node.filter(|asked| node != Some(*asked));
-        let cursors = record.updated_cursors(&self.state.cursors);
+        let cursors = record.updated_cursors(&self.records.cursors);
         let mut state = NodeRecords {
             cursors: cursors.map_err(StorageError::Refused)?,
-            ..self.state.clone()
+            ..self.records.clone()
         };
-        let shared = self.shared.clone();
-        let guard = shared.lock();
+        let shared = self.shared_db.clone();
+        let guard = shared.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
         if given.is_some() && node.is_some() {
             // Remove the old id from the mark file first. After a crash, a restart fills in a missing id, but refuses
             // a mark file whose id differs from the database's.
-            self.mark.write_both(None, self.mark.record().claim)?;
-            crash_point::reached(CrashPoint::MarkLowered)?;
+            self.mark.write_both(None, self.mark.record().required)?;
+            crash_point::crash_if_requested(CrashPoint::MarkPositionLowered)?;
         }
-        let change = &mut self.change;
+        let change = &mut self.pending_change;
         if let (Some(owner), Some(_)) = (owner, given) {
             let owner = FolderOwner {
                 node: given,
@@ -277,7 +281,7 @@ impl FolderStore {
             state.owner = Some(owner);
         }
         if let Some(known) = &record.known {
-            state.set_known(change, known);
+            state.set_known_members(change, known);
         }
         if let Some(cluster) = record.cluster {
             state::put(change, "cluster", &cluster);
@@ -289,23 +293,23 @@ impl FolderStore {
         state.count_change(change);
         self.write_change(db)?;
         drop(guard);
-        crash_point::reached(CrashPoint::BatchWritten)?;
+        crash_point::crash_if_requested(CrashPoint::BatchWritten)?;
         if given.is_some() {
-            crash_point::reached(CrashPoint::NodeWritten)?;
-            let records = state.records;
-            let claim = self.mark.record().claim;
+            crash_point::crash_if_requested(CrashPoint::OwnerWritten)?;
+            let records = state.revision;
+            let claim = self.mark.record().required;
             self.mark
                 .write_both(given, DurableState { records, ..claim })?;
         } else {
-            self.mark.write_records(state.records)?;
+            self.mark.write_records(state.revision)?;
         }
         if record.known.is_some() || record.cluster.is_some() {
-            // The node reports these records to its peers, so a later loss of this write must be detected. For a
-            // cursor, losing the updates of the last second may go unnoticed.
-            self.mark.settle()?;
+            // Sync the mark file at once: the node reports the members and the cluster id to its peers, so a later loss
+            // of this write must be detected. For a cursor, losing the updates of the last second may go unnoticed.
+            self.mark.sync_if_dirty()?;
         }
         self.snapshots.set_cluster(state.cluster);
-        self.state = state;
+        self.records = state;
         Ok(())
     }
 }
@@ -313,10 +317,10 @@ impl FolderStore {
 /// Returns the first index of the run that will contain the first log entry once `batch` has moved the start of the log
 /// to `start`. Earlier runs do not belong to the log. If the batch also changes entries, the runs in the database may
 /// be outdated. In that case, this returns 0, which excludes no run.
-fn first_run(
+fn first_run_index(
     db: &dyn Database,
     batch: &Batch,
-    after: &LogOutline,
+    after: &LogSummary,
     start: LogId,
 ) -> Result<LogIndex, StorageError> {
     let first = start.index.next();
@@ -338,21 +342,21 @@ impl LogStore for FolderStore {
     }
 
     fn record(&mut self, record: &MetadataUpdate) -> Result<(), StorageError> {
-        self.run_write(|store| store.try_record(record))
+        self.run_write(|store| store.try_update_metadata(record))
     }
 
     fn settle(&mut self) -> Result<(), StorageError> {
         self.run_write(|store| {
             store.check_files()?;
-            if let Some(db) = store.shared.lock().as_ref() {
-                db.check()?;
+            if let Some(db) = store.shared_db.read_lock().as_ref() {
+                db.check_health()?;
             }
-            store.mark.settle()
+            store.mark.sync_if_dirty()
         })
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
-        self.shared.clone()
+        self.shared_db.clone()
     }
 
     fn snapshots(&self) -> Arc<dyn Snapshots> {
@@ -361,14 +365,16 @@ impl LogStore for FolderStore {
 
     fn close(&mut self) -> Result<(), StorageError> {
         let result = self.run_write(|store| {
-            let mark::MarkRecord { node, claim, .. } = store.mark.record();
-            store.mark.write_both(node, claim)?;
+            let mark::MarkRecord {
+                owner, required, ..
+            } = store.mark.record();
+            store.mark.write_both(owner, required)?;
             store.check_files()
         });
         self.failure = Some(StorageError::Closed);
         self.snapshots.close();
         self.cleanup.stop();
-        self.shared.close();
+        self.shared_db.close();
         self.folder = None;
         result
     }
@@ -376,7 +382,7 @@ impl LogStore for FolderStore {
 
 impl Drop for FolderStore {
     fn drop(&mut self) {
-        // A caller that needs the result calls `close` itself.
+        // Errors are ignored here. A caller that needs the result calls `close` before dropping the store.
         let _ = self.close();
     }
 }

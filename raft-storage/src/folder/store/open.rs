@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Damage, Identity, OpenError, OpenedStore, StorageError, StoreKind, StoredItem,
-    database::{self, Change, Database, Purpose},
+    database::{self, Change, Database, OpenMode},
     folder::{
         Folder, check_no_unrelated_file, exists,
         files::WatchedFile,
@@ -32,7 +32,7 @@ use crate::{
     },
     format::records::{FolderOwner, SnapshotPointer},
     snapshot::files::SnapshotFiles,
-    store::{check_id, check_node, random_incarnation},
+    store::{check_id_not_zero, check_store_owner, random_incarnation},
 };
 
 /// Opens the data folder of `node`. If the folder is missing or empty, it is created with the store `new`. An existing
@@ -77,10 +77,10 @@ fn open(
     new: StoreKind,
     segment_bytes: u64,
 ) -> Result<OpenedStore, OpenError> {
-    check_id(node).map_err(StorageError::Refused)?;
+    check_id_not_zero(node).map_err(StorageError::Refused)?;
     let folder = Folder::open(dir).map_err(OpenError::with_advice)?;
-    limits::check(dir)?;
-    crash_point::reached(CrashPoint::FolderMade)?;
+    limits::check_process_limits(dir)?;
+    crash_point::crash_if_requested(CrashPoint::FolderCreated)?;
     let opened = open_locked(folder, node, new, segment_bytes);
     opened.map_err(|error| error.in_folder(dir))
 }
@@ -93,66 +93,68 @@ fn open_locked(
 ) -> Result<OpenedStore, OpenError> {
     let mut mark = open_mark(&folder, node, new)?;
     let record = mark.record();
-    check_node(folder.path(), record.node, node)?;
+    check_store_owner(folder.path(), record.owner, node)?;
     has_database(&folder, record)?;
-    crash_point::reached(CrashPoint::MarkMade)?;
-    let mut purpose = Purpose::Start;
+    crash_point::crash_if_requested(CrashPoint::MarkFileCreated)?;
+    let mut purpose = OpenMode::WriteExisting;
     if record.is_fresh() {
         folder.make_database()?;
-        purpose = Purpose::Create;
+        purpose = OpenMode::Create;
     }
     let (mut db, found, owner) = open_checked(&folder, record, purpose)?;
-    check_node(folder.path(), owner.node, node)?;
+    check_store_owner(folder.path(), owner.node, node)?;
     db.limit_segments(segment_bytes);
     let (db, mut found) = (make_writable(db, &found)?, found);
-    crash_point::reached(CrashPoint::DatabaseMade)?;
+    crash_point::crash_if_requested(CrashPoint::DatabaseCreated)?;
     let owner = FolderOwner {
         node: owner.node.or(node),
-        starts: owner.starts + 1,
+        start_count: owner.start_count + 1,
         ..owner
     };
-    record_start(&folder, &mut mark, &*db, &found, owner)?;
+    increment_start_count(&folder, &mut mark, &*db, &found, owner)?;
 
-    let current = found.state.pointer.as_ref().map(SnapshotPointer::file_id);
-    let snapshots = SnapshotFiles::new(folder.path(), found.state.cluster, current);
+    let current = found.records.pointer.as_ref().map(SnapshotPointer::file_id);
+    let snapshots = SnapshotFiles::new(folder.path(), found.records.cluster, current);
     snapshots.remove_others()?;
-    let recovered = found.recovered();
+    let recovered = found.take_recovered();
     let DatabaseContent {
-        mut state, outline, ..
+        mut records,
+        outline,
+        ..
     } = found;
-    state.owner = Some(owner);
+    records.owner = Some(owner);
     let identity = Identity {
         node: owner.node,
         incarnation: owner.incarnation,
-        starts: owner.starts,
-        cluster: state.cluster,
-        known: state.known(),
+        starts: owner.start_count,
+        cluster: records.cluster,
+        known: records.last_known_members(),
     };
-    let cursors = state.cursors.clone();
+    let cursors = records.cursors.clone();
     let dir = folder.path();
     let files = [
         dir.to_owned(),
         dir.join(mark::FILE),
-        folder.database().join("LOCK"),
+        folder.database_path().join("LOCK"),
     ];
     let watched_files = files.iter().map(|file| WatchedFile::new(file));
     let watched_files = watched_files.collect::<Result<_, _>>()?;
     let snapshot_file = current.map(|current| WatchedFile::new(&snapshots.file(current.last)));
     let snapshot_file = snapshot_file.transpose()?;
-    let shared = SharedDatabase::new(db, &outline);
-    let cleanup = CleanupThread::start(shared.clone(), snapshots.clone())?;
+    let shared_db = SharedDatabase::new(db, &outline);
+    let cleanup = CleanupThread::start(shared_db.clone(), snapshots.clone())?;
     // An earlier process may have compacted the log, and stopped before it freed the disk space.
     cleanup.wake();
     let store = FolderStore {
-        shared,
+        shared_db,
         mark,
-        hard_state: state.hard_state,
+        hard_state: records.hard_state,
         outline,
-        state,
+        records,
         snapshots,
         cleanup,
         failure: None,
-        change: Change::new(),
+        pending_change: Change::new(),
         watched_files,
         snapshot_file,
         folder: Some(folder),
@@ -167,8 +169,8 @@ fn open_locked(
 
 /// Returns whether the folder contains a database. Fails if the mark file shows that the folder cannot be used.
 fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> {
-    let (dir, marked) = (folder.path().to_owned(), record.claim);
-    if record.conversion.is_some() {
+    let (dir, marked) = (folder.path().to_owned(), record.required);
+    if record.conversion_id.is_some() {
         return Err(OpenError::Converted { dir });
     }
     record.store.check_available(&dir)?;
@@ -179,7 +181,7 @@ fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> 
 }
 
 /// Increments the number of starts durably, first in the database and then in the mark file.
-fn record_start(
+fn increment_start_count(
     folder: &Folder,
     mark: &mut Mark,
     db: &dyn Database,
@@ -189,31 +191,33 @@ fn record_start(
     let mut change = Change::new();
     state::put(&mut change, "identity", &owner);
     mark.set_frame(db.write(&mut change)?.frame);
-    crash_point::reached(CrashPoint::IdentityWritten)?;
+    crash_point::crash_if_requested(CrashPoint::IdentityWritten)?;
     // An earlier process may have created files, and stopped before it synced the folder.
     sync_folder(folder.path())?;
-    mark.write_both(owner.node, found.claim(owner.starts))
+    mark.write_both(owner.node, found.durable_state(owner.start_count))
 }
 
-/// A database that was checked against the mark file, with its content and its owner.
+/// A database that contains everything that the mark file records as synced, together with its loaded content and its
+/// owner.
 pub(crate) type CheckedDatabase = (Box<dyn Database>, DatabaseContent, FolderOwner);
 
-/// What a node would find in an existing data folder.
+/// The checked contents of an existing data folder, as a starting node would see them.
 pub(crate) struct FolderView {
     pub(crate) folder: Folder,
     pub(crate) mark: MarkRecord,
-    /// `None` if the node would have to create the database first.
-    pub(crate) content: Option<CheckedDatabase>,
+    /// The checked database, or `None` if a starting node would have to create the database first.
+    pub(crate) database: Option<CheckedDatabase>,
 }
 
 /// Reads and checks a data folder as [`open_folder`] does, but without locking or changing it.
 pub(crate) fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
-    let purpose = Purpose::for_reading(dir);
+    let purpose = OpenMode::for_reading(dir);
     inspect_folder(Folder::unlocked(dir), purpose).map_err(|error| error.in_folder(dir))
 }
 
-/// Like [`inspect`], for a folder that may be locked already.
-pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderView, OpenError> {
+/// Reads and checks a data folder like [`inspect`], but takes a folder that the caller has already opened and possibly
+/// locked.
+pub(crate) fn inspect_folder(folder: Folder, purpose: OpenMode) -> Result<FolderView, OpenError> {
     let dir = folder.path();
     check_no_unrelated_file(dir)?;
     let Some(mark) = Mark::read(dir)? else {
@@ -221,15 +225,16 @@ pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderV
         return Err(OpenError::MarkMissing { mark });
     };
     let checked = has_database(&folder, mark)?.then(|| open_checked(&folder, mark, purpose));
-    let content = match checked.transpose() {
-        // The creation of the database was interrupted.
+    let database = match checked.transpose() {
+        // An error in a new folder means that the creation of the database was interrupted, so treat the database as
+        // missing.
         Err(OpenError::Storage(StorageError::Database { .. })) if mark.is_fresh() => None,
         checked => checked?,
     };
     Ok(FolderView {
         folder,
         mark,
-        content,
+        database,
     })
 }
 
@@ -237,13 +242,13 @@ pub(crate) fn inspect_folder(folder: Folder, purpose: Purpose) -> Result<FolderV
 pub(crate) fn open_checked(
     folder: &Folder,
     record: MarkRecord,
-    purpose: Purpose,
+    purpose: OpenMode,
 ) -> Result<CheckedDatabase, OpenError> {
     let (db, (found, owner)) = database::open_checked(folder.path(), &record, purpose, |db| {
         let found = DatabaseContent::load(db)?;
         let owner = found.check_owner(folder, db, record)?;
-        found.check_claim(folder, record, owner)?;
-        if let Some(pointer) = &found.state.pointer {
+        found.check_no_data_lost(folder, record, owner)?;
+        if let Some(pointer) = &found.records.pointer {
             check_snapshot(folder, pointer)?;
         }
         Ok((found, owner))
@@ -256,7 +261,7 @@ fn check_snapshot(folder: &Folder, pointer: &SnapshotPointer) -> Result<(), Open
     let Err(error) = folder.snapshot(pointer.file_id()) else {
         return Ok(());
     };
-    let file = folder.snapshot_file(pointer.meta.last);
+    let file = folder.snapshot_path(pointer.meta.last);
     if !exists(&file).map_err(StorageError::io("access", &file))? || file.is_dir() {
         return Err(OpenError::SnapshotMissing { file });
     }
@@ -271,25 +276,25 @@ pub(crate) fn make_writable(
     let db = db.into_writable()?;
     let (start, expected) = (found.outline.start().index, found.outline.last().index);
     let mut last = start;
-    db.runs(expected, LogIndex::MAX, |run, _| {
-        last = run.last();
+    db.for_each_run(expected, LogIndex::MAX, |run, _| {
+        last = run.last_index();
         Ok(true)
     })?;
-    if (expected == start || last == expected) && NodeRecords::load(&*db)? == found.state {
+    if (expected == start || last == expected) && NodeRecords::load(&*db)? == found.records {
         return Ok(db);
     }
-    Err(db.damaged(StoredItem::Database, Damage::Changed))
+    Err(db.damage_error(StoredItem::Database, Damage::Changed))
 }
 
 /// Opens the mark file of a folder, or creates it if the folder is new.
 fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Mark, OpenError> {
     let dir = folder.path();
     if let Some(mark) = Mark::open(dir)? {
-        folder.keep_private()?;
+        folder.restore_privacy()?;
         return Ok(mark);
     }
     // The mark file is created before the database. If there is only a database, the mark file was lost.
-    let database = folder.database();
+    let database = folder.database_path();
     if exists(&database).map_err(StorageError::io("access", &database))? {
         let mark = dir.join(mark::FILE);
         return Err(OpenError::MarkMissing { mark });
@@ -311,11 +316,11 @@ impl OpenError {
         }
     }
 
-    /// Adds the folder and advice to errors that lack them.
+    /// Adds the path of the data folder and advice for the operator, if the error lacks them.
     pub(crate) fn in_folder(self, dir: &Path) -> Self {
         let dir = dir.to_owned();
         match self {
-            // A value with a newer version is not damaged.
+            // Report a value with a newer format version as `NewerFormat`, not as damage.
             Self::Storage(StorageError::Damaged {
                 path,
                 damage: Damage::NewerVersion { found, known },

@@ -17,12 +17,12 @@ use std::{
 
 use raft_core::{Entry, LogIndex};
 
-use super::content::each_entry;
-use crate::{LogReader, StorageError, database::Database, lock::unpoisoned, outline::LogOutline};
+use super::content::for_each_entry;
+use crate::{LogReader, StorageError, database::Database, lock::unpoisoned, outline::LogSummary};
 
-/// The state that the writer and the readers share.
+/// The database and the bounds of the log, shared between the writing thread and the readers.
 pub(super) struct SharedDatabase {
-    /// `None` after the store was closed.
+    /// The database, or `None` after the store was closed.
     db: RwLock<Option<Box<dyn Database>>>,
     /// The index of the last entry that was removed from the start of the log.
     compacted_index: AtomicU64,
@@ -33,7 +33,7 @@ pub(super) struct SharedDatabase {
 }
 
 impl SharedDatabase {
-    pub(super) fn new(db: Box<dyn Database>, log: &LogOutline) -> Arc<Self> {
+    pub(super) fn new(db: Box<dyn Database>, log: &LogSummary) -> Arc<Self> {
         Arc::new(Self {
             db: Some(db).into(),
             compacted_index: log.start().index.0.into(),
@@ -42,12 +42,12 @@ impl SharedDatabase {
         })
     }
 
-    pub(super) fn lock(&self) -> RwLockReadGuard<'_, Option<Box<dyn Database>>> {
+    pub(super) fn read_lock(&self) -> RwLockReadGuard<'_, Option<Box<dyn Database>>> {
         unpoisoned(self.db.read())
     }
 
     pub(super) fn close(&self) {
-        // This waits for the reads in progress. Each read has a size limit, so the wait is bounded.
+        // Taking the write lock waits for the reads in progress. Each read has a size limit, so the wait is bounded.
         *unpoisoned(self.db.write()) = None;
     }
 
@@ -58,7 +58,7 @@ impl SharedDatabase {
     }
 
     /// Publishes the start and the end of the durable log.
-    pub(super) fn set_range(&self, log: &LogOutline) {
+    pub(super) fn publish_log_bounds(&self, log: &LogSummary) {
         self.compacted_index
             .store(log.start().index.0, Ordering::Release);
         self.last_index.store(log.last().index.0, Ordering::Release);
@@ -66,9 +66,9 @@ impl SharedDatabase {
     }
 
     /// Returns the error for an entry that was not found.
-    fn not_found(&self, index: LogIndex) -> StorageError {
+    fn missing_entry_error(&self, index: LogIndex) -> StorageError {
         let replaced = LogIndex(self.replaced_through.load(Ordering::Acquire));
-        let start = self.start().max(replaced);
+        let start = self.last_compacted_index().max(replaced);
         if index <= start {
             let first = start.next();
             return StorageError::Compacted { first };
@@ -77,23 +77,23 @@ impl SharedDatabase {
         StorageError::Missing { index, last }
     }
 
-    fn start(&self) -> LogIndex {
+    fn last_compacted_index(&self) -> LogIndex {
         LogIndex(self.compacted_index.load(Ordering::Acquire))
     }
 
     /// Deletes the files before the start of the log.
     pub(super) fn drop_files(&self) -> Result<(), StorageError> {
-        let guard = self.lock();
+        let guard = self.read_lock();
         let db = guard.as_ref().ok_or(StorageError::Closed)?;
-        db.drop_before(self.start().next())
+        db.drop_before(self.last_compacted_index().next())
     }
 
-    /// See [`Database::maintain`].
+    /// Runs the database's background work. See [`Database::maintain`].
     pub(super) fn maintain(
         &self,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<Duration, StorageError> {
-        let guard = self.lock();
+        let guard = self.read_lock();
         let db = guard.as_ref().ok_or(StorageError::Closed)?;
         db.maintain(should_continue)
     }
@@ -109,16 +109,16 @@ impl LogReader for SharedDatabase {
         if from > through {
             return Err(StorageError::EmptyRange { from, through });
         }
-        let guard = self.lock();
+        let guard = self.read_lock();
         let db = guard.as_deref().ok_or(StorageError::Closed)?;
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let read = each_entry(db, from, through, |entry| {
+        let read = for_each_entry(db, from, through, |entry| {
             bytes += entry.size_bytes();
             entries.push(entry);
             bytes < bytes_max
         });
-        if from <= self.start() || read.is_ok() && entries.is_empty() {
-            return Err(self.not_found(from));
+        if from <= self.last_compacted_index() || read.is_ok() && entries.is_empty() {
+            return Err(self.missing_entry_error(from));
         }
         read.map(|()| entries)
     }

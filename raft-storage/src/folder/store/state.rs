@@ -13,10 +13,10 @@
 //! | `cursor/NAME` | the group | the position of a named reader of the log |
 //!
 //! Invariants:
-//! - `records` detects the loss of rarely written records. If RocksDB's MANIFEST has lost its end, a table file can be
-//!   missing although a newer write-ahead log file is read. Frequently written records are then present, but those
-//!   written long ago are not. Other checks cover the rest: the term, the vote and the number of starts are in the mark
-//!   file, and a log without its beginning has a gap.
+//! - The record `records` detects the loss of rarely written records. If RocksDB's MANIFEST has lost its end, a table
+//!   file can be missing although a newer write-ahead log file is read. Frequently written records are then present,
+//!   but those written long ago are not. Other checks cover the rest: the term, the vote and the number of starts are
+//!   in the mark file, and a log without its beginning has a gap.
 //! - The encoding of the records is in [`records`].
 
 use std::collections::BTreeMap;
@@ -26,40 +26,41 @@ use raft_core::{ClusterId, HardState, LogIndex, membership::Configuration};
 use crate::{
     Damage, StorageError, StoredItem,
     database::{Change, Database, Records},
-    format::Field,
+    format::StoredField,
     format::records::{
-        self, CURSOR, FolderOwner, ForcedConfiguration, MemberFolders, RecordCount,
+        self, CURSOR_PREFIX, FolderOwner, ForcedConfiguration, MemberFolderIds, RecordsSummary,
         SnapshotPointer, key,
     },
 };
 
-/// All records in a database.
+/// The decoded records of a database: everything that a node stores other than log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeRecords {
     pub(crate) owner: Option<FolderOwner>,
     pub(crate) hard_state: HardState,
     pub(crate) cluster: Option<ClusterId>,
-    pub(crate) known: Option<Configuration>,
-    /// The members, as stored by an earlier version instead of `known`.
-    pub(crate) members: Option<MemberFolders>,
+    pub(crate) known_members: Option<Configuration>,
+    /// The members in the format that an earlier version stored instead of `known_members`.
+    pub(crate) members: Option<MemberFolderIds>,
     pub(crate) pointer: Option<SnapshotPointer>,
     pub(crate) forced: Option<ForcedConfiguration>,
     pub(crate) cursors: BTreeMap<String, LogIndex>,
-    pub(crate) records: u64,
+    pub(crate) revision: u64,
 }
 
 impl NodeRecords {
-    /// Returns a checksum of all rarely written records.
+    /// Returns a checksum of the rarely written records: the cluster id, the members, the forced configuration, the
+    /// cursors and their change count.
     fn checksum(&self) -> u32 {
         let mut all = Vec::new();
-        self.records.write(&mut all);
+        self.revision.write(&mut all);
         self.cluster.map(|cluster| cluster.0).write(&mut all);
         let member_count = self.members.as_ref().map(|members| members.len() as u64);
         member_count.write(&mut all);
         if let Some(members) = &self.members {
             members.write(&mut all);
         }
-        if let Some(known) = &self.known {
+        if let Some(known) = &self.known_members {
             records::put_bytes(&mut all, &known.encode());
         }
         if let Some(forced) = &self.forced {
@@ -71,55 +72,56 @@ impl NodeRecords {
         }
         crc32c::crc32c(&all)
     }
-    /// Returns the members that were stored last.
-    pub(crate) fn known(&self) -> Option<Configuration> {
+    /// Returns the most recently stored cluster members, from the current record or from the record of an earlier
+    /// version.
+    pub(crate) fn last_known_members(&self) -> Option<Configuration> {
         let members = || Some(Configuration::of_folders(self.members.clone()?));
-        self.known.clone().or_else(members)
+        self.known_members.clone().or_else(members)
     }
 
     pub(crate) fn load(db: &dyn Database) -> Result<Self, StorageError> {
         let all = db.records()?;
-        let counted: Option<RecordCount> = load(db, &all, "records")?;
+        let counted: Option<RecordsSummary> = load_record(db, &all, "records")?;
         let state = Self {
-            owner: load(db, &all, "identity")?,
-            hard_state: load(db, &all, "hard_state")?.unwrap_or_default(),
-            cluster: load(db, &all, "cluster")?,
-            known: load(db, &all, "known")?,
-            members: load(db, &all, "members")?,
-            pointer: load(db, &all, "snapshot")?,
-            forced: load(db, &all, "forced")?,
-            cursors: cursors(&all)
-                .map_err(|damage| db.damaged(StoredItem::Record(CURSOR), damage))?,
-            records: counted.map_or(0, |counted| counted.records),
+            owner: load_record(db, &all, "identity")?,
+            hard_state: load_record(db, &all, "hard_state")?.unwrap_or_default(),
+            cluster: load_record(db, &all, "cluster")?,
+            known_members: load_record(db, &all, "known")?,
+            members: load_record(db, &all, "members")?,
+            pointer: load_record(db, &all, "snapshot")?,
+            forced: load_record(db, &all, "forced")?,
+            cursors: decode_cursors(&all)
+                .map_err(|damage| db.damage_error(StoredItem::Record(CURSOR_PREFIX), damage))?,
+            revision: counted.map_or(0, |counted| counted.change_count),
         };
-        // A folder without records has no checksum, either.
+        // A new folder has no stored checksum, so expect the checksum of empty records.
         let sum = counted.map_or_else(|| Self::default().checksum(), |counted| counted.sum);
         if sum != state.checksum() {
-            return Err(db.damaged(StoredItem::Record("records"), Damage::NotTogether));
+            return Err(db.damage_error(StoredItem::Record("records"), Damage::NotTogether));
         }
         Ok(state)
     }
 
-    /// Sets the known members, in `self` and in `change`.
-    pub(crate) fn set_known(&mut self, change: &mut Change, known: &Configuration) {
+    /// Updates the stored cluster members in `self`, and adds the corresponding write to `change`.
+    pub(crate) fn set_known_members(&mut self, change: &mut Change, known: &Configuration) {
         if self.members.take().is_some() {
             change.delete_record(&key("members"));
         }
         put(change, "known", known);
-        self.known = Some(known.clone());
+        self.known_members = Some(known.clone());
     }
 
     /// Counts a change of the rarely written records, and adds their new checksum to `change`. `self` must already
     /// contain the changed records.
     pub(crate) fn count_change(&mut self, change: &mut Change) {
-        self.records += 1;
-        let (records, sum) = (self.records, self.checksum());
-        put(change, "records", &RecordCount { records, sum });
+        self.revision += 1;
+        let (change_count, sum) = (self.revision, self.checksum());
+        put(change, "records", &RecordsSummary { change_count, sum });
     }
 }
 
-fn cursors(all: &Records) -> Result<BTreeMap<String, LogIndex>, Damage> {
-    let prefix = key(CURSOR);
+fn decode_cursors(all: &Records) -> Result<BTreeMap<String, LogIndex>, Damage> {
+    let prefix = key(CURSOR_PREFIX);
     let mut cursors = BTreeMap::new();
     for (key, value) in all {
         if let Some(name) = key.strip_prefix(&prefix[..]) {
@@ -130,23 +132,23 @@ fn cursors(all: &Records) -> Result<BTreeMap<String, LogIndex>, Damage> {
     Ok(cursors)
 }
 
-fn load<T: Field>(
+fn load_record<T: StoredField>(
     db: &dyn Database,
     all: &Records,
     name: &'static str,
 ) -> Result<Option<T>, StorageError> {
-    records::find(all, name).map_err(|damage| db.damaged(StoredItem::Record(name), damage))
+    records::find(all, name).map_err(|damage| db.damage_error(StoredItem::Record(name), damage))
 }
 
-/// Sets the record with this name.
-pub(crate) fn put(change: &mut Change, name: &str, body: &impl Field) {
+/// Adds a write to `change` that stores `body` as the record `name`.
+pub(crate) fn put(change: &mut Change, name: &str, body: &impl StoredField) {
     let key = key(name);
     change.put_record(&key, &records::encode(&key, body));
 }
 
-/// Sets or, with `None`, deletes a cursor.
+/// Adds a write to `change` that stores the position of the named log reader or, with `None`, deletes that position.
 pub(crate) fn put_cursor(change: &mut Change, name: &str, at: Option<LogIndex>) {
-    let record = [CURSOR, name].concat();
+    let record = [CURSOR_PREFIX, name].concat();
     match at {
         Some(at) => put(change, &record, &at),
         None => change.delete_record(&key(&record)),
@@ -166,15 +168,15 @@ mod tests {
             cluster: Some(ClusterId(77)),
             members: Some(members.into()),
             cursors: [("mail".to_owned(), LogIndex(9))].into(),
-            records: 3,
+            revision: 3,
             ..NodeRecords::default()
         };
         assert_eq!(state.checksum(), 0x752f776d);
-        let known = state.known();
+        let known = state.last_known_members();
         assert_eq!(known, Some(Configuration::of_folders(members)));
         assert_ne!(
             NodeRecords {
-                known,
+                known_members: known,
                 ..state.clone()
             }
             .checksum(),

@@ -1,4 +1,4 @@
-//! Backups, in particular of the folder of a running node.
+//! Tests of backups, in particular of the folder of a running node.
 
 use std::sync::{
     Mutex,
@@ -9,15 +9,15 @@ use std::thread;
 use super::*;
 
 #[test]
-fn a_backup_is_complete_and_was_never_started() {
-    for _ in each_store() {
-        let dir = member_with_snapshot();
+fn a_backup_is_complete_and_has_a_start_count_of_zero() {
+    for _ in each_store_kind() {
+        let dir = folder_with_snapshot();
         let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
         let copied = backup(dir.path(), &to).unwrap();
         assert_eq!((copied.node, copied.cluster), (Some(NODE), Some(CLUSTER)));
-        assert_eq!((copied.entries, copied.last), (200, id(4, 300)));
-        assert_eq!(copied.snapshot, Some(id(4, 250)));
+        assert_eq!((copied.entries, copied.last), (200, log_id(4, 300)));
+        assert_eq!(copied.snapshot, Some(log_id(4, 250)));
         assert_eq!(all_entries(&to).unwrap(), all_entries(dir.path()).unwrap());
         assert_eq!(verify(&to).unwrap().problems, []);
         let (ours, theirs) = (status(dir.path()).unwrap(), status(&to).unwrap());
@@ -30,20 +30,20 @@ fn a_backup_is_complete_and_was_never_started() {
             },
             ours
         );
-        // Nothing else remains next to the backup.
+        // No temporary file or folder is left next to the backup.
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
 
-        let opened = open(&to);
+        let opened = open_store(&to);
         assert_eq!(opened.identity.starts, 1);
-        assert_eq!(opened.recovered.last, id(4, 300));
+        assert_eq!(opened.recovered.last, log_id(4, 300));
         assert_eq!(opened.recovered.hard_state.term, Term(4));
-        assert!(opened.store.snapshots().open(id(4, 250)).is_ok());
+        assert!(opened.store.snapshots().open(log_id(4, 250)).is_ok());
     }
 }
 
 #[test]
 fn a_backup_without_its_database_is_refused() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
@@ -59,7 +59,7 @@ fn a_backup_without_its_database_is_refused() {
 
 #[test]
 fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let temp = tempfile::tempdir().unwrap();
         let to = temp.path().join("copy");
@@ -71,8 +71,8 @@ fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
         let error = backup(dir.path(), &dir.path().join("copy")).unwrap_err();
         assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
 
-        let damaged = copy(dir.path());
-        let table = table_file(damaged.path());
+        let damaged = copy_folder(dir.path());
+        let table = largest_data_file(damaged.path());
         flip_bit(&table, 100);
         let error = backup(damaged.path(), &to).unwrap_err().to_string();
         assert!(error.contains(damaged.path().to_str().unwrap()), "{error}");
@@ -82,13 +82,13 @@ fn a_backup_overwrites_nothing_and_refuses_damaged_folders() {
     }
 }
 
-/// Creates backups in a loop while a writer appends, truncates and compacts. Each one opens like an ordinary folder,
+/// Creates backups in a loop while a writer appends, truncates and compacts. Each backup opens like an ordinary folder,
 /// and contains everything that was acknowledged before it started.
 #[test]
 fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
-    for store in each_store() {
+    for store in each_store_kind() {
         let dir = tempfile::tempdir().unwrap();
-        drop(open(dir.path()));
+        drop(open_store(dir.path()));
         let stop = AtomicBool::new(false);
         // The last acknowledged entry that the writer will not truncate.
         let acknowledged = Mutex::new(LogId::ZERO);
@@ -97,8 +97,8 @@ fn a_backup_of_a_busy_folder_contains_all_acknowledged_entries() {
         thread::scope(|scope| {
             let _stops = StopOnDrop(&stop);
             let writer = scope.spawn(|| {
-                each_store().find(|kind| *kind == store);
-                write_until(dir.path(), &stop, &acknowledged);
+                each_store_kind().find(|kind| *kind == store);
+                write_until_stopped(dir.path(), &stop, &acknowledged);
             });
             while *acknowledged.lock().unwrap() == LogId::ZERO {
                 thread::yield_now();
@@ -145,19 +145,19 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn write_until(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
-    let mut store = open(dir).store;
-    store.record(&identity()).unwrap();
+fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
+    let mut store = open_store(dir).store;
+    store.record(&identity_update()).unwrap();
     let (mut term, mut last) = (1, 0);
     let mut rounds = 0;
     while !stop.load(Ordering::Relaxed) {
-        store.write(&hard_state(term, None)).unwrap();
+        store.write(&vote_batch(term, None)).unwrap();
         for _ in 0..20 {
             store
                 .write(&suite::batch_of(term, last + 1..=last + 30))
                 .unwrap();
             last += 30;
-            *acknowledged.lock().unwrap() = id(term, last);
+            *acknowledged.lock().unwrap() = log_id(term, last);
         }
         // Append entries that are not acknowledged, and are truncated later.
         store
@@ -167,12 +167,18 @@ fn write_until(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId>) {
         truncation.push(None, Some(LogIndex(last + 1)), [].into());
         store.write(&truncation).unwrap();
         if rounds % 3 == 2 {
-            compact(&mut *store, id(term, last), id(term, last - 50), 300_000);
+            compact(
+                &mut *store,
+                log_id(term, last),
+                log_id(term, last - 50),
+                300_000,
+            );
         }
         if rounds % 5 == 4 {
-            // Opening the store again writes the content of the log file into a table file, and deletes it.
+            // Reopening the store moves the content of the write-ahead log file into a table file, and deletes the log
+            // file.
             store.close().unwrap();
-            store = open(dir).store;
+            store = open_store(dir).store;
         }
         rounds += 1;
         term += 1;

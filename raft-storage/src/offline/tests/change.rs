@@ -1,8 +1,8 @@
-//! Imports and recoveries: what they refuse, and what they change.
+//! Tests of snapshot imports and cluster recoveries: which inputs they refuse, and what they change in a folder.
 
 use super::*;
 
-fn is_locked(error: &OfflineError) -> bool {
+fn is_locked_error(error: &OfflineError) -> bool {
     matches!(error, OfflineError::Open(error) if matches!(**error, OpenError::Locked { .. }))
 }
 
@@ -16,12 +16,12 @@ fn export_to_file(dir: &Path, to: &Path) -> PathBuf {
     file
 }
 
-/// Returns a folder of the same cluster without a snapshot. Its entries from `from` on are of term 9.
-fn lagging_member(last: u64, from: u64) -> TempDir {
+/// Returns a folder of the same cluster without a snapshot. Its entries at the index `from` and later have term 9.
+fn lagging_member_folder(last: u64, from: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).store;
-    store.record(&identity()).unwrap();
-    store.write(&hard_state(3, Some(1))).unwrap();
+    let mut store = open_store(dir.path()).store;
+    store.record(&identity_update()).unwrap();
+    store.write(&vote_batch(3, Some(1))).unwrap();
     for (term, first, last) in [(3, 1, last.min(200)), (4, 201, last)] {
         let end = last.min(from - 1);
         if first <= end {
@@ -37,8 +37,8 @@ fn lagging_member(last: u64, from: u64) -> TempDir {
 
 #[test]
 fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
-    for _ in each_store() {
-        let dir = member_with_snapshot();
+    for _ in each_store_kind() {
+        let dir = folder_with_snapshot();
         let temp = tempfile::tempdir().unwrap();
         let file = export_to_file(dir.path(), temp.path());
         let named = status(dir.path()).unwrap().snapshot.unwrap().file;
@@ -56,7 +56,7 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
             ExportTarget::Stream(&mut raw),
         )
         .unwrap();
-        assert_eq!((raw, done.bytes), (state(600_000), 600_000));
+        assert_eq!((raw, done.bytes), (snapshot_data(600_000), 600_000));
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
         let none = export(
             member_folder().path(),
@@ -69,9 +69,9 @@ fn an_exported_snapshot_is_complete_and_replaces_a_file_only_on_request() {
 
 #[test]
 fn an_export_does_not_replace_files_of_a_data_folder() {
-    for _ in each_store() {
-        let (dir, other) = (member_with_snapshot(), member_folder());
-        let before = (files(dir.path()), files(other.path()));
+    for _ in each_store_kind() {
+        let (dir, other) = (folder_with_snapshot(), member_folder());
+        let before = (file_contents(dir.path()), file_contents(other.path()));
         for target in [
             dir.path().join("mark"),
             dir.path().join("db/CURRENT"),
@@ -84,55 +84,58 @@ fn an_export_does_not_replace_files_of_a_data_folder() {
             let error = export(dir.path(), ExportFormat::Framed, to).unwrap_err();
             assert!(matches!(error, OfflineError::Inside { .. }), "{error}");
         }
-        assert!(before == (files(dir.path()), files(other.path())));
+        assert!(before == (file_contents(dir.path()), file_contents(other.path())));
     }
 }
 
 #[test]
 fn an_import_keeps_the_entries_after_the_snapshot() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
-        let file = export_to_file(member_with_snapshot().path(), temp.path());
-        let dir = lagging_member(270, 1000);
-        let before = files(dir.path());
+        let file = export_to_file(folder_with_snapshot().path(), temp.path());
+        let dir = lagging_member_folder(270, 1000);
+        let before = file_contents(dir.path());
         let import = Import::plan(dir.path(), &file).unwrap();
         assert_eq!(import.effect, ImportEffect::Begins { keeps: 20 });
         assert_eq!(import.raises_term, Some(Term(4)));
-        assert!(files(dir.path()) == before, "a plan changes nothing");
+        assert!(
+            file_contents(dir.path()) == before,
+            "a plan changes nothing"
+        );
         import.carry_out().unwrap();
 
-        let opened = open(dir.path());
+        let opened = open_store(dir.path());
         let recovered = opened.recovered;
         assert_eq!(
             (recovered.log_start, recovered.last),
-            (id(4, 250), id(4, 270))
+            (log_id(4, 250), log_id(4, 270))
         );
-        assert_eq!(recovered.snapshot.unwrap().last, id(4, 250));
+        assert_eq!(recovered.snapshot.unwrap().last, log_id(4, 250));
         assert_eq!(recovered.hard_state.term, Term(4));
         assert_eq!(recovered.hard_state.voted_for, None);
-        let source = opened.store.snapshots().open(id(4, 250)).unwrap();
+        let source = opened.store.snapshots().open(log_id(4, 250)).unwrap();
         let chunks = (0..source.info().chunks()).map(|n| source.read_chunk(n).unwrap());
-        assert_eq!(chunks.collect::<Vec<_>>().concat(), state(600_000));
+        assert_eq!(chunks.collect::<Vec<_>>().concat(), snapshot_data(600_000));
         assert_eq!(source.info().cluster, Some(CLUSTER));
     }
 }
 
 #[test]
 fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
-        let file = export_to_file(member_with_snapshot().path(), temp.path());
+        let file = export_to_file(folder_with_snapshot().path(), temp.path());
         for (last, from) in [(120, 1000), (280, 240)] {
-            let dir = lagging_member(last, from);
+            let dir = lagging_member_folder(last, from);
             let import = Import::plan(dir.path(), &file).unwrap();
             assert!(
                 matches!(import.effect, ImportEffect::Replaces { last: l } if l.index.0 == last)
             );
             import.carry_out().unwrap();
-            let recovered = open(dir.path()).recovered;
+            let recovered = open_store(dir.path()).recovered;
             assert_eq!(
                 (recovered.log_start, recovered.last),
-                (id(4, 250), id(4, 250))
+                (log_id(4, 250), log_id(4, 250))
             );
             let twice = Import::plan(dir.path(), &file).unwrap_err();
             assert!(matches!(twice, OfflineError::NotNewer { .. }), "{twice}");
@@ -142,10 +145,10 @@ fn an_import_replaces_a_log_without_the_snapshots_last_entry() {
 
 #[test]
 fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
-        let file = export_to_file(member_with_snapshot().path(), temp.path());
-        let dir = lagging_member(270, 1000);
+        let file = export_to_file(folder_with_snapshot().path(), temp.path());
+        let dir = lagging_member_folder(270, 1000);
         let bytes = fs::read(&file).unwrap();
         let refused = |content: &[u8]| {
             fs::write(&file, content).unwrap();
@@ -185,17 +188,17 @@ fn an_unusable_snapshot_file_is_not_reported_as_damage_of_the_folder() {
 
 #[test]
 fn an_import_refuses_unsuitable_snapshots() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
-        let file = export_to_file(member_with_snapshot().path(), temp.path());
-        let dir = lagging_member(270, 1000);
+        let file = export_to_file(folder_with_snapshot().path(), temp.path());
+        let dir = lagging_member_folder(270, 1000);
         let refused = |dir: &Path, file: &Path| {
-            let before = files(dir);
+            let before = file_contents(dir);
             let error = Import::plan(dir, file).unwrap_err();
-            assert!(files(dir) == before);
+            assert!(file_contents(dir) == before);
             error
         };
-        // A damaged file, truncated or with a flipped bit.
+        // The import refuses a snapshot file that is truncated or has a flipped bit.
         let bytes = fs::read(&file).unwrap();
         let damaged = temp.path().join("damaged");
         for at in [3, 40, 1000, 300_000, bytes.len() - 3] {
@@ -206,72 +209,76 @@ fn an_import_refuses_unsuitable_snapshots() {
             fs::write(&damaged, &bytes[..at]).unwrap();
             refused(dir.path(), &damaged);
         }
-        // A snapshot of another cluster, or a folder without a cluster.
+        // The import refuses a snapshot of another cluster, and a folder that belongs to no cluster.
         let other = tempfile::tempdir().unwrap();
-        let mut store = open(other.path()).store;
+        let mut store = open_store(other.path()).store;
         store.write(&suite::batch_of(1, 1..=3)).unwrap();
         store.close().unwrap();
         let error = refused(other.path(), &file);
         assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
-        let mut store = open(other.path()).store;
+        let mut store = open_store(other.path()).store;
         store
             .record(&MetadataUpdate {
                 cluster: Some(ClusterId(7)),
                 ..MetadataUpdate::default()
             })
             .unwrap();
-        // The folder is in use. Its files are not compared, because the open store changes them in the background.
+        // The import refuses a folder that is in use. The folder's files are not compared, because the open store
+        // changes them in the background.
         let error = Import::plan(other.path(), &file).unwrap_err();
-        assert!(is_locked(&error), "{error}");
+        assert!(is_locked_error(&error), "{error}");
         store.close().unwrap();
         let error = refused(other.path(), &file);
         assert!(
             matches!(error, OfflineError::OtherCluster { .. }),
             "{error}"
         );
-        // The node has run since the import was planned.
+        // The import is refused if the node has run since the import was planned.
         let import = Import::plan(dir.path(), &file).unwrap();
-        let mut store = open(dir.path()).store;
-        assert!(is_locked(&import.carry_out().unwrap_err()));
+        let mut store = open_store(dir.path()).store;
+        assert!(is_locked_error(&import.carry_out().unwrap_err()));
         store.write(&suite::batch_of(4, 271..=272)).unwrap();
         store.close().unwrap();
         assert!(matches!(
             import.carry_out(),
             Err(OfflineError::Moving { .. })
         ));
-        assert!(open(dir.path()).recovered.snapshot.is_none());
+        assert!(open_store(dir.path()).recovered.snapshot.is_none());
     }
 }
 
 #[test]
 fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
-    for _ in each_store() {
-        for dir in [member_folder(), member_with_snapshot()] {
+    for _ in each_store_kind() {
+        for dir in [member_folder(), folder_with_snapshot()] {
             let dir = dir.path();
-            let before = files(dir);
-            let recovery = Recovery::plan(dir, &nodes([2, 3])).unwrap();
-            assert!(files(dir) == before, "a plan changes nothing");
-            assert_eq!(recovery.voters_before, nodes([1, 2, 3]));
+            let before = file_contents(dir);
+            let recovery = Recovery::plan(dir, &node_ids([2, 3])).unwrap();
+            assert!(file_contents(dir) == before, "a plan changes nothing");
+            assert_eq!(recovery.voters_before, node_ids([1, 2, 3]));
             assert_eq!(recovery.cluster_before, CLUSTER);
-            assert_eq!(recovery.cluster, cluster_after(CLUSTER, &nodes([2, 3])));
+            assert_eq!(recovery.cluster, cluster_after(CLUSTER, &node_ids([2, 3])));
             let entries = all_entries(dir).unwrap();
             assert_eq!(recovery.carry_out().unwrap(), RecoveryResult::Now);
 
-            let after = files(dir);
-            let again = Recovery::plan(dir, &nodes([2, 3])).unwrap();
+            let after = file_contents(dir);
+            let again = Recovery::plan(dir, &node_ids([2, 3])).unwrap();
             assert!(again.done && again.cluster == recovery.cluster);
             assert_eq!(again.carry_out().unwrap(), RecoveryResult::Before);
-            assert!(files(dir) == after, "a second recovery changes nothing");
+            assert!(
+                file_contents(dir) == after,
+                "a second recovery changes nothing"
+            );
             assert_eq!(verify(dir).unwrap().problems, []);
             assert_eq!(all_entries(dir).unwrap(), entries);
 
-            let mut opened = open(dir);
+            let mut opened = open_store(dir);
             let identity = opened.identity;
             assert_eq!(identity.cluster, Some(recovery.cluster));
             // The id of the lost node is not assigned again.
             let expected = Configuration {
                 last_id: NodeId(1),
-                ..known([2, 3])
+                ..known_members([2, 3])
             };
             assert_eq!(identity.known.as_ref(), Some(&expected));
             let recovered = opened.recovered;
@@ -282,18 +289,18 @@ fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
             if let Some(snapshot) = recovered.snapshot {
                 assert_eq!(*snapshot.configuration, expected);
             }
-            assert_eq!(recovered.last, id(4, 300));
+            assert_eq!(recovered.last, log_id(4, 300));
             opened.store.write(&suite::batch_of(4, 301..=301)).unwrap();
             opened.store.close().unwrap();
-            // Then one of the two remaining nodes is lost, too.
-            let second = Recovery::plan(dir, &nodes([2])).unwrap();
-            assert_eq!(second.voters_before, nodes([2, 3]));
+            // Simulate the loss of one of the two remaining nodes, and recover a second time.
+            let second = Recovery::plan(dir, &node_ids([2])).unwrap();
+            assert_eq!(second.voters_before, node_ids([2, 3]));
             assert_eq!(second.changes, []);
             second.carry_out().unwrap();
-            let opened = open(dir);
+            let opened = open_store(dir);
             let alone = Configuration {
                 last_id: NodeId(3),
-                ..known([2])
+                ..known_members([2])
             };
             assert_eq!(opened.identity.known.as_ref(), Some(&alone));
             assert_eq!(opened.recovered.configurations, [(LogIndex(301), alone)]);
@@ -303,9 +310,9 @@ fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
 
 #[test]
 fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
-    for _ in each_store() {
-        let dir = member_with_snapshot();
-        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
+    for _ in each_store_kind() {
+        let dir = folder_with_snapshot();
+        let recovery = Recovery::plan(dir.path(), &node_ids([2])).unwrap();
         recovery.carry_out().unwrap();
         let mut framed = Vec::new();
         let done = export(
@@ -315,7 +322,7 @@ fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
         )
         .unwrap();
         assert_eq!(done.info.cluster, Some(recovery.cluster));
-        assert_eq!(done.info.meta.configuration.voters, nodes([2]));
+        assert_eq!(done.info.meta.configuration.voters, node_ids([2]));
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("file");
         fs::write(&file, framed).unwrap();
@@ -327,10 +334,10 @@ fn a_snapshot_from_a_recovered_folder_has_the_new_cluster_id() {
 
 #[test]
 fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let refused = |voters: &[u64]| {
-            Recovery::plan(dir.path(), &nodes(voters.iter().copied())).unwrap_err()
+            Recovery::plan(dir.path(), &node_ids(voters.iter().copied())).unwrap_err()
         };
         let error = refused(&[2, 9]);
         assert!(
@@ -349,12 +356,12 @@ fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
             "{error}"
         );
         assert!(matches!(refused(&[]), OfflineError::NoVoters));
-        let store = open(dir.path()).store;
-        assert!(is_locked(&refused(&[2])));
+        let store = open_store(dir.path()).store;
+        assert!(is_locked_error(&refused(&[2])));
         drop(store);
-        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
-        let mut store = open(dir.path()).store;
-        assert!(is_locked(&recovery.carry_out().unwrap_err()));
+        let recovery = Recovery::plan(dir.path(), &node_ids([2])).unwrap();
+        let mut store = open_store(dir.path()).store;
+        assert!(is_locked_error(&recovery.carry_out().unwrap_err()));
         store.write(&suite::batch_of(4, 301..=301)).unwrap();
         store.close().unwrap();
         assert!(matches!(
@@ -366,9 +373,9 @@ fn a_recovery_refuses_unknown_voters_and_folders_of_other_nodes() {
 
 #[test]
 fn a_recovery_lists_the_membership_changes_in_the_log() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
-        let mut store = open(dir.path()).store;
+        let mut store = open_store(dir.path()).store;
         store
             .write(&configuration_batch(
                 301,
@@ -376,20 +383,20 @@ fn a_recovery_lists_the_membership_changes_in_the_log() {
             ))
             .unwrap();
         store.close().unwrap();
-        let recovery = Recovery::plan(dir.path(), &nodes([2])).unwrap();
+        let recovery = Recovery::plan(dir.path(), &node_ids([2])).unwrap();
         assert_eq!(recovery.changes, [LogIndex(301)]);
-        assert_eq!(recovery.voters_before, nodes([1, 2]));
+        assert_eq!(recovery.voters_before, node_ids([1, 2]));
         recovery.carry_out().unwrap();
-        let recovered = open(dir.path()).recovered;
+        let recovered = open_store(dir.path()).recovered;
         let alone = Configuration {
             last_id: NodeId(3),
-            ..known([2])
+            ..known_members([2])
         };
         assert_eq!(recovered.configurations, [(LogIndex(301), alone)]);
     }
 }
 
-/// Returns a write of an entry with a configuration.
+/// Returns a batch that appends a configuration entry at `index`.
 fn configuration_batch(index: u64, configuration: &Configuration) -> Batch {
     let entry = Entry::new(
         Term(4),
@@ -404,11 +411,11 @@ fn configuration_batch(index: u64, configuration: &Configuration) -> Batch {
 
 #[test]
 fn members_only_in_the_log_can_be_recovered() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
-        let mut store = open(dir.path()).store;
+        let mut store = open_store(dir.path()).store;
         // Node 3 was removed, nodes 4 and 5 were added, and node 1 has a new address.
-        let mut in_log = known([1, 2, 4]);
+        let mut in_log = known_members([1, 2, 4]);
         in_log.learners.insert(NodeId(5));
         in_log.last_id = NodeId(3);
         let moved = in_log.about.get_mut(&NodeId(1)).unwrap();
@@ -416,7 +423,7 @@ fn members_only_in_the_log_can_be_recovered() {
         let moved = moved.clone();
         store.write(&configuration_batch(301, &in_log)).unwrap();
         store.close().unwrap();
-        let error = Recovery::plan(dir.path(), &nodes([2, 6])).unwrap_err();
+        let error = Recovery::plan(dir.path(), &node_ids([2, 6])).unwrap_err();
         assert!(
             matches!(
                 error,
@@ -427,11 +434,11 @@ fn members_only_in_the_log_can_be_recovered() {
             ),
             "{error}"
         );
-        let recovery = Recovery::plan(dir.path(), &nodes([1, 2, 4])).unwrap();
-        assert_eq!(recovery.voters_before, nodes([1, 2, 4]));
+        let recovery = Recovery::plan(dir.path(), &node_ids([1, 2, 4])).unwrap();
+        assert_eq!(recovery.voters_before, node_ids([1, 2, 4]));
         recovery.carry_out().unwrap();
-        let opened = open(dir.path());
-        let mut expected = known([1, 2, 4]);
+        let opened = open_store(dir.path());
+        let mut expected = known_members([1, 2, 4]);
         expected.about.insert(NodeId(1), moved);
         expected.last_id = NodeId(5);
         assert_eq!(opened.identity.known.as_ref(), Some(&expected));
@@ -441,26 +448,26 @@ fn members_only_in_the_log_can_be_recovered() {
 
 #[test]
 fn a_node_missing_from_its_own_log_can_be_recovered() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = test_stores::open(dir.path(), None).unwrap().store;
         let joined = MetadataUpdate {
             node: Some(NodeId(4)),
             known: Some(Configuration {
                 last_id: NodeId(3),
-                ..known([1, 2, 4])
+                ..known_members([1, 2, 4])
             }),
-            ..identity()
+            ..identity_update()
         };
         store.record(&joined).unwrap();
-        store.write(&hard_state(4, None)).unwrap();
+        store.write(&vote_batch(4, None)).unwrap();
         // The log ends with an older configuration, which does not contain node 4.
         store.write(&suite::batch_of(4, 1..=300)).unwrap();
         store
-            .write(&configuration_batch(301, &known([1, 2, 3])))
+            .write(&configuration_batch(301, &known_members([1, 2, 3])))
             .unwrap();
         store.close().unwrap();
-        let error = Recovery::plan(dir.path(), &nodes([3, 4])).unwrap_err();
+        let error = Recovery::plan(dir.path(), &node_ids([3, 4])).unwrap_err();
         assert!(
             matches!(
                 error,
@@ -471,44 +478,44 @@ fn a_node_missing_from_its_own_log_can_be_recovered() {
             ),
             "a removed node was accepted with its old log: {error}"
         );
-        let recovery = Recovery::plan(dir.path(), &nodes([2, 4])).unwrap();
+        let recovery = Recovery::plan(dir.path(), &node_ids([2, 4])).unwrap();
         recovery.carry_out().unwrap();
         let expected = Configuration {
             last_id: NodeId(3),
-            ..known([2, 4])
+            ..known_members([2, 4])
         };
         let opened = test_stores::open(dir.path(), Some(NodeId(4))).unwrap();
         assert_eq!(opened.identity.known.as_ref(), Some(&expected));
         assert_eq!(opened.recovered.configurations, [(LogIndex(301), expected)]);
         drop(opened);
-        assert!(Recovery::plan(dir.path(), &nodes([2, 4])).unwrap().done);
+        assert!(Recovery::plan(dir.path(), &node_ids([2, 4])).unwrap().done);
     }
 }
 
 #[test]
 fn folders_of_removed_nodes_and_unused_folders_are_not_recovered() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let left = MetadataUpdate {
-            known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
+            known: Some(known_members([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
             ..MetadataUpdate::default()
         };
-        open(dir.path()).store.record(&left).unwrap();
-        let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
+        open_store(dir.path()).store.record(&left).unwrap();
+        let error = Recovery::plan(dir.path(), &node_ids([2])).unwrap_err();
         assert!(
             matches!(error, OfflineError::Departed { node: NODE, .. }),
             "{error}"
         );
         let dir = tempfile::tempdir().unwrap();
         drop(test_stores::open(dir.path(), None).unwrap());
-        let error = Recovery::plan(dir.path(), &nodes([2])).unwrap_err();
+        let error = Recovery::plan(dir.path(), &node_ids([2])).unwrap_err();
         assert!(matches!(error, OfflineError::NoCluster { .. }), "{error}");
     }
 }
 
 #[test]
-fn the_cluster_id_after_a_recovery_does_not_change() {
-    let after = |voters: &[u64]| cluster_after(ClusterId(1), &nodes(voters.iter().copied()));
+fn the_derivation_of_the_recovered_cluster_id_is_stable() {
+    let after = |voters: &[u64]| cluster_after(ClusterId(1), &node_ids(voters.iter().copied()));
     assert_eq!(
         after(&[1, 2]).to_string(),
         "14de04c333790a8b401f00f1b69d975c"

@@ -1,10 +1,16 @@
-//! Conversions between the stores: nothing is lost, and the two folders can never both be started.
+//! Tests of conversions between RocksDB and segments: nothing is lost, and the original and the copy can never both be
+//! started.
 
 use super::*;
 use crate::folder::store::crash_point::{self, CrashPoint};
 
 fn is_disabled(dir: &Path) -> bool {
-    let content = || (files(&dir.join("db")), fs::read(dir.join("mark")).unwrap());
+    let content = || {
+        (
+            file_contents(&dir.join("db")),
+            fs::read(dir.join("mark")).unwrap(),
+        )
+    };
     let before = content();
     let opened = test_stores::open(dir, Some(NODE));
     matches!(opened, Err(OpenError::Converted { .. })) && content() == before
@@ -12,8 +18,8 @@ fn is_disabled(dir: &Path) -> bool {
 
 #[test]
 fn a_conversion_keeps_everything_and_disables_the_original() {
-    for store in each_store() {
-        let (dir, temp) = (member_with_snapshot(), tempfile::tempdir().unwrap());
+    for store in each_store_kind() {
+        let (dir, temp) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
         let [to, back, second] = ["to", "back", "second"].map(|name| temp.path().join(name));
         let content = |dir| (status(dir).unwrap().content, all_entries(dir).unwrap());
         let before = content(dir.path());
@@ -32,7 +38,7 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
             (store, before)
         );
         assert_eq!(verify(&back).unwrap().checked.chunks, 3);
-        let running = open(&back);
+        let running = open_store(&back);
         assert_eq!(running.identity.starts, 4);
         let error = convert(&back, &second).unwrap_err().to_string();
         assert!(error.contains("is in use") && !second.exists(), "{error}");
@@ -41,17 +47,20 @@ fn a_conversion_keeps_everything_and_disables_the_original() {
 
 #[test]
 fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
-    for _ in each_store() {
-        for point in [CrashPoint::CopyMade, CrashPoint::OriginalDisabled] {
+    for _ in each_store_kind() {
+        for point in [
+            CrashPoint::ConvertedCopyCreated,
+            CrashPoint::OriginalDisabled,
+        ] {
             let (dir, temp) = (member_folder(), tempfile::tempdir().unwrap());
             let [outdated, to] = ["outdated", "to"].map(|name| temp.path().join(name));
-            crash_point::stop_at(CrashPoint::CopyMade);
+            crash_point::request_crash_at(CrashPoint::ConvertedCopyCreated);
             convert(dir.path(), &outdated).unwrap_err();
-            open(dir.path())
+            open_store(dir.path())
                 .store
                 .write(&suite::batch_of(4, 301..=301))
                 .unwrap();
-            crash_point::stop_at(point);
+            crash_point::request_crash_at(point);
             convert(dir.path(), &to).unwrap_err();
             assert!(is_disabled(&to), "{point:?}");
             convert(dir.path(), &outdated).unwrap_err();
@@ -60,7 +69,7 @@ fn an_interrupted_conversion_is_completed_unless_its_copy_is_outdated() {
                 is_disabled(dir.path()) && is_disabled(&outdated),
                 "{point:?}"
             );
-            assert_eq!(open(&to).recovered.last, id(4, 301));
+            assert_eq!(open_store(&to).recovered.last, log_id(4, 301));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Offline operations on real folders, including damaged ones and those of running nodes.
+//! Tests of the offline operations on real data folders, including damaged folders and those of running nodes.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     Batch, LogStore, MetadataUpdate, OpenError, OpenedStore, suite,
-    test_stores::{self, each_store},
+    test_stores::{self, each_store_kind},
 };
 
 mod backup;
@@ -27,19 +27,19 @@ mod read;
 const NODE: NodeId = NodeId(2);
 const CLUSTER: ClusterId = ClusterId(0xc1);
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-fn nodes(ids: impl IntoIterator<Item = u64>) -> std::collections::BTreeSet<NodeId> {
+fn node_ids(ids: impl IntoIterator<Item = u64>) -> std::collections::BTreeSet<NodeId> {
     ids.into_iter().map(NodeId).collect()
 }
 
-fn open(dir: &Path) -> OpenedStore {
+fn open_store(dir: &Path) -> OpenedStore {
     test_stores::open(dir, Some(NODE)).expect("opens")
 }
 
-fn hard_state(term: u64, vote: Option<u64>) -> Batch {
+fn vote_batch(term: u64, vote: Option<u64>) -> Batch {
     let mut batch = Batch::new();
     let hard_state = HardState {
         term: Term(term),
@@ -49,19 +49,19 @@ fn hard_state(term: u64, vote: Option<u64>) -> Batch {
     batch
 }
 
-/// Returns a state of this length, in which the bytes differ from position to position.
-fn state(len: usize) -> Vec<u8> {
+/// Returns `len` bytes of snapshot data that vary from position to position.
+fn snapshot_data(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251 + at / 9973) as u8).collect()
 }
 
-/// Writes a snapshot that ends at `last`, and lets the log start after `start`.
+/// Writes a snapshot that ends at `last`, and compacts the log up to and including `start`.
 fn compact(store: &mut dyn LogStore, last: LogId, start: LogId, bytes: usize) {
     let meta = SnapshotMeta {
         last,
         configuration: Configuration::of([NodeId(1), NODE, NodeId(3)]).into(),
     };
     let mut sink = store.snapshots().create(&meta).unwrap();
-    sink.write(&state(bytes)).unwrap();
+    sink.write(&snapshot_data(bytes)).unwrap();
     sink.finish().unwrap();
     let mut batch = Batch::new();
     batch.push_snapshot(SnapshotWrite {
@@ -72,8 +72,8 @@ fn compact(store: &mut dyn LogStore, last: LogId, start: LogId, bytes: usize) {
     store.write(&batch).unwrap();
 }
 
-/// Returns members with their folders and addresses.
-fn known(ids: impl IntoIterator<Item = u64>) -> Configuration {
+/// Returns a configuration with these members, each with a folder id and an address.
+fn known_members(ids: impl IntoIterator<Item = u64>) -> Configuration {
     let folder = |id: u64| (NodeId(id), Incarnation(u128::from(id) + 70));
     let mut known = Configuration::of_folders(ids.into_iter().map(folder));
     for (id, member) in &mut known.about {
@@ -82,10 +82,10 @@ fn known(ids: impl IntoIterator<Item = u64>) -> Configuration {
     known
 }
 
-fn identity() -> MetadataUpdate {
+fn identity_update() -> MetadataUpdate {
     MetadataUpdate {
         node: Some(NODE),
-        known: Some(known([1, 2, 3])),
+        known: Some(known_members([1, 2, 3])),
         cluster: Some(CLUSTER),
         cursors: [("a reader".to_owned(), Some(LogIndex(40)))].into(),
     }
@@ -95,36 +95,36 @@ fn identity() -> MetadataUpdate {
 /// twice, so that some of the entries are in table files.
 fn member_folder() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).store;
-    store.record(&identity()).unwrap();
-    store.write(&hard_state(3, Some(1))).unwrap();
+    let mut store = open_store(dir.path()).store;
+    store.record(&identity_update()).unwrap();
+    store.write(&vote_batch(3, Some(1))).unwrap();
     for first in (1..=200).step_by(10) {
         store.write(&suite::batch_of(3, first..=first + 9)).unwrap();
     }
     store.close().unwrap();
-    let mut store = open(dir.path()).store;
-    store.write(&hard_state(4, Some(2))).unwrap();
+    let mut store = open_store(dir.path()).store;
+    store.write(&vote_batch(4, Some(2))).unwrap();
     store.write(&suite::batch_of(4, 201..=300)).unwrap();
     store.close().unwrap();
     dir
 }
 
 /// Like [`member_folder`], with a snapshot that has several chunks and ends at entry 250. The log starts at entry 101.
-fn member_with_snapshot() -> TempDir {
+fn folder_with_snapshot() -> TempDir {
     let dir = member_folder();
-    let mut store = open(dir.path()).store;
-    compact(&mut *store, id(4, 250), id(3, 100), 600_000);
+    let mut store = open_store(dir.path()).store;
+    compact(&mut *store, log_id(4, 250), log_id(3, 100), 600_000);
     store.close().unwrap();
     dir
 }
 
 /// Returns all files with their content.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn file_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for file in fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
-            all.extend(files(&path));
+            all.extend(file_contents(&path));
         } else {
             all.insert(path.clone(), fs::read(path).unwrap());
         }
@@ -132,9 +132,9 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-fn copy(from: &Path) -> TempDir {
+fn copy_folder(from: &Path) -> TempDir {
     let to = tempfile::tempdir().unwrap();
-    for (path, content) in files(from) {
+    for (path, content) in file_contents(from) {
         let path = to.path().join(path.strip_prefix(from).unwrap());
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
@@ -156,8 +156,8 @@ fn all_entries(dir: &Path) -> Result<Vec<Entry>, OfflineError> {
 }
 
 /// Returns the largest table file or segment.
-fn table_file(dir: &Path) -> PathBuf {
-    let files = files(&dir.join("db")).into_keys();
+fn largest_data_file(dir: &Path) -> PathBuf {
+    let files = file_contents(&dir.join("db")).into_keys();
     let mut tables: Vec<_> = files
         .filter(|p| p.extension().is_some_and(|e| e == "sst" || e == "segment"))
         .collect();

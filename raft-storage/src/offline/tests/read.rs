@@ -18,16 +18,16 @@ fn run_all_reads(dir: &Path) {
     let _ = export(dir, ExportFormat::Framed, to);
     let _ = backup(dir, &outside.path().join("copy"));
     let _ = Import::plan(dir, &file);
-    let _ = Recovery::plan(dir, &nodes([1, 2]));
+    let _ = Recovery::plan(dir, &node_ids([1, 2]));
 }
 
 #[test]
 fn the_status_describes_an_intact_folder_without_changing_it() {
-    for _ in each_store() {
-        let dir = member_with_snapshot();
-        let before = files(dir.path());
+    for _ in each_store_kind() {
+        let dir = folder_with_snapshot();
+        let before = file_contents(dir.path());
         run_all_reads(dir.path());
-        assert_eq!(files(dir.path()), before);
+        assert_eq!(file_contents(dir.path()), before);
 
         let status = status(dir.path()).unwrap();
         assert!(status.refusal.is_none(), "{:?}", status.refusal);
@@ -38,7 +38,10 @@ fn the_status_describes_an_intact_folder_without_changing_it() {
             Some((Some(NODE), 3))
         );
         assert_eq!(content.cluster, Some(CLUSTER));
-        assert_eq!((content.log_start, content.last), (id(3, 100), id(4, 300)));
+        assert_eq!(
+            (content.log_start, content.last),
+            (log_id(3, 100), log_id(4, 300))
+        );
         assert_eq!(content.entries, 200);
         let terms: Vec<_> = content
             .terms
@@ -49,19 +52,26 @@ fn the_status_describes_an_intact_folder_without_changing_it() {
         assert_eq!(content.configuration.unwrap().0, LogIndex(250));
         assert_eq!(content.cursors["a reader"], LogIndex(40));
         let snapshot = status.snapshot.unwrap();
-        assert_eq!((snapshot.last, snapshot.bytes), (id(4, 250), Some(600_000)));
+        assert_eq!(
+            (snapshot.last, snapshot.bytes),
+            (log_id(4, 250), Some(600_000))
+        );
         assert!(snapshot.wrong.is_none());
-        assert_eq!(status.mark.unwrap().claim.position, id(4, 300));
+        assert_eq!(status.mark.unwrap().claim.position, log_id(4, 300));
         assert!(status.disk.snapshots > 600_000 && status.disk.total > status.disk.snapshots);
 
         let found = all_entries(dir.path()).unwrap();
         assert_eq!(found.len(), 200);
-        assert_eq!((found[0].id, found[199].id), (id(3, 101), id(4, 300)));
+        assert_eq!(
+            (found[0].id, found[199].id),
+            (log_id(3, 101), log_id(4, 300))
+        );
         assert_eq!(&found[0].data[..], b"entry 101 of term 3");
         let report = verify(dir.path()).unwrap();
         assert_eq!((report.problems, report.notes), (vec![], vec![]));
         let checked = report.checked;
-        // The first ten entries of the first run were compacted, but are still intact.
+        // The first ten entries of the first stored run were compacted, but are still on disk, and are counted as
+        // intact.
         assert!(checked.entries >= 200, "{checked:?}");
         assert_eq!((checked.records, checked.chunks), (7, 3));
     }
@@ -69,7 +79,7 @@ fn the_status_describes_an_intact_folder_without_changing_it() {
 
 #[test]
 fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = tempfile::tempdir().unwrap();
         let open = || test_stores::open(dir.path(), None).unwrap().store;
         drop(open());
@@ -78,17 +88,17 @@ fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
         let seen = told();
         assert_eq!((whose(&seen), seen.mark.unwrap().node), (None, None));
         assert!(!seen.content.unwrap().has_departed());
-        open().record(&identity()).unwrap();
+        open().record(&identity_update()).unwrap();
         let seen = told();
         assert_eq!(
             (whose(&seen), seen.mark.unwrap().node),
             (Some(NODE), Some(NODE))
         );
         let content = seen.content.unwrap();
-        assert_eq!(content.known, Some(known([1, 2, 3])));
+        assert_eq!(content.known, Some(known_members([1, 2, 3])));
         assert!(!content.has_departed());
         let left = MetadataUpdate {
-            known: Some(known([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
+            known: Some(known_members([1, 2, 3]).reduced_to([NodeId(1), NodeId(3)])),
             ..MetadataUpdate::default()
         };
         open().record(&left).unwrap();
@@ -99,7 +109,7 @@ fn the_status_shows_unused_folders_and_those_of_removed_nodes() {
 
 #[test]
 fn only_the_requested_range_is_read() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let mut found = Vec::new();
         let range = EntryRange {
@@ -121,7 +131,7 @@ fn only_the_requested_range_is_read() {
 }
 
 #[test]
-fn other_folders_are_refused_and_not_changed() {
+fn folders_that_are_not_data_folders_are_refused_and_not_changed() {
     let temp = tempfile::tempdir().unwrap();
     for dir in [temp.path().to_owned(), temp.path().join("missing")] {
         let error = status(&dir).unwrap_err();
@@ -129,7 +139,7 @@ fn other_folders_are_refused_and_not_changed() {
             matches!(error, OfflineError::NotADataFolder { .. }),
             "{error}"
         );
-        assert!(verify(&dir).is_err() && Recovery::plan(&dir, &nodes([2])).is_err());
+        assert!(verify(&dir).is_err() && Recovery::plan(&dir, &node_ids([2])).is_err());
     }
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 0);
 }
@@ -179,7 +189,7 @@ fn an_inaccessible_file_is_not_reported_as_missing() {
     );
     assert!(error.to_string().starts_with(&words), "{error}");
 
-    let dir = member_with_snapshot();
+    let dir = folder_with_snapshot();
     let snapshot = status(dir.path()).unwrap().snapshot.unwrap().file;
     for file in [dir.path().join("db/CURRENT"), snapshot] {
         let content = fs::read(&file).unwrap();
@@ -198,17 +208,17 @@ fn an_inaccessible_file_is_not_reported_as_missing() {
 /// the folder is refused, the verification reports a problem.
 #[test]
 fn the_status_reports_the_same_damage_as_a_node() {
-    for _ in each_store() {
-        let whole = member_with_snapshot();
+    for _ in each_store_kind() {
+        let whole = folder_with_snapshot();
         let mut refusals = 0;
-        for (path, content) in files(whole.path()) {
+        for (path, content) in file_contents(whole.path()) {
             let name = path.strip_prefix(whole.path()).unwrap();
             let len = content.len();
             if len == 0 || name.to_string_lossy().contains("LOG") {
                 continue;
             }
             for way in ["flip early", "flip late", "half", "gone"] {
-                let dir = copy(whole.path());
+                let dir = copy_folder(whole.path());
                 let file = dir.path().join(name);
                 match way {
                     "flip early" => flip_bit(&file, len / 3),
@@ -217,11 +227,11 @@ fn the_status_reports_the_same_damage_as_a_node() {
                     _ => fs::remove_file(&file).unwrap(),
                 }
                 let what = format!("{way}: {}", name.display());
-                let before = files(dir.path());
+                let before = file_contents(dir.path());
                 run_all_reads(dir.path());
                 let seen = status(dir.path()).unwrap();
                 let report = verify(dir.path()).unwrap();
-                assert!(files(dir.path()) == before, "{what}: changed");
+                assert!(file_contents(dir.path()) == before, "{what}: changed");
                 let told = seen.refusal.as_ref().map(ToString::to_string);
                 let refused = test_stores::open(dir.path(), Some(NODE)).err();
                 let refused = refused.map(|error| error.to_string());
@@ -239,22 +249,22 @@ fn the_status_reports_the_same_damage_as_a_node() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn all_problems_are_listed_and_not_only_the_first() {
-    let dir = member_with_snapshot();
+    let dir = folder_with_snapshot();
     let snapshot = status(dir.path()).unwrap().snapshot.unwrap().file;
-    test_stores::rewrite(dir.path(), |db, change| {
-        // Store the value of a later run under the key of an earlier one, and delete another run.
+    test_stores::edit_database(dir.path(), |db, change| {
+        // Damage the log: store a later run of entries under the key of an earlier run, and delete another run.
         let (_, value) = db.run_containing(LogIndex(150)).unwrap().unwrap();
-        change.put_run(LogIndex(131), &value);
-        change.delete_runs(LogIndex(171), LogIndex(171));
+        change.put_encoded_entries(LogIndex(131), &value);
+        change.delete_entries(LogIndex(171), LogIndex(171));
         let (key, _) = db.records().unwrap().pop_first().unwrap();
         change.put_record(&key, b"nonsense");
     });
     flip_bit(&snapshot, 1000);
     flip_bit(&snapshot, 590_000);
 
-    let before = files(dir.path());
+    let before = file_contents(dir.path());
     let report = verify(dir.path()).unwrap();
-    assert!(files(dir.path()) == before);
+    assert!(file_contents(dir.path()) == before);
     let texts: Vec<_> = report.problems.iter().map(ToString::to_string).collect();
     let all = texts.join("\n");
     for expected in [
@@ -274,8 +284,8 @@ fn all_problems_are_listed_and_not_only_the_first() {
 #[test]
 fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).store;
-    store.write(&hard_state(1, None)).unwrap();
+    let mut store = open_store(dir.path()).store;
+    store.write(&vote_batch(1, None)).unwrap();
     for index in 1..=400 {
         // The data must be varied enough that it cannot be compressed to almost nothing.
         let data: Vec<u8> = (0..2000u64)
@@ -292,8 +302,8 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
         store.write(&batch).unwrap();
     }
     store.close().unwrap();
-    open(dir.path()).store.close().unwrap();
-    let table = table_file(dir.path());
+    open_store(dir.path()).store.close().unwrap();
+    let table = largest_data_file(dir.path());
     let len = fs::metadata(&table).unwrap().len() as usize;
     flip_bit(&table, len / 3);
     flip_bit(&table, len / 3 * 2);
@@ -309,13 +319,13 @@ fn a_scan_continues_after_an_unreadable_part_of_a_table_file() {
 }
 
 #[test]
-fn one_damaged_slot_is_a_note_and_two_are_problems() {
-    for _ in each_store() {
+fn a_damaged_mark_file_is_a_problem_only_if_both_copies_are_damaged() {
+    for _ in each_store_kind() {
         let dir = member_folder();
         let mark = dir.path().join("mark");
         flip_bit(&mark, 100);
         let report = verify(dir.path()).unwrap();
-        // Whether something is lost depends on which slot is the current one.
+        // Whether information is lost depends on which of the mark file's two copies is the newer one.
         assert_eq!(report.notes.len(), 1, "{report:?}");
         flip_bit(&mark, 4196);
         let report = verify(dir.path()).unwrap();
@@ -326,14 +336,14 @@ fn one_damaged_slot_is_a_note_and_two_are_problems() {
 
 #[test]
 fn the_folder_of_a_running_node_can_be_read() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = member_folder();
-        let mut store = open(dir.path()).store;
+        let mut store = open_store(dir.path()).store;
         store.write(&suite::batch_of(4, 301..=310)).unwrap();
         let seen = status(dir.path()).unwrap();
         assert!(matches!(seen.used, FolderUse::By(_)));
         assert!(seen.refusal.is_none(), "{:?}", seen.refusal);
-        assert_eq!(seen.content.unwrap().last, id(4, 310));
+        assert_eq!(seen.content.unwrap().last, log_id(4, 310));
         assert_eq!(all_entries(dir.path()).unwrap().len(), 310);
         assert_eq!(verify(dir.path()).unwrap().problems, []);
         store.write(&suite::batch_of(4, 311..=312)).unwrap();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::replicas;
+use super::create_replicas;
 use crate::random::Random;
 use crate::replicas::client::Session;
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
@@ -27,104 +27,112 @@ const KILLED_NODE: u64 = 3;
 const REFERENCE_NODE: u64 = 1;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn test_cursor_resume(report: &mut Report, mut random: Random) -> Result<()> {
     let kills = report.full_or_quick(50, 8);
     let args = ["--every-entries", "300", "--margin", "50"];
-    let replicas = replicas(report, "nodes", &args)?;
+    let replicas = create_replicas(report, "nodes", &args)?;
     replicas.start_all()?;
     let (reference, killed) = (
-        sink_of(&replicas, REFERENCE_NODE),
-        sink_of(&replicas, KILLED_NODE),
+        event_file_path(&replicas, REFERENCE_NODE),
+        event_file_path(&replicas, KILLED_NODE),
     );
     subscribe(&replicas, REFERENCE_NODE, reference.clone())?;
     subscribe(&replicas, KILLED_NODE, killed.clone())?;
     let mut workload = Workload::new(6, Duration::from_millis(1));
     workload.duplicate_session = Some(Arc::new(Session::open(
-        &replicas.links(),
+        &replicas.clients(),
         RECOVERY_TIMEOUT,
     )?));
     let (done, seen) = with_load(&replicas, &[1, 2], &workload, || -> Result<()> {
         for kill in 0..kills {
             thread::sleep(Duration::from_millis(100 + random.below(400)));
-            // Kill the node or only its subscriber. It stays down briefly, or until compaction passes the cursor.
+            // Kill the node, or stop only its subscriber. The outage is either brief, or long enough that the log is
+            // compacted beyond the subscriber's cursor.
             let away = Duration::from_millis(random.below(2) * random.below(1500));
             if kill % 2 == 0 {
-                replicas.slot(KILLED_NODE).kill()?;
+                replicas.replica(KILLED_NODE).kill()?;
                 thread::sleep(away);
                 replicas.start_node(KILLED_NODE)?;
             } else {
-                let ask = Request::Unsubscribe { cursor: cursor() };
+                let ask = Request::Unsubscribe {
+                    cursor: cursor_name(),
+                };
                 replicas
-                    .link(KILLED_NODE)
-                    .ask(ask, TIMEOUT)
+                    .client(KILLED_NODE)
+                    .call(ask, TIMEOUT)
                     .context("unsubscribe")?;
                 thread::sleep(away);
             }
             subscribe(&replicas, KILLED_NODE, killed.clone())?;
             if (kill + 1) % 10 == 0 || kill + 1 == kills {
-                report.print(&format!("{} of {kills} killed", kill + 1));
+                report.print_progress(&format!("{} of {kills} killed", kill + 1));
             }
         }
         Ok(())
     });
     done?;
-    replicas.converge(RECOVERY_TIMEOUT)?;
-    let last = |events: &[Event]| events.iter().rev().find_map(index);
+    replicas.wait_all_applied(RECOVERY_TIMEOUT)?;
+    let last = |events: &[Event]| events.iter().rev().find_map(event_index);
     replicas.wait_within(TIMEOUT, "the subscribers to receive everything", || {
-        let [untouched, killed] = [&reference, &killed].map(|file| sink::read(file).ok());
+        let [untouched, killed] = [&reference, &killed].map(|file| sink::read_events(file).ok());
         let (untouched, killed) = (last(&untouched?), last(&killed?));
         (untouched.is_some() && untouched <= killed).then_some(())
     })?;
-    let reference = sink::read(&reference)?;
-    let delivered = sink::read(&killed)?;
-    let expected = expected(&reference, &seen)?;
-    let found = compare(&expected, &delivered);
-    for fault in found.faults.iter().take(10) {
-        report.fault(fault);
+    let reference = sink::read_events(&reference)?;
+    let delivered = sink::read_events(&killed)?;
+    let expected = expected_commands(&reference, &seen)?;
+    let found = check_deliveries(&expected, &delivered);
+    for fault in found.error_messages.iter().take(10) {
+        report.record_fault(fault);
     }
-    report.print(&format!(
+    report.print_progress(&format!(
         "{} commands, {} delivered in {} subscriptions, including {} snapshots",
         expected.len(),
-        found.commands,
-        found.subscriptions,
-        found.snapshots
+        found.command_count,
+        found.subscription_count,
+        found.snapshot_count
     ));
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_exactly(
         "cursor_kills",
-        found.subscriptions.saturating_sub(1),
+        found.subscription_count.saturating_sub(1),
         "count",
         kills,
     );
-    figures.add_exactly("cursor_gaps", found.gaps, "count", 0);
-    figures.add_exactly("cursor_out_of_order_or_twice", found.misordered, "count", 0);
+    figures.add_exactly("cursor_gaps", found.gap_count, "count", 0);
+    figures.add_exactly(
+        "cursor_out_of_order_or_twice",
+        found.misordered_count,
+        "count",
+        0,
+    );
     figures.add_exactly("cursor_wrong", found.wrong, "count", 0);
-    figures.add_at_least("cursor_snapshots_handed", found.snapshots, "count", 1);
+    figures.add_at_least("cursor_snapshots_handed", found.snapshot_count, "count", 1);
     Ok(())
 }
 
-fn cursor() -> String {
+fn cursor_name() -> String {
     "reader".to_owned()
 }
 
-fn sink_of(replicas: &Replicas, id: u64) -> PathBuf {
+fn event_file_path(replicas: &Replicas, id: u64) -> PathBuf {
     replicas.folder.join(format!("sink{id}"))
 }
 
-/// Subscribes, and retries until the node accepts, because it may still be starting.
+/// Starts a subscriber on node `id`. The request is retried until it succeeds, because the node may still be starting.
 fn subscribe(replicas: &Replicas, id: u64, file: PathBuf) -> Result<()> {
     replicas.wait_within(TIMEOUT, "a subscription to begin", || {
         let ask = Request::Subscribe {
-            cursor: cursor(),
+            cursor: cursor_name(),
             file: file.clone(),
             stalled: false,
         };
-        replicas.link(id).ask(ask, TIMEOUT).ok()
+        replicas.client(id).call(ask, TIMEOUT).ok()
     })?;
     Ok(())
 }
 
-fn index(event: &Event) -> Option<u64> {
+fn event_index(event: &Event) -> Option<u64> {
     match event {
         Event::Started => None,
         Event::Command { index, .. } | Event::Snapshot { index, .. } => Some(*index),
@@ -132,11 +140,12 @@ fn index(event: &Event) -> Option<u64> {
 }
 
 /// The index, term and hash of each command that must be delivered.
-type Commands = Vec<(u64, u64, String)>;
+type ExpectedCommands = Vec<(u64, u64, String)>;
 
-/// Extracts the commands of the reference subscriber, and checks that they include all acknowledged ones.
-fn expected(reference: &[Event], acknowledged: &LoadStats) -> Result<Commands> {
-    let mut expected = Commands::new();
+/// Returns the commands that the reference subscriber received, and checks that they include every acknowledged
+/// command.
+fn expected_commands(reference: &[Event], acknowledged: &LoadStats) -> Result<ExpectedCommands> {
+    let mut expected = ExpectedCommands::new();
     for event in reference.iter().skip(1) {
         let Event::Command {
             index, term, hash, ..
@@ -161,18 +170,18 @@ fn expected(reference: &[Event], acknowledged: &LoadStats) -> Result<Commands> {
 }
 
 #[derive(Debug, Default)]
-struct Findings {
-    subscriptions: u64,
-    commands: u64,
-    snapshots: u64,
-    gaps: u64,
-    misordered: u64,
+struct DeliveryStats {
+    subscription_count: u64,
+    command_count: u64,
+    snapshot_count: u64,
+    gap_count: u64,
+    misordered_count: u64,
     wrong: u64,
-    faults: Vec<String>,
+    error_messages: Vec<String>,
 }
 
-fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
-    let mut found = Findings::default();
+fn check_deliveries(expected: &[(u64, u64, String)], delivered: &[Event]) -> DeliveryStats {
+    let mut found = DeliveryStats::default();
     // `covered` counts the commands delivered by any subscription. `at` is the position of the current subscription.
     let mut covered = 0;
     let mut at: Option<usize> = None;
@@ -180,21 +189,21 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
     for event in delivered {
         match event {
             Event::Started => {
-                found.subscriptions += 1;
+                found.subscription_count += 1;
                 at = None;
             }
             Event::Snapshot { index, counter, .. } => {
-                found.snapshots += 1;
+                found.snapshot_count += 1;
                 let place = upto(*index);
                 if *counter != place as u64 {
                     found.wrong += 1;
-                    found.faults.push(format!(
+                    found.error_messages.push(format!(
                         "the snapshot through {index} counts {counter}, but there were {place} commands"
                     ));
                 }
                 if at.is_some_and(|at| place < at) {
-                    found.misordered += 1;
-                    found.faults.push(format!(
+                    found.misordered_count += 1;
+                    found.error_messages.push(format!(
                         "a snapshot through {index} came after command {at:?}"
                     ));
                 }
@@ -204,29 +213,30 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
             Event::Command {
                 index, term, hash, ..
             } => {
-                found.commands += 1;
+                found.command_count += 1;
                 let place = upto(*index).saturating_sub(1);
                 if expected.get(place).map(|t| (t.0, t.1, &t.2)) != Some((*index, *term, hash)) {
                     found.wrong += 1;
                     found
-                        .faults
+                        .error_messages
                         .push(format!("{event:?} is a duplicate or was never committed"));
                     continue;
                 }
-                // The expected position. A new subscription may start at any position up to `covered`.
+                // Compute the position in `expected` at which this command should be. A new subscription may start at
+                // any command that was already delivered, or at the next one.
                 let next = at.unwrap_or(place.min(covered));
                 if place > next {
-                    found.gaps += 1;
-                    found.faults.push(format!(
+                    found.gap_count += 1;
+                    found.error_messages.push(format!(
                         "{} commands before {index} are missing",
                         place - next
                     ));
                 }
                 if place < next {
-                    found.misordered += 1;
-                    found.faults.push(format!(
+                    found.misordered_count += 1;
+                    found.error_messages.push(format!(
                         "{index} was repeated or late in subscription {}",
-                        found.subscriptions
+                        found.subscription_count
                     ));
                 }
                 at = Some(place + 1);
@@ -235,8 +245,8 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
         }
     }
     if covered < expected.len() {
-        found.gaps += 1;
-        found.faults.push(format!(
+        found.gap_count += 1;
+        found.error_messages.push(format!(
             "the last {} commands never arrived",
             expected.len() - covered
         ));
@@ -248,53 +258,56 @@ fn compare(expected: &[(u64, u64, String)], delivered: &[Event]) -> Findings {
 mod test {
     use super::*;
 
-    fn command(index: u64) -> Event {
+    fn command_event(index: u64) -> Event {
         Event::Command {
             index,
             term: 1,
-            replay: false,
+            is_replay: false,
             hash: "0".repeat(16),
         }
     }
 
-    fn snapshot(index: u64, counter: u64) -> Event {
+    fn snapshot_event(index: u64, counter: u64) -> Event {
         Event::Snapshot {
             index,
-            chunks: 0,
-            hash: "0".repeat(16),
+            chunk_count: 0,
+            bulk_hash: "0".repeat(16),
             counter,
         }
     }
 
     /// Returns the numbers of gaps, of misordered events and of wrong events.
-    fn counts(delivered: &[&Event]) -> (u64, u64, u64) {
+    fn violations(delivered: &[&Event]) -> (u64, u64, u64) {
         let delivered: Vec<_> = delivered.iter().copied().cloned().collect();
-        let expected: Commands = [2, 3, 5, 6, 8]
+        let expected: ExpectedCommands = [2, 3, 5, 6, 8]
             .map(|index| (index, 1, "0".repeat(16)))
             .into();
-        let found = compare(&expected, &delivered);
-        (found.gaps, found.misordered, found.wrong)
+        let found = check_deliveries(&expected, &delivered);
+        (found.gap_count, found.misordered_count, found.wrong)
     }
 
     #[test]
     fn gaps_duplicates_and_wrong_events_are_detected() {
-        let [a, b, c, d, e] = [2, 3, 5, 6, 8].map(command);
+        let [a, b, c, d, e] = [2, 3, 5, 6, 8].map(command_event);
         let life = Event::Started;
-        let (right, wrong) = (snapshot(5, 3), snapshot(5, 2));
-        let uncommitted = command(4);
-        assert_eq!(counts(&[&life, &a, &b, &c, &d, &e]), (0, 0, 0));
-        // A command may be repeated in a new subscription, but not within one.
-        assert_eq!(counts(&[&life, &a, &b, &life, &b, &c, &d, &e]), (0, 0, 0));
-        assert_eq!(counts(&[&life, &a, &b, &b, &c, &d, &e]), (0, 1, 0));
-        assert_eq!(counts(&[&life, &a, &b, &life, &d, &e]), (1, 0, 0));
-        assert_eq!(counts(&[&life, &a, &b, &d, &e]), (1, 0, 0));
-        assert_eq!(counts(&[&life, &a, &b, &c, &d]), (1, 0, 0));
-        assert_eq!(counts(&[&life, &a, &right, &d, &e]), (0, 0, 0));
-        assert_eq!(counts(&[&life, &a, &wrong, &d, &e]), (0, 0, 1));
-        assert_eq!(counts(&[&life, &a, &right, &e]), (1, 0, 0));
-        assert_eq!(counts(&[&life, &a, &right, &c, &d, &e]), (0, 1, 0));
+        let (right, wrong) = (snapshot_event(5, 3), snapshot_event(5, 2));
+        let uncommitted = command_event(4);
+        assert_eq!(violations(&[&life, &a, &b, &c, &d, &e]), (0, 0, 0));
+        // A command may be delivered again in a new subscription, but not twice within the same subscription.
         assert_eq!(
-            counts(&[&life, &a, &uncommitted, &b, &c, &d, &e]),
+            violations(&[&life, &a, &b, &life, &b, &c, &d, &e]),
+            (0, 0, 0)
+        );
+        assert_eq!(violations(&[&life, &a, &b, &b, &c, &d, &e]), (0, 1, 0));
+        assert_eq!(violations(&[&life, &a, &b, &life, &d, &e]), (1, 0, 0));
+        assert_eq!(violations(&[&life, &a, &b, &d, &e]), (1, 0, 0));
+        assert_eq!(violations(&[&life, &a, &b, &c, &d]), (1, 0, 0));
+        assert_eq!(violations(&[&life, &a, &right, &d, &e]), (0, 0, 0));
+        assert_eq!(violations(&[&life, &a, &wrong, &d, &e]), (0, 0, 1));
+        assert_eq!(violations(&[&life, &a, &right, &e]), (1, 0, 0));
+        assert_eq!(violations(&[&life, &a, &right, &c, &d, &e]), (0, 1, 0));
+        assert_eq!(
+            violations(&[&life, &a, &uncommitted, &b, &c, &d, &e]),
             (0, 0, 1)
         );
     }

@@ -6,23 +6,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::replicas;
+use super::create_replicas;
 use crate::replicas::client::{RequestError, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
 use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
-use crate::replicas::protocol::{ProposalName, Request};
+use crate::replicas::protocol::{ProposalKey, Request};
 use crate::report::Report;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time that a node may take to detect its divergence.
 const MAX_DETECTION_TIME: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(report: &mut Report) -> Result<()> {
+pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     let rounds = report.full_or_quick(10, 2);
     let (mut slowest, mut detected, mut served, mut continued) = (Duration::ZERO, 0, 0, 0);
     for round in 0..rounds {
-        let replicas = replicas(report, &format!("{round}"), &[])?;
+        let replicas = create_replicas(report, &format!("{round}"), &[])?;
         let leader = replicas.start_all()?;
         let (of, victim) = match round % 2 {
             0 => ("a follower", leader % 3 + 1),
@@ -33,14 +33,14 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         let (after, _) = with_load(&replicas, &others, &workload, || -> Result<_> {
             thread::sleep(Duration::from_millis(500));
             replicas
-                .link(victim)
-                .ask(Request::Flip, TIMEOUT)
+                .client(victim)
+                .call(Request::Flip, TIMEOUT)
                 .context("flip")?;
             let flipped = Instant::now();
             let what = format!("{of}, node {victim}, to detect its divergence");
             let diverged = || {
                 replicas
-                    .link(victim)
+                    .client(victim)
                     .status()
                     .ok()
                     .filter(|s| s.is_diverged)
@@ -51,11 +51,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         let (after, status) = match after? {
             Ok(found) => found,
             Err(error) => {
-                report.fault(&format!("{error:#}"));
+                report.record_fault(&format!("{error:#}"));
                 continue;
             }
         };
-        report.print(&format!(
+        report.print_progress(&format!(
             "round {}: {of}, after {} ms: {}",
             round + 1,
             after.as_millis(),
@@ -65,14 +65,14 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         slowest = slowest.max(after);
         if is_serving(&replicas, victim) {
             served += 1;
-            report.fault(&format!("{of}, node {victim}, diverged but serves"));
+            report.record_fault(&format!("{of}, node {victim}, diverged but serves"));
         }
         let goes_on = replicas.wait_within(RECOVERY_TIMEOUT, "the others to continue", || {
             let proposed = |id: &u64| {
                 propose(
-                    &replicas.link(*id),
+                    &replicas.client(*id),
                     &Command::Add(1),
-                    ProposalName::Node,
+                    ProposalKey::Node,
                     TIMEOUT,
                 )
                 .is_ok()
@@ -80,16 +80,16 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             others.iter().all(proposed).then_some(())
         });
         let is_alone = others.iter().all(|id| {
-            let status = replicas.slot(*id).status();
+            let status = replicas.replica(*id).status();
             status.is_ok_and(|status| status.is_running && status.failure.is_none())
         });
         match goes_on {
             Ok(()) if is_alone => continued += 1,
-            Ok(()) => report.fault("another node failed too"),
-            Err(error) => report.fault(&format!("{error:#}")),
+            Ok(()) => report.record_fault("another node failed too"),
+            Err(error) => report.record_fault(&format!("{error:#}")),
         }
     }
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_exactly("diverged_named", detected, "count", rounds);
     let slowest = slowest.as_millis() as u64;
     figures.add_at_most(
@@ -105,12 +105,12 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
 
 /// Whether a node answers a read, even a stale one, or accepts a proposal.
 fn is_serving(replicas: &Replicas, id: u64) -> bool {
-    let link = replicas.link(id);
-    let counter = |stale| link.ask(Request::Counter { stale }, TIMEOUT);
+    let link = replicas.client(id);
+    let counter = |stale| link.call(Request::Counter { stale }, TIMEOUT);
     let proposed = propose(
         &link,
         &Command::Add(1),
-        ProposalName::Node,
+        ProposalKey::Node,
         Duration::from_secs(2),
     );
     let is_refused =

@@ -15,16 +15,16 @@ use processes::{Capture, Process, command, free_ports, wait_for};
 use crate::report::{Report, create_empty_folder};
 
 const MAX_BUILD_CPU_SECONDS: u64 = 150;
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 /// The port expression in the README's program, and its replacement, which takes the base port as a second argument.
-const PORTS: [&str; 2] = [
+const PORT_REPLACEMENT: [&str; 2] = [
     "7000 + n",
     "std::env::args().nth(2).unwrap().parse::<u64>().unwrap() + n",
 ];
 const TIMEOUT: Duration = Duration::from_secs(120);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-pub(crate) fn run(report: &mut Report) -> Result<()> {
+pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let root = root.canonicalize().context("the workspace")?;
     let readme = fs::read_to_string(root.join("README.md")).context("read README.md")?;
@@ -32,7 +32,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         find_code_block(&readme, "```rust", "fn main").context("the README has no program")?;
     let create =
         find_code_block(&readme, "```sh", "cargo new").context("the README creates no project")?;
-    let [fixed, argument] = PORTS;
+    let [fixed, argument] = PORT_REPLACEMENT;
     ensure!(
         program.contains(fixed) && readme.contains("`cargo run -- 1`"),
         "the README's program has other ports or arguments"
@@ -46,10 +46,11 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         let mut shell = isolated_command("bash", &tools);
         shell.args(["-ec", script]).current_dir(folder);
         let ended = processes::run(script, shell, BUILD_TIMEOUT)?;
-        ensure!(ended.status.success(), "{script}:\n{}", ended.errors);
-        Ok(ended.errors)
+        ensure!(ended.status.success(), "{script}:\n{}", ended.stderr);
+        Ok(ended.stderr)
     };
-    // The "clone" has one commit with the files of the checkout, which may be shallow or have uncommitted changes.
+    // Instead of cloning, create a repository with one commit of the checkout's files, because the checkout may be
+    // shallow or have uncommitted changes.
     let clone = format!(
         "git init --quiet raft-actor; cd raft-actor; git --work-tree={root:?} add --all
          git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false commit --quiet --message test"
@@ -67,14 +68,15 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
     ensure!(!printed.contains("clang-sys"), "the build needs libclang");
     let times = printed.lines().last().unwrap_or_default().split(' ');
     let seconds = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-    // The build time depends on the machine and its load, and a `--quick` run must pass on any machine.
-    if report.quick {
+    // A `--quick` run does not check the build time, which depends on the machine and its load. Such a run must pass on
+    // any machine.
+    if report.is_quick {
         report
-            .figures
+            .metrics
             .add_without_limit("first_build_cpu", seconds as f64, "s");
     } else {
         report
-            .figures
+            .metrics
             .add_at_most("first_build_cpu", seconds, "s", MAX_BUILD_CPU_SECONDS);
     }
 
@@ -83,7 +85,7 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
         cargo.args(["run", "--"]);
         cargo
     })?;
-    report.print("three nodes committed, were killed, and restarted with everything");
+    report.print_progress("three nodes committed, were killed, and restarted with everything");
     fs::remove_dir_all(&folder).with_context(|| format!("remove {}", folder.display()))
 }
 
@@ -149,12 +151,12 @@ pub(crate) fn test_example(program: &Path, folder: &Path) -> Result<()> {
 }
 
 fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> {
-    let base = free_ports(NODES)?[0] - 1;
+    let base = free_ports(NODE_COUNT)?[0] - 1;
     let mut before = Vec::new();
     for round in 1..=2 {
         // Dropping a process kills it with SIGKILL.
         let mut nodes = Vec::new();
-        for id in 1..=NODES {
+        for id in 1..=NODE_COUNT {
             let (mut command, output) = (program(), Capture::in_memory()?);
             command
                 .args([id.to_string(), base.to_string()])
@@ -163,7 +165,7 @@ fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> 
                 .stdout(output.stdio()?);
             let name = format!("node {id} of the README's program");
             let process = Process::start(&name, command, Some(Capture::in_memory()?))?;
-            let waits = || process.log().contains("waiting for the").then_some(());
+            let waits = || process.read_log().contains("waiting for the").then_some(());
             wait_for(TIMEOUT, waits).with_context(|| process.error_with_log("did not start"))?;
             nodes.push((process, output));
         }
@@ -172,7 +174,7 @@ fn kill_and_restart(folder: &Path, program: impl Fn() -> Command) -> Result<()> 
                 let text = output.text();
                 let greetings = text.lines().filter(|line| line.contains("hello from"));
                 let greetings: Vec<_> = greetings.map(str::to_owned).collect();
-                (greetings.len() >= round * NODES).then_some(greetings)
+                (greetings.len() >= round * NODE_COUNT).then_some(greetings)
             });
             let printed = || process.error_with_log(&format!("printed {:?}", output.text()));
             let order = order.with_context(printed)?;
@@ -188,7 +190,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_first_block_with_the_word_is_found() {
+    fn the_first_code_block_containing_a_word_is_found() {
         let text =
             "a\n```sh\nfn main\n```\n```rust,no_run\nuse x;\n```\n```rust\nfn main() {}\n```\n";
         assert_eq!(

@@ -11,88 +11,88 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use processes::lock;
 
-use super::replicas;
-use crate::linear::{Answer, Call, INITIAL, Limits, Operation, Verdict, check};
+use super::create_replicas;
+use crate::linear::{Answer, Call, INITIAL_VALUE, Limits, Operation, Outcome, check};
 use crate::random::Random;
 use crate::replicas::client::{RequestError, Session, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
-use crate::replicas::faults::{Fault, fail_leader};
+use crate::replicas::faults::{NodeFault, fail_leader};
 use crate::replicas::machine::{Command, Response};
-use crate::replicas::protocol::{ProposalName, Reply, Request};
+use crate::replicas::protocol::{ProposalKey, Reply, Request};
 use crate::report::Report;
 
-const CLIENTS: u64 = 9;
+const CLIENT_COUNT: u64 = 9;
 /// The number of registers in use. Clients switch to new ones after each fault, which keeps each history short.
-const REGISTERS: u64 = 4;
+const REGISTER_COUNT: u64 = 4;
 /// How long a client retries a proposal.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
-    let faults = report.full_or_quick(24, 3);
+pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> Result<()> {
+    let fault_count = report.full_or_quick(24, 3);
     let (mut operations, mut violations, mut undecided) = (0, 0, 0);
-    for (name, args) in [
+    for (name, node_args) in [
         ("readindex", &[][..]),
         ("lease", &["--lease-drift-ms", "50"]),
     ] {
         let scenario = Scenario {
             name,
-            args,
-            stale: false,
-            faults,
+            node_args,
+            uses_stale_reads: false,
+            fault_count,
         };
         let history = record_history(report, &scenario, &mut random)?;
         operations += history.len() as u64;
         match check_history(report, name, &history) {
-            Verdict::Linearizable => {}
-            Verdict::Violated(violation) => {
+            Outcome::Linearizable => {}
+            Outcome::Violated(violation) => {
                 violations += 1;
                 save_history(report, name, &history)?;
-                report.fault(&format!("{name}: {violation}"));
+                report.record_fault(&format!("{name}: {violation}"));
             }
-            Verdict::Undecided(key, why) => {
+            Outcome::Undecided(key, why) => {
                 undecided += 1;
                 save_history(report, name, &history)?;
-                report.fault(&format!("{name}: register {key} is undecided: {why}"));
+                report.record_fault(&format!("{name}: register {key} is undecided: {why}"));
             }
         }
     }
     let floor = report.full_or_quick(10_000, 500);
     report
-        .figures
+        .metrics
         .add_at_least("linear_operations", operations, "count", floor);
     report
-        .figures
-        .add_exactly("linear_clients", CLIENTS, "count", CLIENTS);
+        .metrics
+        .add_exactly("linear_clients", CLIENT_COUNT, "count", CLIENT_COUNT);
     report
-        .figures
+        .metrics
         .add_exactly("linear_violations", violations, "count", 0);
     report
-        .figures
+        .metrics
         .add_exactly("linear_undecided", undecided, "count", 0);
 
     let scenario = Scenario {
         name: "stale",
-        args: &[],
-        stale: true,
-        faults: 2,
+        node_args: &[],
+        uses_stale_reads: true,
+        fault_count: 2,
     };
     let history = record_history(report, &scenario, &mut random)?;
     let verdict = check_history(report, "stale", &history);
-    if let Verdict::Violated(violation) = &verdict {
-        report.print(&format!("stale read detected: {violation}"));
+    if let Outcome::Violated(violation) = &verdict {
+        report.print_progress(&format!("stale read detected: {violation}"));
     }
-    let found = u64::from(matches!(verdict, Verdict::Violated(_)));
+    let found = u64::from(matches!(verdict, Outcome::Violated(_)));
     report
-        .figures
+        .metrics
         .add_exactly("stale_reads_found", found, "bool", 1);
     Ok(())
 }
 
-fn check_history(report: &Report, name: &str, history: &[Operation]) -> Verdict {
+fn check_history(report: &Report, name: &str, history: &[Operation]) -> Outcome {
     let started = Instant::now();
     let verdict = check(history, Limits::default());
     let unknown = history.iter().filter(|o| o.answer.is_none()).count();
-    report.print(&format!(
+    report.print_progress(&format!(
         "{name}: {} operations, {unknown} with unknown outcome, checked in {} ms",
         history.len(),
         started.elapsed().as_millis()
@@ -106,16 +106,16 @@ fn save_history(report: &Report, name: &str, history: &[Operation]) -> Result<()
     let mut out = fs::File::create(&file).with_context(|| format!("create {}", file.display()))?;
     for o in history {
         let answered = o.answer.map_or(0, |(at, _)| at);
-        writeln!(out, "{} {} {} {answered} {o}", o.key, o.client, o.called)?;
+        writeln!(out, "{} {} {} {answered} {o}", o.key, o.client_id, o.called)?;
     }
     Ok(())
 }
 
 struct Scenario {
     name: &'static str,
-    args: &'static [&'static str],
-    stale: bool,
-    faults: u64,
+    node_args: &'static [&'static str],
+    uses_stale_reads: bool,
+    fault_count: u64,
 }
 
 fn record_history(
@@ -123,54 +123,54 @@ fn record_history(
     scenario: &Scenario,
     random: &mut Random,
 ) -> Result<Vec<Operation>> {
-    let replicas = replicas(report, scenario.name, scenario.args)?;
+    let replicas = create_replicas(report, scenario.name, scenario.node_args)?;
     replicas.start_all()?;
     let shared = SharedState {
         replicas: &replicas,
-        began: Instant::now(),
-        stale: scenario.stale,
-        epoch: AtomicU64::new(0),
-        values: AtomicU64::new(INITIAL + 1),
-        stop: AtomicBool::new(false),
+        started_at: Instant::now(),
+        uses_stale_reads: scenario.uses_stale_reads,
+        register_generation: AtomicU64::new(0),
+        next_value: AtomicU64::new(INITIAL_VALUE + 1),
+        should_stop: AtomicBool::new(false),
         history: Mutex::new(Vec::new()),
     };
-    let sessions: Vec<_> = (0..CLIENTS)
-        .map(|_| Session::open(&replicas.links(), RECOVERY_TIMEOUT))
+    let sessions: Vec<_> = (0..CLIENT_COUNT)
+        .map(|_| Session::open(&replicas.clients(), RECOVERY_TIMEOUT))
         .collect::<Result<_>>()?;
     thread::scope(|scope| -> Result<()> {
         let shared = &shared;
-        for (number, session) in (0..).zip(&sessions) {
-            let random = Random::new(random.number());
+        for (id, session) in (0..).zip(&sessions) {
+            let random = Random::new(random.next_u64());
             let client = Client {
-                number,
+                id,
                 session,
                 random,
                 shared,
             };
-            scope.spawn(move || client.run());
+            scope.spawn(move || client.run_until_stopped());
         }
-        let failed = (0..scenario.faults).try_for_each(|number| {
+        let failed = (0..scenario.fault_count).try_for_each(|id| {
             thread::sleep(Duration::from_millis(300));
             // A stale read is most likely on a leader that is partitioned and has not noticed yet.
-            let fault = if scenario.stale {
-                Fault::CutOff
+            let fault = if scenario.uses_stale_reads {
+                NodeFault::Partition
             } else {
-                Fault::number(number)
+                NodeFault::for_round(id)
             };
             fail_leader(&replicas, fault, random)?;
-            shared.epoch.fetch_add(1, Ordering::Relaxed);
-            if (number + 1) % 8 == 0 {
-                report.print(&format!(
+            shared.register_generation.fetch_add(1, Ordering::Relaxed);
+            if (id + 1) % 8 == 0 {
+                report.print_progress(&format!(
                     "{}: {} of {} leaders failed",
                     scenario.name,
-                    number + 1,
-                    scenario.faults
+                    id + 1,
+                    scenario.fault_count
                 ));
             }
             Ok(())
         });
         thread::sleep(Duration::from_millis(300));
-        shared.stop.store(true, Ordering::Relaxed);
+        shared.should_stop.store(true, Ordering::Relaxed);
         failed
     })?;
     let history = shared.history.into_inner();
@@ -180,57 +180,58 @@ fn record_history(
 /// The state that all clients share.
 struct SharedState<'r> {
     replicas: &'r Replicas,
-    began: Instant,
-    stale: bool,
-    epoch: AtomicU64,
+    started_at: Instant,
+    uses_stale_reads: bool,
+    register_generation: AtomicU64,
     /// The next value to write. No value is written twice.
-    values: AtomicU64,
-    stop: AtomicBool,
+    next_value: AtomicU64,
+    should_stop: AtomicBool,
     history: Mutex<Vec<Operation>>,
 }
 
 struct Client<'w> {
-    number: u64,
+    id: u64,
     session: &'w Session,
     random: Random,
     shared: &'w SharedState<'w>,
 }
 
 impl SharedState<'_> {
-    fn now(&self) -> u64 {
-        self.began.elapsed().as_nanos() as u64
+    fn elapsed_nanos(&self) -> u64 {
+        self.started_at.elapsed().as_nanos() as u64
     }
 }
 
 impl Client<'_> {
-    fn run(mut self) {
-        // The last register and value that this client saw. A compare-and-swap uses them as its expected value.
-        let (mut seen_key, mut seen) = (0, INITIAL);
-        while !self.shared.stop.load(Ordering::Relaxed) {
-            let epoch = self.shared.epoch.load(Ordering::Relaxed);
-            let key = epoch * REGISTERS + self.random.below(REGISTERS);
+    fn run_until_stopped(mut self) {
+        // Remember the last register and value that this client saw. A compare-and-swap uses that value as its expected
+        // value.
+        let (mut seen_key, mut seen) = (0, INITIAL_VALUE);
+        while !self.shared.should_stop.load(Ordering::Relaxed) {
+            let epoch = self.shared.register_generation.load(Ordering::Relaxed);
+            let key = epoch * REGISTER_COUNT + self.random.below(REGISTER_COUNT);
             if key != seen_key {
-                (seen_key, seen) = (key, INITIAL);
+                (seen_key, seen) = (key, INITIAL_VALUE);
             }
-            let new = self.shared.values.fetch_add(1, Ordering::Relaxed);
+            let new = self.shared.next_value.fetch_add(1, Ordering::Relaxed);
             let call = match self.random.below(4) {
                 0 | 1 => Call::Read,
                 2 => Call::Write(new),
                 _ => Call::Cas(seen, new),
             };
-            let called = self.shared.now();
+            let called = self.shared.elapsed_nanos();
             let answered = match call {
                 Call::Read => self.read(key),
                 Call::Write(value) => self.write(&Command::Write { key, value }),
                 Call::Cas(from, to) => self.write(&Command::Cas { key, from, to }),
             };
             let answer = match answered {
-                Outcome::NoEffect => {
+                CallOutcome::NoEffect => {
                     thread::sleep(Duration::from_millis(5));
                     continue;
                 }
-                Outcome::Unknown => None,
-                Outcome::Answer(answer) => Some((self.shared.now(), answer)),
+                CallOutcome::Unknown => None,
+                CallOutcome::Completed(answer) => Some((self.shared.elapsed_nanos(), answer)),
             };
             match (call, answer) {
                 (_, Some((_, Answer::Value(value)))) => seen = value,
@@ -241,7 +242,7 @@ impl Client<'_> {
                 _ => {}
             }
             let operation = Operation {
-                client: self.number,
+                client_id: self.id,
                 key,
                 call,
                 called,
@@ -252,30 +253,32 @@ impl Client<'_> {
         }
     }
 
-    fn read(&mut self, key: u64) -> Outcome {
-        let link = self.shared.replicas.link(1 + self.random.below(3));
+    fn read(&mut self, key: u64) -> CallOutcome {
+        let link = self.shared.replicas.client(1 + self.random.below(3));
         let ask = Request::Read {
             key,
-            stale: self.shared.stale,
+            stale: self.shared.uses_stale_reads,
             timeout_ms: 1000,
         };
-        match link.ask(ask, Duration::from_millis(1500)) {
-            Ok(Reply::Value(value)) => Outcome::Answer(Answer::Value(value)),
+        match link.call(ask, Duration::from_millis(1500)) {
+            Ok(Reply::Value(value)) => CallOutcome::Completed(Answer::Value(value)),
             // A failed read has no effect, so it is left out of the history.
-            _ => Outcome::NoEffect,
+            _ => CallOutcome::NoEffect,
         }
     }
 
     /// Proposes a command. Half of the commands are retried after errors with the same sequence number.
-    fn write(&mut self, command: &Command) -> Outcome {
-        let name = self.session.name();
+    fn write(&mut self, command: &Command) -> CallOutcome {
+        let name = self.session.reserve();
         let retries = self.random.below(2) == 0;
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut is_certain = true;
         loop {
-            match self.attempt(command, name.now()) {
-                Ok(Response::Done) => return Outcome::Answer(Answer::Written),
-                Ok(Response::Swapped(swapped)) => return Outcome::Answer(Answer::Swapped(swapped)),
+            match self.try_propose(command, name.to_id()) {
+                Ok(Response::Done) => return CallOutcome::Completed(Answer::Written),
+                Ok(Response::Swapped(swapped)) => {
+                    return CallOutcome::Completed(Answer::Swapped(swapped));
+                }
                 Ok(Response::Sum(_)) => {}
                 // The command is known to have no effect only if every attempt was definitely refused.
                 Err(RequestError::Refused(refused)) if refused.for_certain => {}
@@ -283,26 +286,30 @@ impl Client<'_> {
             }
             if !retries || Instant::now() > deadline {
                 return if is_certain {
-                    Outcome::NoEffect
+                    CallOutcome::NoEffect
                 } else {
-                    Outcome::Unknown
+                    CallOutcome::Unknown
                 };
             }
             thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn attempt(&mut self, command: &Command, name: ProposalName) -> Result<Response, RequestError> {
-        let link = self.shared.replicas.link(1 + self.random.below(3));
+    fn try_propose(
+        &mut self,
+        command: &Command,
+        name: ProposalKey,
+    ) -> Result<Response, RequestError> {
+        let link = self.shared.replicas.client(1 + self.random.below(3));
         let timeout = Duration::from_millis(100 + self.random.below(900));
         propose(&link, command, name, timeout).map(|(_, response)| response)
     }
 }
 
-enum Outcome {
+enum CallOutcome {
     /// The operation has not taken effect and never will.
     NoEffect,
-    /// The operation may take effect.
+    /// The operation may or may not take effect.
     Unknown,
-    Answer(Answer),
+    Completed(Answer),
 }

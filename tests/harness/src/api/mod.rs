@@ -1,11 +1,11 @@
 //! Uses a small replicated application as its clients would, and checks the guarantees of the API.
 
-mod big;
 mod cursor;
 mod diverge;
+mod exactly_once;
 pub(crate) mod first;
+mod large_state;
 mod linear;
-mod once;
 mod slow;
 
 use anyhow::Result;
@@ -14,9 +14,9 @@ use clap::ValueEnum;
 use crate::replicas::cluster::{Network, Replicas};
 use crate::report::{self, Report, RunOptions};
 
-/// The parts of `harness api`, which can be run separately.
+/// The test scenarios of `harness api`, which can be run separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum ApiScenario {
     /// Increments that are retried on every error count exactly once.
     Once,
     /// Register histories are linearizable, and a stale read is detected.
@@ -33,23 +33,24 @@ pub(crate) enum Part {
     First,
 }
 
-pub(crate) fn run(part: Option<Part>, options: RunOptions) -> Result<bool> {
+pub(crate) fn run_api_tests(part: Option<ApiScenario>, options: RunOptions) -> Result<bool> {
     report::run("api", options, |report| {
-        let mut parts = Part::value_variants().to_vec();
+        let mut parts = ApiScenario::value_variants().to_vec();
         parts.retain(|other| part.is_none_or(|part| *other == part));
-        report.parts(&parts, |part, report, random| match part {
-            Part::Once => once::run(report, random),
-            Part::Linear => linear::run(report, random),
-            Part::Cursor => cursor::run(report, random),
-            Part::Slow => slow::run(report),
-            Part::Big => big::run(report),
-            Part::Diverge => diverge::run(report),
-            Part::First => first::run(report),
+        report.run_scenarios(&parts, |part, report, random| match part {
+            ApiScenario::Once => exactly_once::test_exactly_once(report, random),
+            ApiScenario::Linear => linear::test_linearizability(report, random),
+            ApiScenario::Cursor => cursor::test_cursor_resume(report, random),
+            ApiScenario::Slow => slow::test_stalled_subscriber(report),
+            ApiScenario::Big => large_state::test_large_state(report),
+            ApiScenario::Diverge => diverge::test_divergence(report),
+            ApiScenario::First => first::test_readme_example(report),
         })
     })
 }
 
-/// Creates three replicas that can be partitioned, in the subfolder `name` of the current part.
-fn replicas(report: &Report, name: &str, args: &[&str]) -> Result<Replicas> {
+/// Creates three replicas whose network can be partitioned. Their data is in the subfolder `name` of the current test
+/// scenario's folder.
+fn create_replicas(report: &Report, name: &str, args: &[&str]) -> Result<Replicas> {
     Replicas::with_three_nodes(&report.dir().join(name), args, Network::Proxies)
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::replicas;
+use super::create_replicas;
 use crate::replicas::cluster::Replicas;
 use crate::replicas::load::{LoadStats, Workload, with_load};
 use crate::replicas::memory;
@@ -26,25 +26,25 @@ const MAX_EXTRA_MIB: u64 = 64;
 /// The limit for the median latency with a stalled subscriber, in percent of the latency without one.
 const MAX_LATENCY_PERCENT: u64 = 120;
 /// The maximum number of times that the latency comparison is run.
-const MAX_COMPARISONS: usize = 3;
+const MAX_LATENCY_COMPARISONS: usize = 3;
 
 /// How long the workload runs on one cluster before it switches to the other.
 const TIME_SLICE: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(report: &mut Report) -> Result<()> {
+pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
     let phase = Duration::from_secs(report.full_or_quick(60, 10));
     let clusters = [
-        replicas(report, "one", &[])?,
-        replicas(report, "other", &[])?,
+        create_replicas(report, "one", &[])?,
+        create_replicas(report, "other", &[])?,
     ];
     let leaders = [clusters[0].start_all()?, clusters[1].start_all()?];
-    let drive = |which: usize| drive(&clusters[which], leaders[which]);
+    let drive = |which: usize| propose_for_time_slice(&clusters[which], leaders[which]);
     // Warm up, so that one-time allocations do not count.
-    alternate(phase / 4, |which| drop(drive(which)));
+    alternate_clusters(phase / 4, |which| drop(drive(which)));
     let (mut with, mut without) = (LoadStats::default(), LoadStats::default());
     let (mut most_kib, mut lost, mut withheld) = (0, 0, 0);
     // Other activity on the machine may slow down just one cluster. If the limit is exceeded, take more samples.
-    for slow in [0, 1].into_iter().cycle().take(2 * MAX_COMPARISONS) {
+    for slow in [0, 1].into_iter().cycle().take(2 * MAX_LATENCY_COMPARISONS) {
         if slow == 0
             && latency_percent(&with, &without)
                 .is_some_and(|latency_percent| latency_percent <= MAX_LATENCY_PERCENT)
@@ -52,8 +52,8 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             break;
         }
         let (replicas, leader) = (&clusters[slow], leaders[slow]);
-        let link = replicas.link(leader);
-        let pid = replicas.slot(leader).pid()?;
+        let link = replicas.client(leader);
+        let pid = replicas.replica(leader).pid()?;
         let cursor = || "slow".to_owned();
         let file = replicas.folder.join("sink");
         let ask = Request::Subscribe {
@@ -61,10 +61,10 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             file: file.clone(),
             stalled: true,
         };
-        let before = memory::read_usage(pid)?.anonymous;
-        link.ask(ask, TIMEOUT).context("subscribe")?;
+        let before = memory::read_usage(pid)?.anonymous_kib;
+        link.call(ask, TIMEOUT).context("subscribe")?;
         let mut held_back = Vec::new();
-        alternate(phase, |which| {
+        alternate_clusters(phase, |which| {
             let seen = drive(which);
             if which == slow {
                 held_back.extend(seen.committed.iter().map(|one| one.index));
@@ -73,20 +73,20 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
                 without.extend(seen);
             }
         });
-        let after = memory::read_usage(pid)?.anonymous;
+        let after = memory::read_usage(pid)?.anonymous_kib;
         most_kib = most_kib.max(after.saturating_sub(before));
         withheld = withheld.max((held_back.len() * COMMAND_BYTES) as u64 >> 20);
-        report.print(&format!(
+        report.print_progress(&format!(
             "{} commands held back for {} s, memory {} -> {} MiB",
             held_back.len(),
             phase.as_secs(),
             before >> 10,
             after >> 10
         ));
-        link.ask(Request::GoOn { cursor: cursor() }, TIMEOUT)
+        link.call(Request::GoOn { cursor: cursor() }, TIMEOUT)
             .context("go on")?;
         let delivered = replicas.wait_within(TIMEOUT, "the subscriber to catch up", || {
-            let delivered = indexes(&sink::read(&file).ok()?);
+            let delivered = command_indexes(&sink::read_events(&file).ok()?);
             (delivered.last() >= held_back.iter().max()).then_some(delivered)
         })?;
         let is_missing = |index: &&u64| delivered.binary_search(index).is_err();
@@ -95,20 +95,20 @@ pub(crate) fn run(report: &mut Report) -> Result<()> {
             .windows(2)
             .filter(|pair| pair[0] >= pair[1])
             .count() as u64;
-        link.ask(Request::Unsubscribe { cursor: cursor() }, TIMEOUT)
+        link.call(Request::Unsubscribe { cursor: cursor() }, TIMEOUT)
             .context("unsubscribe")?;
     }
     if lost > 0 {
-        report.fault(&format!("{lost} commands were lost or out of order"));
+        report.record_fault(&format!("{lost} commands were lost or out of order"));
     }
     let (slow, fast) = (with.median_micros(), without.median_micros());
-    report.print(&format!(
+    report.print_progress(&format!(
         "median {slow} us ({} commits) with the stalled subscriber, {fast} us ({}) without",
         with.committed.len(),
         without.committed.len()
     ));
-    let figures = &mut report.figures;
-    figures.add_at_least("slow_withheld", withheld, "MiB", min_backlog(phase));
+    let figures = &mut report.metrics;
+    figures.add_at_least("slow_withheld", withheld, "MiB", min_backlog_mib(phase));
     figures.add_at_most("slow_memory", most_kib >> 10, "MiB", MAX_EXTRA_MIB);
     let latency_percent = latency_percent(&with, &without).unwrap_or(u64::MAX);
     figures.add_at_most(
@@ -128,21 +128,22 @@ fn latency_percent(with: &LoadStats, without: &LoadStats) -> Option<u64> {
 }
 
 /// Proposes to a cluster for one time slice.
-fn drive(replicas: &Replicas, leader: u64) -> LoadStats {
-    let workload = Workload::new(4, Duration::from_millis(4)).bytes(COMMAND_BYTES);
+fn propose_for_time_slice(replicas: &Replicas, leader: u64) -> LoadStats {
+    let workload = Workload::new(4, Duration::from_millis(4)).with_payload(COMMAND_BYTES);
     with_load(replicas, &[leader], &workload, || thread::sleep(TIME_SLICE)).1
 }
 
 /// Alternates between the two clusters in the order 0, 1, 1, 0 until `length` has passed.
-fn alternate(length: Duration, mut drive: impl FnMut(usize)) {
+fn alternate_clusters(length: Duration, mut drive: impl FnMut(usize)) {
     let started = Instant::now();
     while started.elapsed() < length {
         [0, 1, 1, 0].into_iter().for_each(&mut drive);
     }
 }
 
-/// The minimum backlog in MiB. In a full run it must clearly exceed the memory limit, or the test proves nothing.
-fn min_backlog(phase: Duration) -> u64 {
+/// Returns how many MiB of commands must at least accumulate for the stalled subscriber. In a full run this backlog
+/// must clearly exceed the memory limit, or the test proves nothing.
+fn min_backlog_mib(phase: Duration) -> u64 {
     if phase >= Duration::from_secs(60) {
         MAX_EXTRA_MIB * 3 / 2
     } else {
@@ -150,7 +151,7 @@ fn min_backlog(phase: Duration) -> u64 {
     }
 }
 
-fn indexes(events: &[Event]) -> Vec<u64> {
+fn command_indexes(events: &[Event]) -> Vec<u64> {
     let command = |event: &Event| match event {
         Event::Command { index, .. } => Some(*index),
         _ => None,

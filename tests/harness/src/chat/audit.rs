@@ -14,7 +14,7 @@ use crate::chat::output::{Delivery, Outcome};
 use crate::report::Report;
 
 /// The kinds of violation. A count is reported for each kind, even if it is zero.
-const KINDS: [&str; 7] = [
+const VIOLATION_KINDS: [&str; 7] = [
     "lost_acks",
     "duplicates",
     "differences",
@@ -24,67 +24,70 @@ const KINDS: [&str; 7] = [
     "faults",
 ];
 
-/// Collects the output of all processes of a cluster, and then checks it.
+/// Collects the output of all processes of a cluster, and then checks it for lost, duplicated or reordered messages.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     /// The longest sequence of deliveries of any process so far.
     history: Vec<Delivery>,
-    /// The transcripts of the exited processes. The flag is true if the process may have left messages unanswered.
+    /// The recorded input and output of each exited process. The flag is true if the process was killed, and so may
+    /// have left messages unanswered.
     transcripts: Vec<(Transcript, bool)>,
-    findings: Findings,
+    findings: AuditResult,
 }
 
-/// The result of an audit.
+/// The message counts and the violations that an audit of the delivered messages found.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
-    /// A description of each violation, by [kind](KINDS).
+pub(crate) struct AuditResult {
+    /// A description of each violation, grouped by [kind](VIOLATION_KINDS).
     violations: BTreeMap<&'static str, Vec<String>>,
     pub(crate) sent: u64,
     pub(crate) acks: u64,
-    errs: u64,
+    refusals: u64,
     unknowns: u64,
     /// The number of messages whose process was killed before it answered.
-    interrupted: u64,
-    delivered: usize,
+    interrupted_count: u64,
+    delivered_count: usize,
 }
 
 impl Audit {
-    /// Adds a process that has exited. If it was `killed`, it may have left messages unanswered.
-    pub(crate) fn add(&mut self, mut transcript: Transcript, killed: bool) {
+    /// Adds the input and output of a process that has exited. If the process was `killed`, it may have left messages
+    /// unanswered.
+    pub(crate) fn add_transcript(&mut self, mut transcript: Transcript, killed: bool) {
         let deliveries = std::mem::take(&mut transcript.deliveries);
         let mut pairs = deliveries.iter().zip(&self.history);
         if let Some((here, there)) = pairs.find(|(here, there)| here != there) {
-            let name = &transcript.name;
+            let name = &transcript.sender_name;
             let what = format!("{name} delivered {here:?} where others delivered {there:?}");
-            self.findings.add("differences", what);
+            self.findings.add_violation("differences", what);
         } else if deliveries.len() > self.history.len() {
             self.history = deliveries;
         }
         self.transcripts.push((transcript, killed));
     }
 
-    /// The length of the longest history so far.
-    pub(crate) fn delivered(&self) -> usize {
+    /// Returns the largest number of messages that any process has delivered so far.
+    pub(crate) fn delivered_count(&self) -> usize {
         self.history.len()
     }
 
-    /// Records a violation if node `name`, which has `delivered` messages, lacks part of the history.
-    pub(crate) fn expect_complete(&mut self, name: &str, delivered: usize) {
+    /// Records a violation if node `name` has delivered a different number of messages (`delivered`) than the longest
+    /// history contains.
+    pub(crate) fn check_all_delivered(&mut self, name: &str, delivered: usize) {
         let all = self.history.len();
         if delivered != all {
             let what = format!("{name} delivered {delivered} of {all} messages");
-            self.findings.add("differences", what);
+            self.findings.add_violation("differences", what);
         }
     }
 
     /// Compares the outcome of every message with the history.
-    pub(crate) fn finish(self) -> Findings {
+    pub(crate) fn finish(self) -> AuditResult {
         let mut found = self.findings;
-        found.delivered = self.history.len();
+        found.delivered_count = self.history.len();
         for pair in self.history.windows(2) {
             if pair[0].index >= pair[1].index {
                 let what = format!("{:?} is delivered before {:?}", pair[0], pair[1]);
-                found.add("differences", what);
+                found.add_violation("differences", what);
             }
         }
         let mut indexes: HashMap<(&str, &str), Vec<u64>> = HashMap::new();
@@ -92,27 +95,27 @@ impl Audit {
             indexes.entry((from, text)).or_default().push(*index);
         }
         for (transcript, killed) in &self.transcripts {
-            for fault in &transcript.faults {
-                found.add("faults", fault.clone());
+            for fault in &transcript.output_errors {
+                found.add_violation("faults", fault.clone());
             }
-            for (text, outcome) in &transcript.sent {
+            for (text, outcome) in &transcript.sent_messages {
                 let at = indexes
-                    .remove(&(&transcript.name, text))
+                    .remove(&(&transcript.sender_name, text))
                     .unwrap_or_default();
-                let message = format!("{text:?} from {}", transcript.name);
+                let message = format!("{text:?} from {}", transcript.sender_name);
                 found.check(&message, outcome.as_ref(), &at, *killed);
             }
         }
         for ((from, text), at) in indexes {
             let what = format!("{text:?} from {from} appears at {at:?} but was never sent");
-            found.add("never_sent", what);
+            found.add_violation("never_sent", what);
         }
         found
     }
 }
 
-impl Findings {
-    fn add(&mut self, kind: &'static str, description: String) {
+impl AuditResult {
+    fn add_violation(&mut self, kind: &'static str, description: String) {
         self.violations.entry(kind).or_default().push(description);
     }
 
@@ -120,47 +123,52 @@ impl Findings {
     fn check(&mut self, message: &str, outcome: Option<&Outcome>, at: &[u64], killed: bool) {
         self.sent += 1;
         if at.len() > 1 {
-            self.add("duplicates", format!("{message} appears at {at:?}"));
+            self.add_violation("duplicates", format!("{message} appears at {at:?}"));
         }
         match outcome {
             Some(Outcome::Ack(index)) => {
                 self.acks += 1;
                 if !at.contains(index) {
                     let what = format!("{message} was acknowledged at {index} but is at {at:?}");
-                    self.add("lost_acks", what);
+                    self.add_violation("lost_acks", what);
                 }
             }
             Some(Outcome::Err(reason)) => {
-                self.errs += 1;
+                self.refusals += 1;
                 if !at.is_empty() {
                     let what = format!("{message} was refused ({reason}) but is at {at:?}");
-                    self.add("errs_in_log", what);
+                    self.add_violation("errs_in_log", what);
                 }
             }
             Some(Outcome::Unknown(_)) => self.unknowns += 1,
-            None if killed => self.interrupted += 1,
-            None => self.add("unanswered", format!("{message} was never answered")),
+            None if killed => self.interrupted_count += 1,
+            None => self.add_violation("unanswered", format!("{message} was never answered")),
         }
     }
 
-    /// Prints the findings, and adds the violations to the faults of the report.
-    pub(crate) fn report(&self, report: &mut Report) {
-        report.print(&self.to_string());
-        for kind in KINDS {
-            report.count(kind, 0);
+    /// Prints the message counts, and records each violation as a failure in `report`.
+    pub(crate) fn add_to_report(&self, report: &mut Report) {
+        report.print_progress(&self.to_string());
+        for kind in VIOLATION_KINDS {
+            report.add_fault_count(kind, 0);
         }
         for (kind, violations) in &self.violations {
-            report.count(kind, violations.len() as u64);
+            report.add_fault_count(kind, violations.len() as u64);
         }
     }
 }
 
-impl fmt::Display for Findings {
+impl fmt::Display for AuditResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
             "{} sent: {} acknowledged, {} refused, {} unknown, {} unanswered because of a kill; {} delivered",
-            self.sent, self.acks, self.errs, self.unknowns, self.interrupted, self.delivered
+            self.sent,
+            self.acks,
+            self.refusals,
+            self.unknowns,
+            self.interrupted_count,
+            self.delivered_count
         )?;
         for (kind, violations) in &self.violations {
             write!(f, "\n  {kind}: {}", violations.len())?;
@@ -186,20 +194,20 @@ mod tests {
 
     fn transcript(sent: &[(&str, Option<Outcome>)], deliveries: &[Delivery]) -> Transcript {
         Transcript {
-            name: "n1".into(),
-            sent: sent
+            sender_name: "n1".into(),
+            sent_messages: sent
                 .iter()
                 .map(|(text, outcome)| ((*text).to_owned(), outcome.clone()))
                 .collect(),
             deliveries: deliveries.to_vec(),
-            faults: Vec::new(),
+            output_errors: Vec::new(),
         }
     }
 
-    fn audit(transcripts: Vec<Transcript>) -> Findings {
+    fn audit(transcripts: Vec<Transcript>) -> AuditResult {
         let mut audit = Audit::default();
         for transcript in transcripts {
-            audit.add(transcript, false);
+            audit.add_transcript(transcript, false);
         }
         audit.finish()
     }
@@ -219,8 +227,11 @@ mod tests {
             transcript(&[], &history[..1]),
         ]);
         assert!(found.violations.is_empty(), "{found}");
-        let outcomes = (found.acks, found.errs, found.unknowns);
-        assert_eq!((found.sent, outcomes, found.delivered), (4, (1, 1, 2), 2));
+        let outcomes = (found.acks, found.refusals, found.unknowns);
+        assert_eq!(
+            (found.sent, outcomes, found.delivered_count),
+            (4, (1, 1, 2), 2)
+        );
     }
 
     #[test]

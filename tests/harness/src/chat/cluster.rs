@@ -1,4 +1,4 @@
-//! Several nodes, each with its own port and folder.
+//! A test cluster of demo-chat nodes, each with its own port and folder.
 //!
 //! The cluster's folder is removed on success. On failure it is kept and its path is printed.
 
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Signal, free_ports, wait_for};
 
-use crate::chat::node::{Node, Spec, Transcript};
+use crate::chat::node::{Node, NodeArgs, Transcript};
 use crate::chat::output::Status;
 use crate::programs;
 use crate::report::create_empty_folder;
@@ -29,9 +29,9 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Cluster {
     /// The cluster's folder: `nodeN` is the data of node N, and `nodeN.log` is its standard error.
     pub folder: PathBuf,
-    specs: BTreeMap<u64, Spec>,
-    nodes: BTreeMap<u64, Arc<Node>>,
-    keep: bool,
+    node_args: BTreeMap<u64, NodeArgs>,
+    running_nodes: BTreeMap<u64, Arc<Node>>,
+    keep_folder: bool,
 }
 
 impl Cluster {
@@ -44,39 +44,39 @@ impl Cluster {
             .map(|(id, port)| format!("{id}=127.0.0.1:{port}"))
             .collect();
         let peers = peers.join(",");
-        let spec = |id: u64| Spec {
-            demo_chat: demo_chat.to_path_buf(),
+        let spec = |id: u64| NodeArgs {
+            program_path: demo_chat.to_path_buf(),
             id,
-            name: format!("n{id}"),
+            sender_name: format!("n{id}"),
             peers: peers.clone(),
-            at: None,
-            data: folder.join(format!("node{id}")),
-            args: Vec::new(),
-            log: folder.join(format!("node{id}.log")),
+            address_and_join_list: None,
+            data_folder: folder.join(format!("node{id}")),
+            extra_args: Vec::new(),
+            log_path: folder.join(format!("node{id}.log")),
         };
         Ok(Self {
             folder: folder.to_path_buf(),
-            specs: (1..=ports.len() as u64).map(|id| (id, spec(id))).collect(),
-            nodes: BTreeMap::new(),
-            keep: true,
+            node_args: (1..=ports.len() as u64).map(|id| (id, spec(id))).collect(),
+            running_nodes: BTreeMap::new(),
+            keep_folder: true,
         })
     }
 
     /// Creates a cluster of `count` nodes with free ports and a temporary folder, which is kept only after a panic.
     pub fn temporary(demo_chat: &Path, name: &str, count: usize) -> Result<Self> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let runs = programs::target()?.join("harness");
+        static NEXT_CLUSTER_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT_CLUSTER_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let runs = programs::cargo_target_dir()?.join("harness");
         let folder = runs.join(format!("{name}-{}-{number}", std::process::id()));
         create_empty_folder(&folder)?;
         let mut cluster = Self::new(demo_chat, &folder, &free_ports(count)?)?;
-        cluster.keep = false;
+        cluster.keep_folder = false;
         Ok(cluster)
     }
 
     /// The arguments of node `id`. Changes take effect the next time the node starts.
-    pub fn spec(&mut self, id: u64) -> Result<&mut Spec> {
-        self.specs
+    pub fn node_args_mut(&mut self, id: u64) -> Result<&mut NodeArgs> {
+        self.node_args
             .get_mut(&id)
             .with_context(|| format!("there is no node {id}"))
     }
@@ -84,14 +84,14 @@ impl Cluster {
     /// The ids of all nodes.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
-        self.specs.keys().copied().collect()
+        self.node_args.keys().copied().collect()
     }
 
     /// Starts node `id`.
     pub fn start(&mut self, id: u64) -> Result<Arc<Node>> {
-        let spec = self.spec(id)?.clone();
+        let spec = self.node_args_mut(id)?.clone();
         let node = Arc::new(Node::start(spec)?);
-        self.nodes.insert(id, Arc::clone(&node));
+        self.running_nodes.insert(id, Arc::clone(&node));
         Ok(node)
     }
 
@@ -105,7 +105,7 @@ impl Cluster {
 
     /// Returns node `id`, or an error if it is not running.
     pub fn node(&self, id: u64) -> Result<Arc<Node>> {
-        self.nodes
+        self.running_nodes
             .get(&id)
             .cloned()
             .with_context(|| format!("node {id} is not running"))
@@ -113,8 +113,8 @@ impl Cluster {
 
     /// The running nodes, ordered by id.
     #[must_use]
-    pub fn running(&self) -> Vec<Arc<Node>> {
-        self.nodes.values().cloned().collect()
+    pub fn running_nodes(&self) -> Vec<Arc<Node>> {
+        self.running_nodes.values().cloned().collect()
     }
 
     /// Kills these nodes at once with SIGKILL, waits for their exit, and returns them. Stop sending to a node before
@@ -126,7 +126,7 @@ impl Cluster {
         }
         for node in &nodes {
             node.wait_exit(SHORT_TIMEOUT)?;
-            self.nodes.remove(&node.spec.id);
+            self.running_nodes.remove(&node.args.id);
         }
         Ok(nodes)
     }
@@ -135,20 +135,20 @@ impl Cluster {
     pub fn stop(&mut self, id: u64) -> Result<Arc<Node>> {
         let node = self.node(id)?;
         node.signal(Signal::TERM);
-        self.nodes.remove(&id);
+        self.running_nodes.remove(&id);
         expect_clean_exit(&node)?;
         Ok(node)
     }
 
     /// Stops all nodes with SIGTERM, and expects each to exit with code 0.
-    pub fn terminate(&mut self) -> Result<Vec<Transcript>> {
-        for node in self.nodes.values() {
+    pub fn stop_all(&mut self) -> Result<Vec<Transcript>> {
+        for node in self.running_nodes.values() {
             node.signal(Signal::TERM);
         }
         let mut transcripts = Vec::new();
-        for node in std::mem::take(&mut self.nodes).into_values() {
+        for node in std::mem::take(&mut self.running_nodes).into_values() {
             expect_clean_exit(&node)?;
-            transcripts.push(node.transcript());
+            transcripts.push(node.take_transcript());
         }
         Ok(transcripts)
     }
@@ -158,7 +158,10 @@ impl Cluster {
         let status_timeout = timeout.max(Duration::from_secs(1));
         let mut statuses = Vec::new();
         let leader = wait_for(timeout, || {
-            let asked = self.nodes.values().map(|node| node.status(status_timeout));
+            let asked = self
+                .running_nodes
+                .values()
+                .map(|node| node.status(status_timeout));
             match asked.collect::<Result<_>>() {
                 Ok(answered) => statuses = answered,
                 Err(error) => return Some(Err(error)),
@@ -167,8 +170,8 @@ impl Cluster {
         });
         leader.unwrap_or_else(|| {
             let mut details = String::new();
-            for (node, status) in self.nodes.values().zip(&statuses) {
-                details += &format!("node {}: {status:?}\n{}", node.spec.id, node.tail(10));
+            for (node, status) in self.running_nodes.values().zip(&statuses) {
+                details += &format!("node {}: {status:?}\n{}", node.args.id, node.log_tail(10));
             }
             bail!("the nodes did not agree on a leader within {timeout:?}:\n{details}")
         })
@@ -176,10 +179,10 @@ impl Cluster {
 
     /// Waits until all running nodes have delivered the same number of messages, and that number has not changed for
     /// 300 ms.
-    pub fn converge(&self, timeout: Duration) -> Result<()> {
+    pub fn wait_converged(&self, timeout: Duration) -> Result<()> {
         let counts = || -> Vec<usize> {
             let delivered = |node: &Arc<Node>| node.output.lock().deliveries.len();
-            self.nodes.values().map(delivered).collect()
+            self.running_nodes.values().map(delivered).collect()
         };
         let (mut last, mut same_since) = (counts(), Instant::now());
         let converged = wait_for(timeout, || {
@@ -197,7 +200,7 @@ impl Cluster {
 
     /// Writes each node's status into the cluster's folder, for debugging.
     pub fn write_statuses(&self) {
-        for (id, node) in &self.nodes {
+        for (id, node) in &self.running_nodes {
             let status = match node.status(Duration::from_secs(2)) {
                 Ok(status) => format!("{status:?}\n"),
                 Err(error) => format!("{error:#}\n"),
@@ -210,13 +213,13 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.nodes.clear();
+        self.running_nodes.clear();
         if thread::panicking() {
             eprintln!(
                 "harness: logs and data of the nodes are in {}",
                 self.folder.display()
             );
-        } else if !self.keep {
+        } else if !self.keep_folder {
             let _ = fs::remove_dir_all(&self.folder);
         }
     }
@@ -228,8 +231,8 @@ fn expect_clean_exit(node: &Node) -> Result<()> {
     ensure!(
         status.code() == Some(0),
         "node {} was sent SIGTERM and exited with {status}\n{}",
-        node.spec.id,
-        node.tail(15)
+        node.args.id,
+        node.log_tail(15)
     );
     Ok(())
 }

@@ -12,9 +12,9 @@ use crate::chat::output::Delivery;
 use crate::programs;
 use crate::report::create_empty_folder;
 
-const NAMES: [&str; 3] = ["ann", "bob", "cleo"];
+const USER_NAMES: [&str; 3] = ["ann", "bob", "cleo"];
 
-const BEFORE_KILL: [(u64, &str); 6] = [
+const MESSAGES_BEFORE_KILL: [(u64, &str); 6] = [
     (1, "hello, is anybody there?"),
     (
         2,
@@ -25,7 +25,7 @@ const BEFORE_KILL: [(u64, &str); 6] = [
     (2, "the leader does"),
     (3, "and it is about to be killed"),
 ];
-const WHILE_DOWN: [&str; 3] = [
+const MESSAGES_WHILE_DOWN: [&str; 3] = [
     "did you hear that?",
     "two out of three is enough",
     "so we keep chatting",
@@ -37,7 +37,7 @@ const AFTER_RESTART: [&str; 3] = [
 ];
 
 /// Runs the demo, and returns whether all three histories are equal and complete.
-pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
+pub(crate) fn run_demo(port: u16, data: Option<PathBuf>) -> Result<bool> {
     let folder = match data {
         Some(folder) => {
             let mut entries = fs::read_dir(&folder).into_iter().flatten();
@@ -49,13 +49,13 @@ pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
             folder
         }
         None => {
-            let folder = programs::target()?.join("demo").join("script");
+            let folder = programs::cargo_target_dir()?.join("demo").join("script");
             create_empty_folder(&folder)?;
             folder
         }
     };
     let ports = [port, port + 1, port + 2];
-    let mut cluster = Cluster::new(&programs::demo_chat()?, &folder, &ports)?;
+    let mut cluster = Cluster::new(&programs::demo_chat_path()?, &folder, &ports)?;
     run_script(&mut cluster, port).inspect_err(|_| {
         cluster.write_statuses();
         println!("demo: failed; logs and data are in {}", folder.display());
@@ -63,8 +63,8 @@ pub(crate) fn run(port: u16, data: Option<PathBuf>) -> Result<bool> {
 }
 
 fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
-    for (id, name) in (1..).zip(NAMES) {
-        cluster.spec(id)?.name = name.to_owned();
+    for (id, name) in (1..).zip(USER_NAMES) {
+        cluster.node_args_mut(id)?.sender_name = name.to_owned();
     }
     println!(
         "demo: three processes, ports {port} to {}, data in {}",
@@ -72,58 +72,61 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
         cluster.folder.display()
     );
     let leader = cluster.start_all()?;
-    println!("demo: {} (node {leader}) is elected leader", name(leader));
+    println!(
+        "demo: {} (node {leader}) is elected leader",
+        user_name(leader)
+    );
     let mut expected = Vec::new();
-    for (id, text) in BEFORE_KILL {
+    for (id, text) in MESSAGES_BEFORE_KILL {
         send_and_wait(cluster, id, text, &mut expected)?;
     }
 
     println!(
         "demo: killing the leader, {} (node {leader}), with kill -9",
-        name(leader)
+        user_name(leader)
     );
     let killed = cluster.kill(&[leader])?;
     let started = Instant::now();
     let next = cluster.wait_leader(RECOVERY_TIMEOUT)?;
     println!(
         "demo: {} (node {next}) is elected leader {} ms later",
-        name(next),
+        user_name(next),
         started.elapsed().as_millis()
     );
     let alive: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    for (text, id) in WHILE_DOWN.iter().zip(alive.iter().cycle()) {
+    for (text, id) in MESSAGES_WHILE_DOWN.iter().zip(alive.iter().cycle()) {
         send_and_wait(cluster, *id, text, &mut expected)?;
     }
 
     cluster.start(leader)?;
     cluster.wait_leader(RECOVERY_TIMEOUT)?;
-    wait_for_all(cluster, expected.len())?;
+    wait_for_deliveries(cluster, expected.len())?;
     println!(
         "demo: {} (node {leader}) is back and has all {} messages",
-        name(leader),
+        user_name(leader),
         expected.len()
     );
     for (text, id) in AFTER_RESTART.iter().zip([leader, alive[0], leader]) {
         send_and_wait(cluster, id, text, &mut expected)?;
     }
-    wait_for_all(cluster, expected.len())?;
+    wait_for_deliveries(cluster, expected.len())?;
 
     let mut ok = true;
-    for node in cluster.running() {
+    for node in cluster.running_nodes() {
         let history = node.output.lock().deliveries.clone();
-        let id = node.spec.id;
+        let id = node.args.id;
         println!(
             "demo: node {id} ({}): {} messages, digest {:016x}",
-            name(id),
+            user_name(id),
             history.len(),
-            digest(&history)
+            history_hash(&history)
         );
         if history != expected {
             println!("demo: node {id}: delivered {history:?}, expected {expected:?}");
             ok = false;
         }
     }
-    for life in killed.iter().map(|node| node.transcript()) {
+    for life in killed.iter().map(|node| node.take_transcript()) {
         if !expected.starts_with(&life.deliveries) {
             println!(
                 "demo: before it was killed, node {leader} delivered {:?}",
@@ -132,7 +135,7 @@ fn run_script(cluster: &mut Cluster, port: u16) -> Result<bool> {
             ok = false;
         }
     }
-    cluster.terminate()?;
+    cluster.stop_all()?;
     println!("demo: {}", if ok { "ok" } else { "the histories differ" });
     Ok(ok)
 }
@@ -146,17 +149,17 @@ fn send_and_wait(
     let index = cluster
         .node(id)?
         .send_and_wait(text, SHORT_TIMEOUT + SHORT_TIMEOUT)?;
-    println!("  {index:>4}  {:<5} {text}", name(id));
+    println!("  {index:>4}  {:<5} {text}", user_name(id));
     expected.push(Delivery {
         index,
-        from: name(id).to_owned(),
+        from: user_name(id).to_owned(),
         text: text.to_owned(),
     });
     Ok(())
 }
 
-fn wait_for_all(cluster: &Cluster, count: usize) -> Result<()> {
-    for node in cluster.running() {
+fn wait_for_deliveries(cluster: &Cluster, count: usize) -> Result<()> {
+    for node in cluster.running_nodes() {
         let what = format!("{count} deliveries");
         node.wait(RECOVERY_TIMEOUT, &what, |printed| {
             (printed.deliveries.len() >= count).then_some(())
@@ -167,12 +170,12 @@ fn wait_for_all(cluster: &Cluster, count: usize) -> Result<()> {
     Ok(())
 }
 
-fn name(id: u64) -> &'static str {
-    NAMES[id as usize - 1]
+fn user_name(id: u64) -> &'static str {
+    USER_NAMES[id as usize - 1]
 }
 
 /// An FNV-1a hash of the history. It is only displayed; the check compares the histories themselves.
-fn digest(history: &[Delivery]) -> u64 {
+fn history_hash(history: &[Delivery]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for Delivery { index, from, text } in history {
         for byte in format!("{index}\t{from}\t{text}\n").bytes() {

@@ -1,4 +1,5 @@
-//! Three nodes, all under load. Each round kills (-9) and restarts a random node, the leader, two nodes, or all three.
+//! Tests that no acknowledged message is lost when three nodes under load are killed. Each round kills (-9) and
+//! restarts a random node, the leader, two nodes, or all three.
 //!
 //! The nodes use different stores, unless one is chosen.
 //!
@@ -19,14 +20,18 @@ use anyhow::{Context as _, Result};
 use processes::{Signal, free_ports};
 use raft_storage::StoreKind;
 
-use crate::chat::audit::Findings;
+use crate::chat::audit::AuditResult;
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
-use crate::chat::under_load::UnderLoad;
+use crate::chat::under_load::LoadedCluster;
 use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Report, RunOptions};
 
-pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, options: RunOptions) -> Result<bool> {
+pub(crate) fn run_kill_test(
+    stores: &[StoreKind],
+    rounds: Option<u64>,
+    options: RunOptions,
+) -> Result<bool> {
     report::run("kill", options, |report| {
         test_kills(
             report,
@@ -37,93 +42,94 @@ pub(crate) fn run(stores: &[StoreKind], rounds: Option<u64>, options: RunOptions
 }
 
 fn test_kills(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<()> {
-    let mut cluster = Cluster::new(&programs::demo_chat()?, &report.dir(), &free_ports(3)?)?;
+    let mut cluster = Cluster::new(&programs::demo_chat_path()?, &report.dir(), &free_ports(3)?)?;
     // The seed decides which store the majority of the nodes use.
     let stores = stores.iter().cycle().skip(report.seed as usize % 2);
     for (id, store) in cluster.ids().into_iter().zip(stores) {
-        cluster.spec(id)?.args = vec![format!("--store={store}")];
-        report.print(&format!("node {id} uses {store}"));
+        cluster.node_args_mut(id)?.extra_args = vec![format!("--store={store}")];
+        report.print_progress(&format!("node {id} uses {store}"));
     }
     let mut done = 0;
-    let run = Run::start(&mut cluster, report.seed);
-    let found = run.and_then(|run| run.rounds(rounds, &mut done));
+    let run = KillTest::start(&mut cluster, report.seed);
+    let found = run.and_then(|run| run.run_rounds(rounds, &mut done));
     let found = found.with_context(|| {
         cluster.write_statuses();
         format!("round {} of {rounds}", done + 1)
     })?;
-    found.report(report);
-    let figures = &mut report.figures;
+    found.add_to_report(report);
+    let figures = &mut report.metrics;
     figures.add_at_least("rounds", done, "count", rounds);
-    // Without enough acknowledged messages, the audit would prove nothing.
+    // Require a minimum number of acknowledged messages, because the check for lost messages would otherwise prove
+    // nothing.
     figures.add_at_least("acks", found.acks, "count", 50 * rounds);
     Ok(())
 }
 
-struct Run<'a> {
-    load: UnderLoad<'a>,
+struct KillTest<'a> {
+    cluster: LoadedCluster<'a>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> KillTest<'a> {
     fn start(cluster: &'a mut Cluster, seed: u64) -> Result<Self> {
         cluster.start_all()?;
-        let load = UnderLoad::start(cluster, Random::new(seed))?;
-        Ok(Self { load })
+        let load = LoadedCluster::start(cluster, Random::new(seed))?;
+        Ok(Self { cluster: load })
     }
 
-    fn pause(&mut self, below_ms: u64) {
-        thread::sleep(Duration::from_millis(self.load.random.below(below_ms)));
+    fn sleep_randomly(&mut self, below_ms: u64) {
+        thread::sleep(Duration::from_millis(self.cluster.random.below(below_ms)));
     }
 
     /// Pauses the current leader for up to 1.5 s.
     fn pause_leader(&mut self) {
-        let cluster = &self.load.cluster;
+        let cluster = &self.cluster.cluster;
         let leader = cluster.wait_leader(Duration::from_millis(1)).ok();
         if let Some(node) = leader.and_then(|id| cluster.node(id).ok()) {
             node.signal(Signal::STOP);
-            self.pause(1500);
+            self.sleep_randomly(1500);
             node.signal(Signal::CONT);
         }
     }
 
-    fn rounds(mut self, rounds: u64, done: &mut u64) -> Result<Findings> {
+    fn run_rounds(mut self, rounds: u64, done: &mut u64) -> Result<AuditResult> {
         let started = Instant::now();
         for round in 1..=rounds {
-            self.pause(600);
-            // Isolate the leader early and often. After a plain kill, the survivors still receive what the leader had
-            // sent, which would hide a premature acknowledgement.
+            self.sleep_randomly(600);
+            // Isolate the leader in an early round, and regularly after that. After a plain kill, the surviving nodes
+            // still receive what the leader had sent, which would hide a premature acknowledgement.
             let description = if round % 7 == 2 {
                 self.isolate_and_kill_leader()?
             } else {
                 self.kill_and_restart()?
             };
             let restarted = Instant::now();
-            let skip_recovery = round < rounds && self.load.random.below(6) == 0;
+            let skip_recovery = round < rounds && self.cluster.random.below(6) == 0;
             let then = if skip_recovery {
                 "did not wait".to_owned()
             } else {
-                self.load.wait_recovered()?;
+                self.cluster.wait_recovered()?;
                 format!("recovered in {} ms", restarted.elapsed().as_millis())
             };
             *done = round;
             println!(
                 "kill: round {round:>3} of {rounds}, {:>5.1} s: {description}, {then}; {} sent",
                 started.elapsed().as_secs_f64(),
-                self.load.sent(),
+                self.cluster.sent_count(),
             );
         }
-        Ok(self.load.end()?.finish())
+        Ok(self.cluster.finish()?.finish())
     }
 
     /// Kills random nodes, restarts them, and returns a description for the progress line.
     fn kill_and_restart(&mut self) -> Result<String> {
-        if self.load.random.below(6) == 0 {
+        if self.cluster.random.below(6) == 0 {
             self.pause_leader();
         }
         let (description, victims) = self.choose_victims()?;
-        self.load.kill(&victims)?;
-        self.pause(800);
+        self.cluster.kill(&victims)?;
+        self.sleep_randomly(800);
         for id in &victims {
-            self.load.restart(*id)?;
+            self.cluster.restart(*id)?;
         }
         Ok(format!("{description} {victims:?}"))
     }
@@ -131,20 +137,20 @@ impl<'a> Run<'a> {
     /// Pauses the followers and then kills all nodes, so that the followers never read the leader's last messages. The
     /// followers restart first and elect a new leader, so anything acknowledged without a majority is lost.
     fn isolate_and_kill_leader(&mut self) -> Result<String> {
-        let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
-        let ids = self.load.cluster.ids();
+        let leader = self.cluster.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+        let ids = self.cluster.cluster.ids();
         let others: Vec<_> = ids.iter().copied().filter(|id| *id != leader).collect();
         for id in &others {
-            self.load.cluster.node(*id)?.signal(Signal::STOP);
+            self.cluster.cluster.node(*id)?.signal(Signal::STOP);
         }
         thread::sleep(Duration::from_millis(100));
-        self.pause(300);
-        self.load.kill(&ids)?;
+        self.sleep_randomly(300);
+        self.cluster.kill(&ids)?;
         for id in &others {
-            self.load.restart(*id)?;
+            self.cluster.restart(*id)?;
         }
-        self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
-        self.load.restart(leader)?;
+        self.cluster.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+        self.cluster.restart(leader)?;
         Ok(format!(
             "the leader [{leader}] with its followers paused, then all nodes"
         ))
@@ -152,18 +158,18 @@ impl<'a> Run<'a> {
 
     /// Chooses the nodes to kill. Returns a description and their ids.
     fn choose_victims(&mut self) -> Result<(&'static str, Vec<u64>)> {
-        let ids = self.load.cluster.ids();
+        let ids = self.cluster.cluster.ids();
         let any = |random: &mut Random| random.below(ids.len() as u64) + 1;
-        Ok(match self.load.random.below(20) {
-            0..10 => ("a node", vec![any(&mut self.load.random)]),
+        Ok(match self.cluster.random.below(20) {
+            0..10 => ("a node", vec![any(&mut self.cluster.random)]),
             10..15 => {
                 // During a recovery there may be no leader. A random node is then killed instead.
-                let leader = self.load.cluster.wait_leader(Duration::from_millis(1));
-                let other = any(&mut self.load.random);
+                let leader = self.cluster.cluster.wait_leader(Duration::from_millis(1));
+                let other = any(&mut self.cluster.random);
                 ("the leader", vec![leader.unwrap_or(other)])
             }
             15..18 => {
-                let spared = any(&mut self.load.random);
+                let spared = any(&mut self.cluster.random);
                 (
                     "two",
                     ids.iter().copied().filter(|id| *id != spared).collect(),

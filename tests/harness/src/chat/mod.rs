@@ -1,4 +1,4 @@
-//! Nodes of demo-chat, driven over their standard input and output.
+//! Tests that run demo-chat nodes and control them through their standard input and output.
 //!
 //! - [`output`] parses a node's output as it arrives
 //! - [`node`] one process: a single run of a node, from start to exit

@@ -11,53 +11,54 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 use processes::{Process, Signal, command, lock, tail};
 
-use crate::chat::output::{Delivery, Members, Outcome, Output, ParsedOutput, Status};
+use crate::chat::output::{Delivery, Members, Outcome, ParsedOutput, SharedOutput, Status};
 
 /// The command line of a demo-chat node.
 #[derive(Clone, Debug)]
-pub struct Spec {
+pub struct NodeArgs {
     /// The path of the demo-chat program.
-    pub demo_chat: PathBuf,
+    pub program_path: PathBuf,
     /// The node's id (`--id`).
     pub id: u64,
-    /// The sender name that appears in its messages (`--name`).
-    pub name: String,
+    /// The sender name that appears in the node's messages (`--name`).
+    pub sender_name: String,
     /// All nodes as comma-separated `id=address` pairs (`--peers`).
     pub peers: String,
-    /// Replaces `--id` and `--peers`: the node's own address (`--at`), and the members to join. If the members are
-    /// `None`, the node creates a cluster. If they are an empty string, it waits until a member adds it.
-    pub at: Option<(String, Option<String>)>,
+    /// If set, this is used instead of `--id` and `--peers`. It holds the node's own address (`--at`) and the members
+    /// to join. If the members are `None`, the node creates a cluster. If they are an empty string, the node waits
+    /// until a member adds it.
+    pub address_and_join_list: Option<(String, Option<String>)>,
     /// The data folder (`--data`).
-    pub data: PathBuf,
+    pub data_folder: PathBuf,
     /// Additional command-line arguments.
-    pub args: Vec<String>,
+    pub extra_args: Vec<String>,
     /// The file to which the standard error of each run is appended.
-    pub log: PathBuf,
+    pub log_path: PathBuf,
 }
 
 /// A demo-chat process, which is killed on drop.
 #[derive(Debug)]
 pub struct Node {
     /// The command line with which the process was started.
-    pub spec: Spec,
+    pub args: NodeArgs,
     /// The parsed output of the process.
-    pub output: Arc<Output>,
+    pub output: Arc<SharedOutput>,
     process: Process,
-    input: Mutex<Input>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    input: Mutex<NodeInput>,
+    io_threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 #[derive(Debug)]
-struct Input {
+struct NodeInput {
     /// The queue of the thread that writes to standard input, so that a slow or paused node does not block the caller.
-    lines: Option<mpsc::Sender<String>>,
+    stdin_queue: Option<mpsc::Sender<String>>,
     /// The messages sent so far. Message number 1 is the first element.
-    sent: Vec<String>,
+    sent_messages: Vec<String>,
 }
 
-impl Input {
-    fn write(&self, line: &str) {
-        if let Some(lines) = &self.lines {
+impl NodeInput {
+    fn write_line(&self, line: &str) {
+        if let Some(lines) = &self.stdin_queue {
             // Sending fails only if the process has exited, in which case the caller gets no answer.
             let _ = lines.send(format!("{line}\n"));
         }
@@ -68,23 +69,23 @@ impl Input {
 #[derive(Debug)]
 pub struct Transcript {
     /// The sender name in this node's messages.
-    pub name: String,
+    pub sender_name: String,
     /// The messages sent to the process, each with its outcome if one was printed.
-    pub sent: Vec<(String, Option<Outcome>)>,
+    pub sent_messages: Vec<(String, Option<Outcome>)>,
     /// The messages that the process delivered, in order.
     pub deliveries: Vec<Delivery>,
     /// Descriptions of invalid output, such as a malformed delivery or two outcomes for one message.
-    pub faults: Vec<String>,
+    pub output_errors: Vec<String>,
 }
 
 impl Node {
     /// Starts the process, without waiting for the node to become ready.
-    pub fn start(spec: Spec) -> Result<Self> {
-        let mut command = command(&spec.demo_chat);
-        match &spec.at {
+    pub fn start(args: NodeArgs) -> Result<Self> {
+        let mut command = command(&args.program_path);
+        match &args.address_and_join_list {
             None => command
-                .args(["node", "--id", &spec.id.to_string(), "--peers"])
-                .arg(&spec.peers),
+                .args(["node", "--id", &args.id.to_string(), "--peers"])
+                .arg(&args.peers),
             Some((at, None)) => command.args(["lead", "--at", at]),
             Some((at, Some(members))) => {
                 let members = (!members.is_empty()).then_some(members);
@@ -93,11 +94,11 @@ impl Node {
         };
         command
             .arg("--data")
-            .arg(&spec.data)
+            .arg(&args.data_folder)
             .arg("--name")
-            .arg(&spec.name)
+            .arg(&args.sender_name)
             .arg("--plain");
-        command.args(&spec.args);
+        command.args(&args.extra_args);
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -105,13 +106,14 @@ impl Node {
         let mut log = File::options()
             .create(true)
             .append(true)
-            .open(&spec.log)
-            .with_context(|| format!("cannot write {}", spec.log.display()))?;
-        let name = format!("node {} ({})", spec.id, spec.name);
+            .open(&args.log_path)
+            .with_context(|| format!("cannot write {}", args.log_path.display()))?;
+        let name = format!("node {} ({})", args.id, args.sender_name);
         let process = Process::start(&name, command, None)?;
         let _ = writeln!(log, "-- process {} starts", process.pid());
         let mut stdin = process.stdin()?;
-        let (output, mut threads) = Output::read(process.stdout()?, process.stderr()?, log);
+        let (output, mut threads) =
+            SharedOutput::spawn_readers(process.stdout()?, process.stderr()?, log);
         let (lines, queue) = mpsc::channel::<String>();
         threads.push(thread::spawn(move || {
             for line in queue {
@@ -122,14 +124,14 @@ impl Node {
             }
         }));
         Ok(Self {
-            spec,
+            args,
             output,
             process,
-            input: Mutex::new(Input {
-                lines: Some(lines),
-                sent: Vec::new(),
+            input: Mutex::new(NodeInput {
+                stdin_queue: Some(lines),
+                sent_messages: Vec::new(),
             }),
-            threads: Mutex::new(threads),
+            io_threads: Mutex::new(threads),
         })
     }
 
@@ -144,24 +146,24 @@ impl Node {
         let mut input = lock(&self.input);
         // A leading slash starts a command, so a message escapes it with a second slash.
         let escape = if text.starts_with('/') { "/" } else { "" };
-        input.write(&format!("{escape}{text}"));
-        input.sent.push(text.to_owned());
-        input.sent.len() as u64
+        input.write_line(&format!("{escape}{text}"));
+        input.sent_messages.push(text.to_owned());
+        input.sent_messages.len() as u64
     }
 
     /// Writes a line that is not counted as a message, such as a slash command.
-    pub fn command(&self, line: &str) {
-        lock(&self.input).write(line);
+    pub fn send_command(&self, line: &str) {
+        lock(&self.input).write_line(line);
     }
 
     /// Closes standard input after all queued lines are written.
     pub fn close_input(&self) {
-        lock(&self.input).lines = None;
+        lock(&self.input).stdin_queue = None;
     }
 
     /// The number of messages that were sent to this process.
-    pub(crate) fn sent(&self) -> usize {
-        lock(&self.input).sent.len()
+    pub(crate) fn sent_count(&self) -> usize {
+        lock(&self.input).sent_messages.len()
     }
 
     /// Waits until `poll` returns a value for the node's output. `what` names the condition in the timeout error.
@@ -180,25 +182,25 @@ impl Node {
             } else {
                 ""
             };
-            let tail = self.tail(15);
+            let tail = self.log_tail(15);
             format!("{name}: timed out after {seconds:.1} s waiting for {what}{exited}\n{tail}")
         })
     }
 
     /// Sends `/status` and waits for the answer.
     pub fn status(&self, timeout: Duration) -> Result<Status> {
-        let before = self.output.lock().statuses_count;
-        self.command("/status");
+        let before = self.output.lock().status_count;
+        self.send_command("/status");
         self.wait(timeout, "the answer to /status", |printed| {
-            let (status, _) = printed.statuses.back()?;
-            (printed.statuses_count > before).then(|| status.clone())
+            let (status, _) = printed.recent_statuses.back()?;
+            (printed.status_count > before).then(|| status.clone())
         })
     }
 
     /// Sends `/members` and waits for the answer. After a timeout, the error shows what the node logged instead.
-    pub fn members(&self, timeout: Duration) -> Result<Members> {
+    pub fn query_members(&self, timeout: Duration) -> Result<Members> {
         self.output.lock().members = None;
-        self.command("/members");
+        self.send_command("/members");
         self.wait(timeout, "the answer to /members", |printed| {
             printed.members.clone()
         })
@@ -207,16 +209,16 @@ impl Node {
     /// Sends a slash command and waits for its result line, `done …` or `failed …`. Use each command only once per
     /// process, because an earlier result would match too.
     pub fn run_command(&self, command: &str, timeout: Duration) -> Result<String> {
-        self.command(command);
+        self.send_command(command);
         let (done, failed) = (format!("done {command}: "), format!("failed {command}: "));
         let is_result = |line: &&String| line.starts_with(&done) || line.starts_with(&failed);
         self.wait(timeout, &format!("the result of {command}"), |printed| {
-            printed.log.iter().find(is_result).cloned()
+            printed.log_lines.iter().find(is_result).cloned()
         })
     }
 
     /// Waits for the outcome of message `number`.
-    pub fn outcome(&self, number: u64, timeout: Duration) -> Result<Outcome> {
+    pub fn wait_for_outcome(&self, number: u64, timeout: Duration) -> Result<Outcome> {
         let what = format!("the outcome of message {number}");
         self.wait(timeout, &what, |printed| {
             printed.outcomes.get(&number).cloned()
@@ -226,23 +228,23 @@ impl Node {
     /// Sends a message, waits until it is acknowledged, and returns its log index.
     pub fn send_and_wait(&self, text: &str, timeout: Duration) -> Result<u64> {
         let number = self.send(text);
-        match self.outcome(number, timeout)? {
+        match self.wait_for_outcome(number, timeout)? {
             Outcome::Ack(index) => Ok(index),
             other => bail!(
                 "node {}: {text:?} is not committed: {other:?}\n{}",
-                self.spec.id,
-                self.tail(15)
+                self.args.id,
+                self.log_tail(15)
             ),
         }
     }
 
     /// Waits for a log line that contains all `words`, ignoring case, and returns it.
-    pub fn logged(&self, words: &[&str], timeout: Duration) -> Result<String> {
+    pub fn wait_log(&self, words: &[&str], timeout: Duration) -> Result<String> {
         let words: Vec<String> = words.iter().map(|w| w.to_lowercase()).collect();
         let matches = |line: &&String| words.iter().all(|w| line.to_lowercase().contains(w));
         let what = format!("a log line containing {words:?}");
         self.wait(timeout, &what, |printed| {
-            printed.log.iter().find(matches).cloned()
+            printed.log_lines.iter().find(matches).cloned()
         })
     }
 
@@ -259,56 +261,57 @@ impl Node {
     /// Waits until the process has exited and all its output is read.
     pub fn wait_exit(&self, timeout: Duration) -> Result<ExitStatus> {
         let ended = self.process.wait(timeout);
-        let ended = ended.map_err(|error| anyhow!("{error}\n{}", self.tail(15)))?;
-        self.join();
+        let ended = ended.map_err(|error| anyhow!("{error}\n{}", self.log_tail(15)))?;
+        self.join_io_threads();
         Ok(ended)
     }
 
     /// Whether the process is still running.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        self.process.ended().is_none()
+        self.process.exit_status().is_none()
     }
 
     /// Takes the recorded input and output of the process, which must have exited.
     #[must_use]
-    pub fn transcript(&self) -> Transcript {
-        let sent = std::mem::take(&mut lock(&self.input).sent);
+    pub fn take_transcript(&self) -> Transcript {
+        let sent_messages = std::mem::take(&mut lock(&self.input).sent_messages);
         let mut printed = std::mem::take(&mut *self.output.lock());
-        let mut faults = Vec::new();
-        let name = &self.spec.name;
+        let mut output_errors = Vec::new();
+        let name = &self.args.sender_name;
         for line in printed.malformed_lines {
-            faults.push(format!("{name} printed a malformed delivery: {line:?}"));
+            output_errors.push(format!("{name} printed a malformed delivery: {line:?}"));
         }
-        for number in printed.answered_twice {
-            faults.push(format!("{name} answered message {number} twice"));
+        for number in printed.duplicate_outcomes {
+            output_errors.push(format!("{name} answered message {number} twice"));
         }
-        let count = sent.len();
+        let count = sent_messages.len();
         let with_outcome = |(number, text)| (text, printed.outcomes.remove(&number));
-        let sent = (1..).zip(sent).map(with_outcome).collect();
+        let sent_messages = (1..).zip(sent_messages).map(with_outcome).collect();
         for number in printed.outcomes.into_keys() {
-            faults.push(format!("{name} answered message {number} of {count}"));
+            output_errors.push(format!("{name} answered message {number} of {count}"));
         }
         Transcript {
-            name: name.clone(),
-            sent,
+            sender_name: name.clone(),
+            sent_messages,
             deliveries: printed.deliveries,
-            faults,
+            output_errors,
         }
     }
 
     /// The last lines of the node's log, indented for an error message.
     #[must_use]
-    pub fn tail(&self, lines: usize) -> String {
+    pub fn log_tail(&self, lines: usize) -> String {
         let printed = self.output.lock();
-        tail(printed.log.iter().map(String::as_str), lines)
+        tail(printed.log_lines.iter().map(String::as_str), lines)
     }
 
     /// Joins the reader and writer threads, which end when the process exits.
-    fn join(&self) {
-        lock(&self.input).lines = None;
-        for thread in lock(&self.threads).drain(..) {
-            // If a reader panicked, its lines are missing, which the checks detect.
+    fn join_io_threads(&self) {
+        lock(&self.input).stdin_queue = None;
+        for thread in lock(&self.io_threads).drain(..) {
+            // A panic in a reader thread is ignored here. Its lines are then missing from the output, which the checks
+            // detect.
             let _ = thread.join();
         }
     }
@@ -317,13 +320,13 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
-        self.join();
+        self.join_io_threads();
     }
 }
 
 /// Runs a node that is expected to exit by itself. Returns its exit code and its standard error.
-pub fn run_to_end(spec: Spec, timeout: Duration) -> Result<(Option<i32>, String)> {
-    if let Some(folder) = spec.log.parent() {
+pub fn run_until_exit(spec: NodeArgs, timeout: Duration) -> Result<(Option<i32>, String)> {
+    if let Some(folder) = spec.log_path.parent() {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
     }

@@ -1,7 +1,7 @@
-//! Three nodes send messages concurrently, in three parts: without failures, with the leader killed midway, and with
-//! all nodes killed at once.
+//! Three nodes send messages concurrently, in three scenarios: without failures, with the leader killed midway, and
+//! with all nodes killed at once.
 //!
-//! Each part uses a fresh cluster. At the end all nodes are shut down cleanly and restarted, so that every node's
+//! Each scenario uses a fresh cluster. At the end all nodes are shut down cleanly and restarted, so that every node's
 //! replay from its own log is compared with what it delivered live.
 
 use std::thread;
@@ -10,30 +10,31 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use processes::{free_ports, wait_for};
 
-use crate::chat::audit::Findings;
+use crate::chat::audit::AuditResult;
 use crate::chat::cluster::Cluster;
-use crate::chat::under_load::{SendLimits, UnderLoad, replay};
+use crate::chat::under_load::{LoadedCluster, SendLimits, check_replay};
 use crate::programs;
 use crate::random::Random;
 use crate::report::{self, Report, RunOptions};
 
-/// Keeps only a small share of the messages in flight, so that most are acknowledged despite a kill.
+/// Returns limits that keep only a small share of the messages in flight, so that most messages are acknowledged
+/// despite a kill.
 fn send_limits(messages: u64) -> SendLimits {
     SendLimits {
-        window: (messages / 30).clamp(10, 300) as usize,
-        per_second: 0,
+        max_in_flight: (messages / 30).clamp(10, 300) as usize,
+        max_per_second: 0,
     }
 }
 
-/// The nodes that are killed midway through the messages.
+/// Which nodes are killed while the messages are being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Victims {
+enum Targets {
     None,
     Leader,
     All,
 }
 
-pub(crate) fn run(messages: u64, options: RunOptions) -> Result<bool> {
+pub(crate) fn run_order_test(messages: u64, options: RunOptions) -> Result<bool> {
     report::run("order", options, |report| {
         test_order(
             report,
@@ -43,54 +44,54 @@ pub(crate) fn run(messages: u64, options: RunOptions) -> Result<bool> {
 }
 
 fn test_order(report: &mut Report, messages: u64) -> Result<()> {
-    let demo_chat = programs::demo_chat()?;
+    let demo_chat = programs::demo_chat_path()?;
     let (mut sent, mut acks) = (0, 0);
     for (name, victims, title) in [
-        ("calm", Victims::None, "no node is killed"),
-        ("leader", Victims::Leader, "the leader is killed midway"),
-        ("all", Victims::All, "all three are killed at once midway"),
+        ("calm", Targets::None, "no node is killed"),
+        ("leader", Targets::Leader, "the leader is killed midway"),
+        ("all", Targets::All, "all three are killed at once midway"),
     ] {
-        report.print(&format!("{messages} messages from three nodes; {title}"));
+        report.print_progress(&format!("{messages} messages from three nodes; {title}"));
         let folder = report.dir().join(name);
         let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
         let found =
-            run_part(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
+            run_scenario(&mut cluster, messages, victims).inspect_err(|_| cluster.write_statuses());
         let found = found?;
-        // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most must
-        // still be acknowledged, or the audit would prove little.
+        // Without a kill, every message must be acknowledged. A kill may lose the messages in flight, but most messages
+        // must still be acknowledged, or checking their delivery would prove little.
         let wanted = match victims {
-            Victims::None => messages,
+            Targets::None => messages,
             _ => messages * 4 / 5,
         };
         if found.acks < wanted {
             let acks = found.acks;
-            report.fault(&format!("{title}: {acks} acks, expected {wanted}"));
+            report.record_fault(&format!("{title}: {acks} acks, expected {wanted}"));
         }
-        found.report(report);
+        found.add_to_report(report);
         sent += found.sent;
         acks += found.acks;
     }
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_at_least("messages", sent, "count", 3 * messages);
     figures.add_at_least("acks", acks, "count", messages + 2 * (messages * 4 / 5));
     Ok(())
 }
 
-fn run_part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Findings> {
+fn run_scenario(cluster: &mut Cluster, messages: u64, victims: Targets) -> Result<AuditResult> {
     let leader = cluster.start_all()?;
     let killed = match victims {
-        Victims::None => Vec::new(),
-        Victims::Leader => vec![leader],
-        Victims::All => cluster.ids(),
+        Targets::None => Vec::new(),
+        Targets::Leader => vec![leader],
+        Targets::All => cluster.ids(),
     };
     let (each, send_limits) = (messages.div_ceil(3), Some(send_limits(messages)));
-    let mut load = UnderLoad::with(cluster, Random::new(0), each, send_limits)?;
+    let mut load = LoadedCluster::start_with_limits(cluster, Random::new(0), each, send_limits)?;
     if !killed.is_empty() {
-        let is_time = || (load.sent() >= messages * 2 / 5).then_some(());
+        let is_time = || (load.sent_count() >= messages * 2 / 5).then_some(());
         let sent = wait_for(send_timeout(messages), is_time);
         sent.context("fewer than two fifths of the messages were sent")?;
         load.kill(&killed)?;
-        if victims == Victims::Leader {
+        if victims == Targets::Leader {
             thread::sleep(Duration::from_millis(700));
         }
         for id in &killed {
@@ -99,8 +100,8 @@ fn run_part(cluster: &mut Cluster, messages: u64, victims: Victims) -> Result<Fi
     }
     // Every proposal has an outcome within 10 s, so this much longer timeout only expires if a node is stuck.
     load.wait_all_sent(send_timeout(messages))?;
-    let mut audit = load.end()?;
-    replay(cluster, &mut audit)?;
+    let mut audit = load.finish()?;
+    check_replay(cluster, &mut audit)?;
     Ok(audit.finish())
 }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use processes::lock;
 use serde::Deserialize;
 
-/// One line of standard output.
+/// A delivered chat message, which a node prints as one line of standard output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     /// The message's log index.
@@ -66,12 +66,12 @@ impl Outcome {
     }
 }
 
-/// The answer to `/status`.
+/// A node's response to the `/status` command.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
     /// The id of the node that answered.
     pub id: u64,
-    /// `leader`, `follower`, `candidate` or `pre-candidate`.
+    /// The node's role: `leader`, `follower`, `candidate` or `pre-candidate`.
     pub role: String,
     /// The id of the leader, if the node knows it.
     pub leader: Option<u64>,
@@ -99,28 +99,28 @@ pub struct Member {
     pub address: String,
     /// Whether the answering node is connected to the member.
     pub connected: bool,
-    /// `voter`, `learner`, `joining` or `leaving`, if the role is known.
+    /// The member's role, if it is known: `voter`, `learner`, `joining` or `leaving`.
     #[serde(default)]
     pub role: Option<String>,
 }
 
-/// The answer to `/members`.
+/// A node's response to the `/members` command.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Members {
     /// The id of the leader, which provided this list.
     pub leader: u64,
     /// All voters and learners.
     pub members: Vec<Member>,
-    /// The failure tolerance, or `None` if the leader does not know it yet.
-    pub tolerance: Option<Tolerance>,
+    /// How many voters may fail, or `None` if the leader does not know this yet.
+    pub tolerance: Option<FailureTolerance>,
 }
 
 /// The number of voters that may fail without the cluster losing its majority.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Tolerance {
-    /// The tolerance with the voters that are healthy now.
+pub struct FailureTolerance {
+    /// The number of additional voters that may fail, given the voters that are healthy now.
     pub now: usize,
-    /// The tolerance if all voters were healthy.
+    /// The number of voters that could fail if all voters were healthy.
     pub possible: usize,
 }
 
@@ -134,32 +134,33 @@ pub struct ParsedOutput {
     /// The outcome of each message, by message number.
     pub outcomes: BTreeMap<u64, Outcome>,
     /// The numbers of the messages for which more than one outcome was printed.
-    pub answered_twice: Vec<u64>,
+    pub duplicate_outcomes: Vec<u64>,
     /// The last 16 answers to `/status`, each as a parsed value and as the original line.
-    pub statuses: VecDeque<(Status, String)>,
+    pub recent_statuses: VecDeque<(Status, String)>,
     /// The total number of answers to `/status`.
-    pub statuses_count: usize,
+    pub status_count: usize,
     /// The latest answer to `/members`.
     pub members: Option<Members>,
-    /// The last lines of standard error that are neither outcomes nor answers.
-    pub log: VecDeque<String>,
+    /// The most recent log lines, which are the lines of standard error other than message outcomes and command
+    /// responses.
+    pub log_lines: VecDeque<String>,
     /// How many of the two streams (standard output and standard error) have been closed.
-    closed_streams: u8,
+    closed_stream_count: u8,
 }
 
 /// The maximum number of log lines kept in memory. The log file contains all lines.
 const MAX_LOG_LINES: usize = 5_000;
 
 impl ParsedOutput {
-    /// Whether both streams have reached their end, so that nothing more will be printed.
+    /// Returns whether standard output and standard error have both been closed, so that nothing more will be printed.
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed_streams == 2
+        self.closed_stream_count == 2
     }
 
     /// Returns the log lines that are in memory as a single string.
     #[must_use]
     pub fn log_text(&self) -> String {
-        self.log
+        self.log_lines
             .iter()
             .fold(String::new(), |text, line| text + line + "\n")
     }
@@ -174,24 +175,24 @@ impl ParsedOutput {
     fn parse_stderr(&mut self, line: &str) {
         if let Some((number, outcome)) = Outcome::parse(line) {
             if self.outcomes.insert(number, outcome).is_some() {
-                self.answered_twice.push(number);
+                self.duplicate_outcomes.push(number);
             }
         } else if line.starts_with('{')
             && let Ok(status) = serde_json::from_str(line)
         {
-            self.statuses.push_back((status, line.to_owned()));
-            self.statuses_count += 1;
-            if self.statuses.len() > 16 {
-                self.statuses.pop_front();
+            self.recent_statuses.push_back((status, line.to_owned()));
+            self.status_count += 1;
+            if self.recent_statuses.len() > 16 {
+                self.recent_statuses.pop_front();
             }
         } else if line.starts_with('{')
             && let Ok(members) = serde_json::from_str(line)
         {
             self.members = Some(members);
         } else {
-            self.log.push_back(line.to_owned());
-            if self.log.len() > MAX_LOG_LINES {
-                self.log.pop_front();
+            self.log_lines.push_back(line.to_owned());
+            if self.log_lines.len() > MAX_LOG_LINES {
+                self.log_lines.pop_front();
             }
         }
     }
@@ -199,14 +200,15 @@ impl ParsedOutput {
 
 /// A shared [`ParsedOutput`]. Two reader threads fill it, and other threads can wait for changes.
 #[derive(Debug, Default)]
-pub struct Output {
-    printed: Mutex<ParsedOutput>,
+pub struct SharedOutput {
+    parsed: Mutex<ParsedOutput>,
     changed: Condvar,
 }
 
-impl Output {
-    /// Reads both streams until they end; standard error is copied to `log` too.
-    pub(crate) fn read(
+impl SharedOutput {
+    /// Starts threads that read standard output and standard error until they are closed. Standard error is also copied
+    /// to `log`.
+    pub(crate) fn spawn_readers(
         stdout: impl Read + Send + 'static,
         stderr: impl Read + Send + 'static,
         mut log: File,
@@ -214,9 +216,9 @@ impl Output {
         let output = Arc::new(Self::default());
         let (first, second) = (Arc::clone(&output), Arc::clone(&output));
         let readers = vec![
-            thread::spawn(move || first.lines(stdout, ParsedOutput::parse_stdout)),
+            thread::spawn(move || first.read_lines(stdout, ParsedOutput::parse_stdout)),
             thread::spawn(move || {
-                second.lines(stderr, |printed, line| {
+                second.read_lines(stderr, |printed, line| {
                     // The log file is only for debugging, so a write error is ignored.
                     let _ = writeln!(log, "{line}");
                     printed.parse_stderr(line);
@@ -226,7 +228,7 @@ impl Output {
         (output, readers)
     }
 
-    fn lines(&self, stream: impl Read, mut take: impl FnMut(&mut ParsedOutput, &str)) {
+    fn read_lines(&self, stream: impl Read, mut take: impl FnMut(&mut ParsedOutput, &str)) {
         let mut reader = BufReader::with_capacity(64 * 1024, stream);
         let mut line = Vec::new();
         loop {
@@ -244,16 +246,17 @@ impl Output {
                 self.changed.notify_all();
             }
         }
-        self.lock().closed_streams += 1;
+        self.lock().closed_stream_count += 1;
         self.changed.notify_all();
     }
 
     /// Locks the output printed so far. The reader threads wait while the guard is held.
     pub fn lock(&self) -> MutexGuard<'_, ParsedOutput> {
-        lock(&self.printed)
+        lock(&self.parsed)
     }
 
-    /// Waits until `poll` returns a value. Returns `None` after `timeout`, or when both streams have ended.
+    /// Waits until `poll` returns a value. Returns `None` after `timeout`, or when standard output and standard error
+    /// are both closed.
     pub fn wait<T>(
         &self,
         timeout: Duration,
@@ -269,7 +272,7 @@ impl Output {
             if left.is_zero() || printed.is_closed() {
                 return None;
             }
-            // Wake up regularly, because the reader does not notify while it has buffered input.
+            // Wake up regularly, because a reader thread does not notify waiters while it still has buffered input.
             let turn = left.min(Duration::from_millis(50));
             let woken = self.changed.wait_timeout(printed, turn);
             printed = woken.unwrap_or_else(PoisonError::into_inner).0;
@@ -284,7 +287,7 @@ mod tests {
     #[test]
     fn a_truncated_last_line_is_ignored() {
         let log = std::env::temp_dir().join(format!("raft-actor-output-{}", std::process::id()));
-        let (output, readers) = Output::read(
+        let (output, readers) = SharedOutput::spawn_readers(
             &b"7\tann\thello\tyou\n8\tann\tcu"[..],
             &b"a log line\nack 1 7\nunknown 2 it broke\nerr 3 busy\nack 4 10"[..],
             File::create(&log).unwrap(),
@@ -300,7 +303,7 @@ mod tests {
             text: "hello\tyou".into(),
         };
         assert_eq!(printed.deliveries, [hello]);
-        assert_eq!(printed.log, ["a log line"]);
+        assert_eq!(printed.log_lines, ["a log line"]);
         let outcomes: Vec<_> = printed.outcomes.clone().into_iter().collect();
         assert_eq!(
             outcomes,

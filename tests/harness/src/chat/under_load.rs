@@ -1,4 +1,4 @@
-//! A cluster whose nodes all send messages while it is disrupted.
+//! Sends messages from all nodes of a cluster while a test kills, stops and restarts nodes.
 //!
 //! One audit covers all processes of all nodes. A message may go unanswered only if its node was terminated under load.
 
@@ -16,42 +16,43 @@ use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::chat::node::Node;
 use crate::chat::output::Outcome;
 use crate::random::Random;
-use crate::workers::Workers;
+use crate::workers::WorkerThreads;
 
 /// Pads each message to the length of a typical chat line.
-const FILLER: &str = "the quick brown fox jumps over the lazy dog";
+const PADDING: &str = "the quick brown fox jumps over the lazy dog";
 
 /// The limits on the rate at which messages are sent to one process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendLimits {
-    /// The maximum number of messages without an outcome.
-    pub(crate) window: usize,
+    /// The maximum number of messages that have been sent but have no outcome yet.
+    pub(crate) max_in_flight: usize,
     /// The maximum number of messages per second; 0 means no limit.
-    pub(crate) per_second: u32,
+    pub(crate) max_per_second: u32,
 }
 
 /// Sends messages to every node of a cluster, and audits the output of each process that exits.
-pub(crate) struct UnderLoad<'a> {
+pub(crate) struct LoadedCluster<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) random: Random,
     audit: Audit,
-    /// The pace for all processes. With `None`, each process gets a random pace.
+    /// The send limits for all processes. If `None`, each process gets random limits.
     send_limits: Option<SendLimits>,
     /// The number of messages to send to each node.
-    count: u64,
-    /// The number of the last message of each node. It survives restarts, so that no text is sent twice.
-    numbers: BTreeMap<u64, Arc<AtomicU64>>,
-    senders: BTreeMap<u64, Workers>,
+    messages_per_node: u64,
+    /// The sequence number of the last message sent to each node. The numbers continue across restarts, so that no text
+    /// is sent twice.
+    last_message_numbers: BTreeMap<u64, Arc<AtomicU64>>,
+    sender_threads: BTreeMap<u64, WorkerThreads>,
 }
 
-impl<'a> UnderLoad<'a> {
+impl<'a> LoadedCluster<'a> {
     /// Starts sending an unlimited number of messages to every node, each at a random pace. All nodes must be running.
     pub(crate) fn start(cluster: &'a mut Cluster, random: Random) -> Result<Self> {
-        Self::with(cluster, random, u64::MAX / 2, None)
+        Self::start_with_limits(cluster, random, u64::MAX / 2, None)
     }
 
     /// Starts sending `count` messages to every node.
-    pub(crate) fn with(
+    pub(crate) fn start_with_limits(
         cluster: &'a mut Cluster,
         random: Random,
         count: u64,
@@ -63,9 +64,9 @@ impl<'a> UnderLoad<'a> {
             random,
             audit: Audit::default(),
             send_limits,
-            count,
-            numbers: BTreeMap::new(),
-            senders: BTreeMap::new(),
+            messages_per_node: count,
+            last_message_numbers: BTreeMap::new(),
+            sender_threads: BTreeMap::new(),
         };
         for id in ids {
             load.start_sending(id)?;
@@ -74,52 +75,57 @@ impl<'a> UnderLoad<'a> {
     }
 
     /// How many messages were sent so far.
-    pub(crate) fn sent(&self) -> u64 {
-        let sent = |number: &Arc<AtomicU64>| number.load(Ordering::Relaxed).min(self.count);
-        self.numbers.values().map(sent).sum()
+    pub(crate) fn sent_count(&self) -> u64 {
+        let sent =
+            |number: &Arc<AtomicU64>| number.load(Ordering::Relaxed).min(self.messages_per_node);
+        self.last_message_numbers.values().map(sent).sum()
     }
 
     /// Starts a thread that sends messages to the current process of node `id`.
     fn start_sending(&mut self, id: u64) -> Result<()> {
-        let (node, count) = (self.cluster.node(id)?, self.count);
-        let last_number = Arc::clone(self.numbers.entry(id).or_default());
+        let (node, count) = (self.cluster.node(id)?, self.messages_per_node);
+        let last_number = Arc::clone(self.last_message_numbers.entry(id).or_default());
         let send_limits = self.send_limits.unwrap_or_else(|| SendLimits {
-            window: 1 + self.random.below(300) as usize,
-            per_second: [50, 200, 1000][self.random.below(3) as usize],
+            max_in_flight: 1 + self.random.below(300) as usize,
+            max_per_second: [50, 200, 1000][self.random.below(3) as usize],
         });
         let (started, mut sent) = (Instant::now(), 0_usize);
-        self.senders.entry(id).or_default().repeat(move || {
-            let due = match send_limits.per_second {
-                0 => usize::MAX,
-                rate => (started.elapsed().as_secs_f64() * f64::from(rate)) as usize,
-            };
-            let window_end = node.output.wait(Duration::from_millis(50), |printed| {
-                Some(printed.outcomes.len() + send_limits.window).filter(|end| *end > sent)
-            });
-            if node.output.lock().is_closed() {
-                return false;
-            }
-            let batch = due.min(window_end.unwrap_or(0)).saturating_sub(sent);
-            for _ in 0..batch {
-                let number = last_number.fetch_add(1, Ordering::Relaxed) + 1;
-                if number > count {
+        self.sender_threads
+            .entry(id)
+            .or_default()
+            .spawn_loop(move || {
+                let due = match send_limits.max_per_second {
+                    0 => usize::MAX,
+                    rate => (started.elapsed().as_secs_f64() * f64::from(rate)) as usize,
+                };
+                let window_end = node.output.wait(Duration::from_millis(50), |printed| {
+                    Some(printed.outcomes.len() + send_limits.max_in_flight)
+                        .filter(|end| *end > sent)
+                });
+                if node.output.lock().is_closed() {
                     return false;
                 }
-                node.send(&format!("{id}.{number} {FILLER}"));
-                sent += 1;
-            }
-            if batch == 0 {
-                thread::sleep(Duration::from_millis(2));
-            }
-            true
-        });
+                let batch = due.min(window_end.unwrap_or(0)).saturating_sub(sent);
+                for _ in 0..batch {
+                    let number = last_number.fetch_add(1, Ordering::Relaxed) + 1;
+                    if number > count {
+                        return false;
+                    }
+                    node.send(&format!("{id}.{number} {PADDING}"));
+                    sent += 1;
+                }
+                if batch == 0 {
+                    thread::sleep(Duration::from_millis(2));
+                }
+                true
+            });
         Ok(())
     }
 
     /// Kills nodes with SIGKILL, all at once.
     pub(crate) fn kill(&mut self, ids: &[u64]) -> Result<()> {
         for node in self.cluster.kill(ids)? {
-            self.audit_exited(&node);
+            self.audit_exited_node(&node);
         }
         Ok(())
     }
@@ -127,13 +133,13 @@ impl<'a> UnderLoad<'a> {
     /// Stops node `id` with SIGTERM.
     pub(crate) fn stop(&mut self, id: u64) -> Result<()> {
         let node = self.cluster.stop(id)?;
-        self.audit_exited(&node);
+        self.audit_exited_node(&node);
         Ok(())
     }
 
-    fn audit_exited(&mut self, node: &Node) {
-        self.senders.remove(&node.spec.id);
-        self.audit.add(node.transcript(), true);
+    fn audit_exited_node(&mut self, node: &Node) {
+        self.sender_threads.remove(&node.args.id);
+        self.audit.add_transcript(node.take_transcript(), true);
     }
 
     /// Restarts node `id`, and resumes sending to it.
@@ -145,8 +151,8 @@ impl<'a> UnderLoad<'a> {
     /// Waits until every running node has acknowledged a message that was sent after this call began.
     pub(crate) fn wait_recovered(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        for node in self.cluster.running() {
-            let sent = node.sent();
+        for node in self.cluster.running_nodes() {
+            let sent = node.sent_count();
             let left = deadline
                 .saturating_duration_since(Instant::now())
                 .max(Duration::from_millis(100));
@@ -163,25 +169,31 @@ impl<'a> UnderLoad<'a> {
 
     /// Waits until all messages were sent.
     pub(crate) fn wait_all_sent(&self, timeout: Duration) -> Result<()> {
-        let are_done = || self.senders.values().all(Workers::are_done).then_some(());
+        let are_done = || {
+            self.sender_threads
+                .values()
+                .all(WorkerThreads::all_finished)
+                .then_some(())
+        };
         wait_for(timeout, are_done).with_context(|| {
-            let nodes = self.cluster.running();
-            let tails: String = nodes.iter().map(|node| node.tail(10)).collect();
+            let nodes = self.cluster.running_nodes();
+            let tails: String = nodes.iter().map(|node| node.log_tail(10)).collect();
             format!("not all messages were sent in {timeout:?}\n{tails}")
         })
     }
 
-    /// Stops sending, waits until the nodes have caught up, and shuts them down. Each must have the complete history.
-    pub(crate) fn end(mut self) -> Result<Audit> {
-        self.senders.clear();
-        for node in self.cluster.running() {
-            let sent = node.sent();
+    /// Stops sending, waits until the nodes have caught up, and shuts them down. Each node must have delivered the
+    /// complete history.
+    pub(crate) fn finish(mut self) -> Result<Audit> {
+        self.sender_threads.clear();
+        for node in self.cluster.running_nodes() {
+            let sent = node.sent_count();
             // A timeout is not an error here: the audit reports unanswered messages.
             let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
                 (printed.outcomes.len() >= sent).then_some(())
             });
         }
-        self.cluster.converge(RECOVERY_TIMEOUT)?;
+        self.cluster.wait_converged(RECOVERY_TIMEOUT)?;
         let ended = shut_down_all(self.cluster, &mut self.audit)?;
         ensure!(
             ended == self.cluster.ids().len(),
@@ -192,10 +204,10 @@ impl<'a> UnderLoad<'a> {
 }
 
 /// Starts all nodes once more, and compares what each delivers from its own log with what was delivered before.
-pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
-    let total = audit.delivered();
+pub(crate) fn check_replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
+    let total = audit.delivered_count();
     cluster.start_all()?;
-    for node in cluster.running() {
+    for node in cluster.running_nodes() {
         // A timeout is not an error here: the audit reports an incomplete replay.
         let _ = node.output.wait(RECOVERY_TIMEOUT, |printed| {
             (printed.deliveries.len() >= total).then_some(())
@@ -208,12 +220,12 @@ pub(crate) fn replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
 /// every message and delivered the complete history.
 fn shut_down_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
     let mut delivered = Vec::new();
-    for transcript in cluster.terminate()? {
-        delivered.push((transcript.name.clone(), transcript.deliveries.len()));
-        audit.add(transcript, false);
+    for transcript in cluster.stop_all()? {
+        delivered.push((transcript.sender_name.clone(), transcript.deliveries.len()));
+        audit.add_transcript(transcript, false);
     }
     for (name, count) in &delivered {
-        audit.expect_complete(name, *count);
+        audit.check_all_delivered(name, *count);
     }
     Ok(delivered.len())
 }

@@ -1,4 +1,5 @@
-//! Reads a folder's contents in a separate process, so that an unexpected exit, a panic or a hang is detected too.
+//! Reads the contents of a node's data folder in a separate process, so that an unexpected exit, a panic or a hang is
+//! also detected.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,13 +12,13 @@ use raft_storage::{OpenedStore, Snapshots, StorageError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::crash::model::{Contents, Id, entry, snapshot};
+use crate::crash::model::{Id, StoreContents, generate_entry, generate_snapshot};
 use crate::crash::store::Store;
 
-/// The time after which a check counts as hung.
+/// The time after which the process that reads a data folder is considered hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of bytes per read, which mimics a leader that reads entries for a lagging follower.
-const READ_BYTES: usize = 1 << 20;
+const BYTES_PER_READ: usize = 1 << 20;
 
 /// The result of opening a folder and reading all of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ pub enum OpenResult {
         /// How often the folder has been opened, including this time.
         starts: u64,
         /// The contents that were read.
-        state: Contents,
+        state: StoreContents,
     },
     /// The store returned data that was never written, or that contradicts the store's own log metadata.
     Wrong(String),
@@ -37,9 +38,9 @@ pub enum OpenResult {
     Died(String),
 }
 
-/// Opens the folder in this process, reads everything and closes it.
+/// Opens the store in `dir` in the current process, reads all of its contents, and closes it.
 #[must_use]
-pub fn check(store: Store, dir: &Path, node: u64) -> OpenResult {
+pub fn open_and_read(store: Store, dir: &Path, node: u64) -> OpenResult {
     match store.open(dir, Some(NodeId(node))) {
         Err(error) => OpenResult::Refused(error.to_string()),
         Ok(opened) => {
@@ -49,7 +50,7 @@ pub fn check(store: Store, dir: &Path, node: u64) -> OpenResult {
 }
 
 fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
-    let state = Contents::reported(&opened);
+    let state = StoreContents::from_opened_store(&opened);
     let OpenedStore {
         mut store,
         recovered,
@@ -57,26 +58,26 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
         ..
     } = opened;
     if let Some(last) = state.snapshot
-        && let Some(wrong) = read_snapshot(&*store.snapshots(), last, &recovered)?
+        && let Some(wrong) = verify_snapshot(&*store.snapshots(), last, &recovered)?
     {
         return Ok(OpenResult::Wrong(wrong));
     }
     let reader = store.reader();
     let mut next = recovered.log_start.index.next();
-    let mut read = Contents {
+    let mut read = StoreContents {
         runs: Vec::new(),
         ..state.clone()
     };
     let mut configurations = Vec::new();
     while next <= recovered.last.index {
-        for found in reader.read(next, recovered.last.index, READ_BYTES)? {
+        for found in reader.read(next, recovered.last.index, BYTES_PER_READ)? {
             let (term, index) = (found.id.term.0, found.id.index.0);
             if found.id.index != next {
                 return Ok(OpenResult::Wrong(format!(
                     "entry {index} instead of {next}"
                 )));
             }
-            if found != entry(term, index) {
+            if found != generate_entry(term, index) {
                 return Ok(OpenResult::Wrong(format!(
                     "entry {index} of term {term} is not what was written"
                 )));
@@ -84,7 +85,7 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
             if found.kind == EntryKind::Configuration {
                 configurations.push((found.id.index, found.data));
             }
-            read.push(term, index);
+            read.push_entry(term, index);
             next = next.next();
         }
     }
@@ -123,13 +124,13 @@ fn read_all(opened: OpenedStore) -> Result<OpenResult, StorageError> {
     })
 }
 
-/// Reads the snapshot. Returns a description of the fault if it differs from what was written.
-fn read_snapshot(
+/// Reads the snapshot. If it differs from what was written, returns a description of the difference.
+fn verify_snapshot(
     snapshots: &dyn Snapshots,
     last: Id,
     recovered: &Recovered,
 ) -> Result<Option<String>, StorageError> {
-    let (meta, bytes) = snapshot(last);
+    let (meta, bytes) = generate_snapshot(last);
     let source = snapshots.open(meta.last)?;
     let mut found = Vec::new();
     for number in 0..source.info().chunks() {
@@ -140,24 +141,24 @@ fn read_snapshot(
     Ok((!is_right).then(|| format!("the snapshot through {last:?} is not what was written")))
 }
 
-/// Runs [`check`] in a child process.
+/// Runs [`open_and_read`] in a child process.
 pub fn inspect(store: Store, dir: &Path, node: u64) -> Result<OpenResult> {
     let mut command = store.command(&[], "check", dir)?;
     command.arg(format!("--node={node}"));
-    Ok(run_json(command)?.unwrap_or_else(OpenResult::Died))
+    Ok(run_and_parse_json(command)?.unwrap_or_else(OpenResult::Died))
 }
 
 /// Runs a subcommand of this program and parses its JSON output. The inner error describes a crash or a timeout.
-pub fn run_json<T: DeserializeOwned>(command: Command) -> Result<Result<T, String>> {
+pub fn run_and_parse_json<T: DeserializeOwned>(command: Command) -> Result<Result<T, String>> {
     let ended = match run("a check", command, CHECK_TIMEOUT) {
         Ok(ended) => ended,
         Err(error) => return Ok(Err(format!("{error:#}"))),
     };
-    let (status, errors) = (ended.status, ended.errors);
+    let (status, errors) = (ended.status, ended.stderr);
     if !status.success() || errors.contains("panicked") {
         return Ok(Err(format!("{status}: {}", errors.trim())));
     }
-    let answer = serde_json::from_str(&ended.output);
-    let answer = answer.with_context(|| format!("a check's answer: {:?}", ended.output));
+    let answer = serde_json::from_str(&ended.stdout);
+    let answer = answer.with_context(|| format!("a check's answer: {:?}", ended.stdout));
     answer.map(Ok)
 }

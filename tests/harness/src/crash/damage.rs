@@ -10,17 +10,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::check::{OpenResult, check, inspect};
-use super::harm::{copy, damage, files, fingerprint};
-use super::record_verdict;
+use super::check::{OpenResult, inspect, open_and_read};
+use super::corruption::{copy_data_folder, damage_file, file_checksums, list_files};
+use super::record_if_faulty;
 use super::store::Store;
-use super::verdict::{Fault, Verdict, evaluate};
+use super::verdict::{Fault, Finding, evaluate};
 use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::{Report, create_empty_folder};
 
-/// The folders to damage. Each has a name and a list of command lines; one writer per command line fills the folder.
-const FOLDERS: [(&str, &[&[&str]]); 5] = [
+/// The data folders to damage, each as a description and a list of command lines. The folder is filled by running one
+/// writer process for each command line.
+const FOLDER_RECIPES: [(&str, &[&[&str]]); 5] = [
     (
         "a log in the log file only",
         &[&["--steps", "40", "--killed"]],
@@ -50,20 +51,24 @@ const FOLDERS: [(&str, &[&[&str]]); 5] = [
     ),
 ];
 
-/// A stopped node's folder.
+/// The data folder of a stopped node, and the contents that it must have.
 struct StoppedNode {
-    name: &'static str,
+    description: &'static str,
     store: Store,
     dir: PathBuf,
-    expected: Expected,
+    expected_contents: Expected,
 }
 
-pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
-    let rounds = report.rounds(500, 60);
+pub(crate) fn test_file_damage(
+    report: &mut Report,
+    mut random: Random,
+    store: Store,
+) -> Result<()> {
+    let rounds = report.round_count(500, 60);
     let mut stopped = Vec::new();
-    for (name, runs) in FOLDERS {
+    for (name, runs) in FOLDER_RECIPES {
         // The largest folder takes too long to prepare for a `--quick` run.
-        if report.quick && name == FOLDERS[4].0 {
+        if report.is_quick && name == FOLDER_RECIPES[4].0 {
             continue;
         }
         let store = match stopped.len() % 2 {
@@ -81,22 +86,22 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         } else {
             at as usize % (stopped.len() - 1)
         };
-        match damage_one(report, &mut random, &stopped[which])? {
-            Verdict::Intact { .. } => whole += 1,
-            Verdict::Refused(_) => refused += 1,
-            Verdict::Faulty(..) => {}
+        match damage_random_file(report, &mut random, &stopped[which])? {
+            Finding::Intact { .. } => whole += 1,
+            Finding::Refused(_) => refused += 1,
+            Finding::Faulty(..) => {}
         }
         if round % 50 == 0 || round == rounds {
-            report.print(&format!(
+            report.print_progress(&format!(
                 "{round} of {rounds}: {whole} intact, {refused} refused"
             ));
         }
     }
     report
-        .figures
+        .metrics
         .add_exactly("damages", rounds, "count", rounds);
     report
-        .figures
+        .metrics
         .add_exactly("damages_judged_right", whole + refused, "count", rounds);
     if store.has_segments() {
         damage_each_byte(report, &mut random, store.with_segment_bytes(2048))?;
@@ -121,7 +126,7 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
             .chain([None])
         {
             create_empty_folder(&dir)?;
-            copy(&stopped.dir, &dir)?;
+            copy_data_folder(&stopped.dir, &dir)?;
             let (how, reason) = if let Some(at) = at {
                 let mut bytes = bytes.clone();
                 bytes[at] ^= 1 << random.below(8);
@@ -131,17 +136,19 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
                 fs::remove_file(&file)?;
                 ("removed".to_owned(), " is missing")
             };
-            // Check in this process, because starting a process for each byte would take too long.
-            let verdict = match open_damaged(&stopped, &file, &dir, || Ok(check(store, &dir, 1)))? {
-                Verdict::Refused(why)
+            // Open the store in this process, because starting a process for each damaged byte would take too long.
+            let verdict = match check_damaged_folder(&stopped, &file, &dir, || {
+                Ok(open_and_read(store, &dir, 1))
+            })? {
+                Finding::Refused(why)
                     if !why.contains(reason) || !why.contains(&*file.to_string_lossy()) =>
                 {
-                    Verdict::Faulty(Fault::UnhelpfulRefusal, why)
+                    Finding::Faulty(Fault::UnhelpfulRefusal, why)
                 }
                 verdict => verdict,
             };
             tried += 1;
-            right += u64::from(record_verdict(
+            right += u64::from(record_if_faulty(
                 report,
                 &verdict,
                 &format!("{}: {how}", file.display()),
@@ -149,26 +156,28 @@ fn damage_each_byte(report: &mut Report, random: &mut Random, store: Store) -> R
             ));
         }
     }
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_at_least("small_log_segments", segments.len(), "count", 3);
     figures.add_exactly("small_log_damages", right, "count", tried);
     Ok(())
 }
 
-/// Evaluates the result of `open` for `dir`, a copy of a stopped node's folder in which `file` is damaged.
-fn open_damaged(
+/// Calls `open` on `dir`, a copy of a stopped node's folder in which `file` is damaged, and classifies the result as
+/// intact, refused or faulty.
+fn check_damaged_folder(
     stopped: &StoppedNode,
     file: &Path,
     dir: &Path,
     open: impl Fn() -> Result<OpenResult>,
-) -> Result<Verdict> {
-    let before = fingerprint(dir)?;
+) -> Result<Finding> {
+    let before = file_checksums(dir)?;
     // Damage inside a snapshot is detected only after the folder has been opened.
     let has_started = file.starts_with(dir.join("snapshots"));
-    Ok(match evaluate(open()?, &stopped.expected, dir) {
-        Verdict::Refused(why) if !has_started && fingerprint(dir)? != before => {
-            Verdict::Faulty(Fault::SilentLoss, format!("the folder was changed: {why}"))
-        }
+    Ok(match evaluate(open()?, &stopped.expected_contents, dir) {
+        Finding::Refused(why) if !has_started && file_checksums(dir)? != before => Finding::Faulty(
+            Fault::WrongContents,
+            format!("the folder was changed: {why}"),
+        ),
         verdict => verdict,
     })
 }
@@ -181,46 +190,50 @@ fn prepare(
     runs: &[&[&str]],
 ) -> Result<StoppedNode> {
     let dir = report.dir().join(name.replace([' ', ','], "-"));
-    let mut expected = Expected::default();
+    let mut expected_contents = Expected::default();
     for run in runs {
-        expected = Writer::complete(store, &dir, expected, random, run)?;
+        expected_contents = Writer::complete(store, &dir, expected_contents, random, run)?;
     }
-    let files = files(&dir)?;
+    let files = list_files(&dir)?;
     let bytes: u64 = files
         .iter()
         .flat_map(fs::metadata)
         .map(|file| file.len())
         .sum();
-    report.print(&format!(
+    report.print_progress(&format!(
         "{name}: {} files, {} KiB, the log from {} to {}, a snapshot through {:?}",
         files.len(),
         bytes >> 10,
-        expected.acked.start.1 + 1,
-        expected.acked.last(),
-        expected.acked.snapshot
+        expected_contents.acked.start.1 + 1,
+        expected_contents.acked.last_index(),
+        expected_contents.acked.snapshot
     ));
     Ok(StoppedNode {
-        name,
+        description: name,
         store,
         dir,
-        expected,
+        expected_contents,
     })
 }
 
-fn damage_one(report: &mut Report, random: &mut Random, stopped: &StoppedNode) -> Result<Verdict> {
+fn damage_random_file(
+    report: &mut Report,
+    random: &mut Random,
+    stopped: &StoppedNode,
+) -> Result<Finding> {
     let dir = report.dir().join("damaged");
-    copy(&stopped.dir, &dir)?;
+    copy_data_folder(&stopped.dir, &dir)?;
     let (file, how) = loop {
-        let mut files = files(&dir)?;
+        let mut files = list_files(&dir)?;
         let file = files.swap_remove(random.below(files.len() as u64) as usize);
-        if let Some(how) = damage(&file, random)? {
+        if let Some(how) = damage_file(&file, random)? {
             break (file, how);
         }
     };
     let name = file.strip_prefix(&dir)?.display();
-    let what = format!("{}: {name}: {how}", stopped.name);
-    let verdict = open_damaged(stopped, &file, &dir, || inspect(stopped.store, &dir, 1))?;
-    record_verdict(report, &verdict, &what, &dir);
+    let what = format!("{}: {name}: {how}", stopped.description);
+    let verdict = check_damaged_folder(stopped, &file, &dir, || inspect(stopped.store, &dir, 1))?;
+    record_if_faulty(report, &verdict, &what, &dir);
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }

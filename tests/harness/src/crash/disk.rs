@@ -10,7 +10,7 @@
 //! Two more faults can be switched on:
 //! - [Unordered names](Disk::with_unordered_names), which is all that POSIX promises. A change to a directory entry is
 //!   durable only after its folder is synced. A power loss keeps any subset of the unsynced changes.
-//! - A [failed sync](Disk::fail_sync). As on Linux, the pages stay readable and count as clean, so no later sync
+//! - A [failed sync](Disk::set_failing_sync). As on Linux, the pages stay readable and count as clean, so no later sync
 //!   writes them.
 //!
 //! Invariant: after a power loss, the surviving bytes become the synced state, and no other state is carried over.
@@ -25,42 +25,42 @@ use crate::random::Random;
 use file::File;
 
 /// The size in bytes of the pages in which unsynced data is tracked.
-pub const PAGE: usize = 4096;
+pub const PAGE_BYTES: usize = 4096;
 /// The inode number of the root folder.
-pub const ROOT: u64 = 1;
+pub const ROOT_INODE: u64 = 1;
 
-type Folder = BTreeMap<String, u64>;
+type FolderEntries = BTreeMap<String, u64>;
 
 /// Which unsynced data a power loss discards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum DataLoss {
     /// All unsynced data is lost.
     All,
     /// No data is lost, as if everything had just been written back.
     Nothing,
     /// Each file loses all dirty pages after a randomly chosen page.
-    Suffix,
+    TrailingPages,
     /// A random subset of the dirty pages is lost.
-    Pages,
+    RandomPages,
     /// A random subset of the dirty sectors is lost.
-    Sectors,
+    RandomSectors,
 }
 
-impl Loss {
-    /// Every variant, for choosing one at random.
+impl DataLoss {
+    /// All kinds of data loss, so that a test can choose one at random.
     pub const KINDS: [Self; 5] = [
         Self::All,
         Self::Nothing,
-        Self::Suffix,
-        Self::Pages,
-        Self::Sectors,
+        Self::TrailingPages,
+        Self::RandomPages,
+        Self::RandomSectors,
     ];
 }
 
 /// The metadata of a file or folder that `stat` returns.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
-    /// False for a regular file.
+    /// Whether this is a folder rather than a regular file.
     pub is_folder: bool,
     /// The length in bytes; 0 for a folder.
     pub size: u64,
@@ -69,29 +69,29 @@ pub struct Attributes {
 }
 
 #[derive(Clone, Debug)]
-enum Content {
-    Folder(Folder),
+enum InodeContent {
+    Folder(FolderEntries),
     File(File),
 }
 
 #[derive(Clone, Debug)]
 struct Inode {
     mode: u16,
-    content: Content,
+    content: InodeContent,
     /// The journal length after this inode's last change. A sync commits the journal up to that length.
-    last_change: usize,
+    journal_len_at_change: usize,
     /// The length of the journal when this inode was last synced.
-    synced: usize,
+    journal_len_at_sync: usize,
 }
 
 /// A journal record: one change of a name or size.
 #[derive(Clone, Debug)]
-enum Change {
-    Make(u64, String, u64),
+enum JournalRecord {
+    Create(u64, String, u64),
     Remove(u64, String),
-    /// The old folder and name, the new folder and name, and the renamed inode.
+    /// A rename. The fields are the old folder and name, the new folder and name, and the renamed inode.
     Rename(u64, String, u64, String, u64),
-    /// The new size is stored in the [`File`].
+    /// A change of a file's size. The new size is stored in the [`File`].
     Resize,
 }
 
@@ -99,44 +99,44 @@ enum Change {
 #[derive(Clone, Debug)]
 pub struct Disk {
     inodes: BTreeMap<u64, Inode>,
-    next: u64,
+    next_inode: u64,
     /// The contents of the folders before the first change in the journal.
-    durable: BTreeMap<u64, Folder>,
-    journal: Vec<Change>,
+    durable_folders: BTreeMap<u64, FolderEntries>,
+    journal: Vec<JournalRecord>,
     /// The number of journal records that are durable.
-    committed: usize,
-    calls: u64,
-    power_off_at: Option<u64>,
-    is_off: bool,
+    durable_record_count: usize,
+    call_count: u64,
+    power_off_at_call: Option<u64>,
+    is_powered_off: bool,
     ignores_syncs: bool,
     has_unordered_names: bool,
-    syncs: u64,
-    failing_sync: Option<u64>,
-    logs_reused: u64,
+    sync_count: u64,
+    failing_sync_number: Option<u64>,
+    reused_log_count: u64,
 }
 
 impl Default for Disk {
     fn default() -> Self {
         let root = Inode {
             mode: 0o755,
-            content: Content::Folder(Folder::new()),
-            last_change: 0,
-            synced: 0,
+            content: InodeContent::Folder(FolderEntries::new()),
+            journal_len_at_change: 0,
+            journal_len_at_sync: 0,
         };
         Self {
-            inodes: [(ROOT, root)].into(),
-            next: ROOT + 1,
-            durable: [(ROOT, Folder::new())].into(),
+            inodes: [(ROOT_INODE, root)].into(),
+            next_inode: ROOT_INODE + 1,
+            durable_folders: [(ROOT_INODE, FolderEntries::new())].into(),
             journal: Vec::new(),
-            committed: 0,
-            calls: 0,
-            power_off_at: None,
-            is_off: false,
+            durable_record_count: 0,
+            call_count: 0,
+            power_off_at_call: None,
+            is_powered_off: false,
             ignores_syncs: false,
             has_unordered_names: false,
-            syncs: 0,
-            failing_sync: None,
-            logs_reused: 0,
+            sync_count: 0,
+            failing_sync_number: None,
+            reused_log_count: 0,
         }
     }
 }
@@ -155,41 +155,41 @@ impl Disk {
     }
 
     /// Makes the sync with this number fail, counting from 1. `None` disables the fault.
-    pub fn fail_sync(&mut self, number: Option<u64>) {
-        self.failing_sync = number;
+    pub fn set_failing_sync(&mut self, number: Option<u64>) {
+        self.failing_sync_number = number;
     }
 
     /// The number of syncs so far.
     #[must_use]
-    pub fn syncs(&self) -> u64 {
-        self.syncs
+    pub fn sync_count(&self) -> u64 {
+        self.sync_count
     }
     /// Schedules a power loss just before the `calls`-th call from now, counting only calls that change or sync data.
-    pub fn power_off_after(&mut self, calls: u64) {
-        self.power_off_at = Some(self.calls + calls.max(1));
+    pub fn power_off_after_calls(&mut self, calls: u64) {
+        self.power_off_at_call = Some(self.call_count + calls.max(1));
     }
 
     /// Turns the power off now. All calls fail until [`Self::apply_power_loss`] is called.
     pub fn power_off(&mut self) {
-        self.is_off = true;
+        self.is_powered_off = true;
     }
 
     /// Whether the power has failed.
     #[must_use]
-    pub fn is_off(&self) -> bool {
-        self.is_off
+    pub fn is_powered_off(&self) -> bool {
+        self.is_powered_off
     }
 
-    /// The number of calls so far that changed or synced something.
+    /// Returns the number of file system calls so far that changed or synced data.
     #[must_use]
-    pub fn calls(&self) -> u64 {
-        self.calls
+    pub fn call_count(&self) -> u64 {
+        self.call_count
     }
 
-    /// How often a log file was renamed to be reused.
+    /// Returns how many times a log file was renamed in order to be reused.
     #[must_use]
-    pub fn logs_reused(&self) -> u64 {
-        self.logs_reused
+    pub fn reused_log_count(&self) -> u64 {
+        self.reused_log_count
     }
 
     /// Makes all syncs until the next power loss report success without doing anything.
@@ -198,47 +198,51 @@ impl Disk {
     }
 
     fn count_call(&mut self) -> CallResult<()> {
-        self.calls += 1;
-        self.is_off |= self.power_off_at == Some(self.calls);
+        self.call_count += 1;
+        self.is_powered_off |= self.power_off_at_call == Some(self.call_count);
         self.check_power()
     }
 
     fn check_power(&self) -> CallResult<()> {
-        if self.is_off { Err(Errno::IO) } else { Ok(()) }
+        if self.is_powered_off {
+            Err(Errno::IO)
+        } else {
+            Ok(())
+        }
     }
 
     fn inode(&self, number: u64) -> CallResult<&Inode> {
         self.inodes.get(&number).ok_or(Errno::NOENT)
     }
 
-    fn folder(&self, number: u64) -> CallResult<&Folder> {
+    fn folder(&self, number: u64) -> CallResult<&FolderEntries> {
         match &self.inode(number)?.content {
-            Content::Folder(folder) => Ok(folder),
-            Content::File(_) => Err(Errno::INVAL),
+            InodeContent::Folder(folder) => Ok(folder),
+            InodeContent::File(_) => Err(Errno::INVAL),
         }
     }
 
-    fn folder_mut(&mut self, number: u64) -> CallResult<&mut Folder> {
+    fn folder_mut(&mut self, number: u64) -> CallResult<&mut FolderEntries> {
         match self.inodes.get_mut(&number).map(|inode| &mut inode.content) {
-            Some(Content::Folder(folder)) => Ok(folder),
-            Some(Content::File(_)) => Err(Errno::INVAL),
+            Some(InodeContent::Folder(folder)) => Ok(folder),
+            Some(InodeContent::File(_)) => Err(Errno::INVAL),
             None => Err(Errno::NOENT),
         }
     }
 
     fn file_mut(&mut self, number: u64) -> CallResult<&mut File> {
         match self.inodes.get_mut(&number).map(|inode| &mut inode.content) {
-            Some(Content::File(file)) => Ok(file),
-            Some(Content::Folder(_)) => Err(Errno::INVAL),
+            Some(InodeContent::File(file)) => Ok(file),
+            Some(InodeContent::Folder(_)) => Err(Errno::INVAL),
             None => Err(Errno::NOENT),
         }
     }
 
-    fn log(&mut self, change: Change, affected: &[u64]) {
+    fn append_to_journal(&mut self, change: JournalRecord, affected: &[u64]) {
         self.journal.push(change);
         for number in affected {
             if let Some(inode) = self.inodes.get_mut(number) {
-                inode.last_change = self.journal.len();
+                inode.journal_len_at_change = self.journal.len();
             }
         }
     }
@@ -254,8 +258,8 @@ impl Disk {
         self.check_power()?;
         let inode = self.inode(number)?;
         let (is_folder, size) = match &inode.content {
-            Content::Folder(_) => (true, 0),
-            Content::File(file) => (false, file.size()),
+            InodeContent::Folder(_) => (true, 0),
+            InodeContent::File(file) => (false, file.size()),
         };
         Ok(Attributes {
             is_folder,
@@ -265,31 +269,37 @@ impl Disk {
     }
 
     /// Returns the names in a folder, with their inode numbers.
-    pub fn list(&self, number: u64) -> CallResult<Vec<(String, u64)>> {
+    pub fn list_folder(&self, number: u64) -> CallResult<Vec<(String, u64)>> {
         self.check_power()?;
         Ok(self.folder(number)?.clone().into_iter().collect())
     }
 
     /// Creates a file or a folder, and returns its inode number.
-    pub fn make(&mut self, parent: u64, name: &str, is_folder: bool, mode: u16) -> CallResult<u64> {
-        let number = self.next;
+    pub fn create(
+        &mut self,
+        parent: u64,
+        name: &str,
+        is_folder: bool,
+        mode: u16,
+    ) -> CallResult<u64> {
+        let number = self.next_inode;
         let content = if is_folder {
-            Content::Folder(Folder::new())
+            InodeContent::Folder(FolderEntries::new())
         } else {
-            Content::File(File::default())
+            InodeContent::File(File::default())
         };
-        self.next += 1;
+        self.next_inode += 1;
         let inode = Inode {
             mode,
             content,
-            last_change: 0,
-            synced: 0,
+            journal_len_at_change: 0,
+            journal_len_at_sync: 0,
         };
         self.inodes.insert(number, inode);
         self.link(number, parent, name)
     }
 
-    /// Adds a name for an inode, and returns the inode number.
+    /// Creates a hard link to an inode, and returns the inode number.
     pub fn link(&mut self, number: u64, parent: u64, name: &str) -> CallResult<u64> {
         self.count_call()?;
         let folder = self.folder_mut(parent)?;
@@ -297,33 +307,35 @@ impl Disk {
             return Err(Errno::EXIST);
         }
         folder.insert(name.to_owned(), number);
-        let change = Change::Make(parent, name.to_owned(), number);
-        self.log(change, &[parent, number]);
+        let change = JournalRecord::Create(parent, name.to_owned(), number);
+        self.append_to_journal(change, &[parent, number]);
         Ok(number)
     }
 
-    /// Removes a name. The inode remains usable through open handles.
+    /// Removes `name` from the folder `parent`. The inode remains usable through open handles.
     pub fn remove(&mut self, parent: u64, name: &str, is_folder: bool) -> CallResult<()> {
         self.count_call()?;
         let number = *self.folder(parent)?.get(name).ok_or(Errno::NOENT)?;
         match (&self.inode(number)?.content, is_folder) {
-            (Content::Folder(folder), true) if !folder.is_empty() => return Err(Errno::NOTEMPTY),
-            (Content::Folder(_), true) | (Content::File(_), false) => {}
+            (InodeContent::Folder(folder), true) if !folder.is_empty() => {
+                return Err(Errno::NOTEMPTY);
+            }
+            (InodeContent::Folder(_), true) | (InodeContent::File(_), false) => {}
             _ => return Err(Errno::INVAL),
         }
         self.folder_mut(parent)?.remove(name);
-        self.log(Change::Remove(parent, name.to_owned()), &[parent]);
+        self.append_to_journal(JournalRecord::Remove(parent, name.to_owned()), &[parent]);
         Ok(())
     }
 
-    /// Renames a file or folder, replacing any that has the new name.
+    /// Renames a file or folder. An existing entry with the new name is replaced.
     pub fn rename(&mut self, from: u64, name: &str, to: u64, new_name: &str) -> CallResult<()> {
         self.count_call()?;
-        self.logs_reused += u64::from(name.ends_with(".log") || name.ends_with(".segment"));
+        self.reused_log_count += u64::from(name.ends_with(".log") || name.ends_with(".segment"));
         let number = self.folder_mut(from)?.remove(name).ok_or(Errno::NOENT)?;
         self.folder_mut(to)?.insert(new_name.to_owned(), number);
-        let change = Change::Rename(from, name.to_owned(), to, new_name.to_owned(), number);
-        self.log(change, &[from, to]);
+        let change = JournalRecord::Rename(from, name.to_owned(), to, new_name.to_owned(), number);
+        self.append_to_journal(change, &[from, to]);
         Ok(())
     }
 
@@ -340,7 +352,7 @@ impl Disk {
         let at = self.journal.len();
         let file = self.file_mut(number)?;
         file.resize(at, size);
-        self.log(Change::Resize, &[number]);
+        self.append_to_journal(JournalRecord::Resize, &[number]);
         Ok(())
     }
 
@@ -364,42 +376,46 @@ impl Disk {
             return Ok(());
         }
         let inode = self.inodes.get_mut(&number).ok_or(Errno::NOENT)?;
-        self.syncs += 1;
-        if self.failing_sync == Some(self.syncs) {
-            if let Content::File(file) = &mut inode.content {
+        self.sync_count += 1;
+        if self.failing_sync_number == Some(self.sync_count) {
+            if let InodeContent::File(file) = &mut inode.content {
                 file.fail_sync();
             }
             return Err(Errno::IO);
         }
-        inode.synced = self.journal.len();
+        inode.journal_len_at_sync = self.journal.len();
         if !self.has_unordered_names {
-            self.committed = self.committed.max(inode.last_change);
+            self.durable_record_count = self.durable_record_count.max(inode.journal_len_at_change);
         }
-        if let Content::File(file) = &mut inode.content {
+        if let InodeContent::File(file) = &mut inode.content {
             file.sync();
         }
         Ok(())
     }
 
     /// Discards unsynced data as `loss` specifies, and restores the power. Returns a description of what survived.
-    pub fn apply_power_loss(&mut self, loss: Loss, random: &mut Random) -> String {
-        let open = self.journal.len() - self.committed;
+    pub fn apply_power_loss(&mut self, loss: DataLoss, random: &mut Random) -> String {
+        let open = self.journal.len() - self.durable_record_count;
         let kept = match loss {
-            Loss::All => 0,
-            Loss::Nothing => open,
-            Loss::Suffix | Loss::Pages | Loss::Sectors => random.below(open as u64 + 1) as usize,
+            DataLoss::All => 0,
+            DataLoss::Nothing => open,
+            DataLoss::TrailingPages | DataLoss::RandomPages | DataLoss::RandomSectors => {
+                random.below(open as u64 + 1) as usize
+            }
         };
         let journal = std::mem::take(&mut self.journal);
-        let mut folders = std::mem::take(&mut self.durable);
-        let durable = self.committed + kept;
+        let mut folders = std::mem::take(&mut self.durable_folders);
+        let durable = self.durable_record_count + kept;
         for (at, change) in journal.into_iter().enumerate() {
             let survives = match change {
-                Change::Make(folder, ..)
-                | Change::Remove(folder, _)
-                | Change::Rename(_, _, folder, ..)
+                JournalRecord::Create(folder, ..)
+                | JournalRecord::Remove(folder, _)
+                | JournalRecord::Rename(_, _, folder, ..)
                     if self.has_unordered_names =>
                 {
-                    let is_synced = self.inode(folder).is_ok_and(|folder| at < folder.synced);
+                    let is_synced = self
+                        .inode(folder)
+                        .is_ok_and(|folder| at < folder.journal_len_at_sync);
                     is_synced || random.below(open as u64) < kept as u64
                 }
                 _ => at < durable,
@@ -408,37 +424,37 @@ impl Disk {
                 continue;
             }
             match change {
-                Change::Make(parent, name, number) => {
+                JournalRecord::Create(parent, name, number) => {
                     if self.folder(number).is_ok() {
-                        folders.insert(number, Folder::new());
+                        folders.insert(number, FolderEntries::new());
                     }
                     folders.entry(parent).or_default().insert(name, number);
                 }
-                Change::Remove(parent, name) => {
+                JournalRecord::Remove(parent, name) => {
                     folders.entry(parent).or_default().remove(&name);
                 }
-                Change::Rename(from, name, to, new_name, number) => {
+                JournalRecord::Rename(from, name, to, new_name, number) => {
                     folders.entry(from).or_default().remove(&name);
                     folders.entry(to).or_default().insert(new_name, number);
                 }
-                Change::Resize => {}
+                JournalRecord::Resize => {}
             }
         }
         let (mut dirty, mut lost) = (0, 0);
-        let mut reached = vec![ROOT];
+        let mut reached = vec![ROOT_INODE];
         let mut inodes = BTreeMap::new();
         while let Some(number) = reached.pop() {
             let Some(mut inode) = self.inodes.remove(&number) else {
                 continue;
             };
-            (inode.last_change, inode.synced) = (0, 0);
+            (inode.journal_len_at_change, inode.journal_len_at_sync) = (0, 0);
             match &mut inode.content {
-                Content::Folder(folder) => {
+                InodeContent::Folder(folder) => {
                     *folder = folders.get(&number).cloned().unwrap_or_default();
                     reached.extend(folder.values());
                 }
-                Content::File(file) => {
-                    dirty += file.dirty();
+                InodeContent::File(file) => {
+                    dirty += file.dirty_page_count();
                     lost += file.apply_power_loss(loss, durable, random);
                 }
             }
@@ -446,11 +462,11 @@ impl Disk {
         }
         folders.retain(|number, _| inodes.contains_key(number));
         self.inodes = inodes;
-        self.durable = folders;
+        self.durable_folders = folders;
         (
-            self.committed,
-            self.power_off_at,
-            self.is_off,
+            self.durable_record_count,
+            self.power_off_at_call,
+            self.is_powered_off,
             self.ignores_syncs,
         ) = (0, None, false, false);
         format!(

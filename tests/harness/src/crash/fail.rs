@@ -12,58 +12,63 @@ use anyhow::{Context as _, Result};
 use processes::free_ports;
 
 use super::TIMEOUT;
-use super::check::run_json;
-use super::node::{Command, FAILED, NOT_STARTED};
+use super::check::run_and_parse_json;
+use super::node::{Command, EXIT_FAILED, EXIT_NOT_STARTED};
 use super::store::Store;
-use super::strace::{Ended, Files, Injection, TracedNode, unavailable_reason};
+use super::strace::{Injection, StoppedNode, TargetFiles, TracedNode, unavailable_reason};
 use crate::random::Random;
 use crate::report::Report;
 
-/// The faults that are injected with RocksDB. The k-th call fails, for each k up to [`MAX_CALL_NUMBER`].
+/// The system call faults that are injected into a node that uses RocksDB. For each, the k-th call fails, for k up to
+/// [`MAX_FAILING_CALL_NUMBER`].
 const ROCKSDB_FAULTS: &[Injection] = &[
-    injection("fdatasync", "error=EIO", Files::Needed),
-    injection("write", "error=ENOSPC", Files::Log),
-    injection("pwrite64", "error=EIO", Files::Needed),
+    injection("fdatasync", "error=EIO", TargetFiles::AllButSpares),
+    injection("write", "error=ENOSPC", TargetFiles::LogFiles),
+    injection("pwrite64", "error=EIO", TargetFiles::AllButSpares),
 ];
 /// The faults that are injected with the segment store, which calls `fsync` on its folder when it switches segments.
 const SEGMENT_FAULTS: &[Injection] = &[
-    injection("fdatasync", "error=EIO", Files::Needed),
-    injection("pwrite64", "error=ENOSPC", Files::Log),
-    injection("pwrite64", "error=EIO", Files::Needed),
-    injection("fsync", "error=EIO", Files::Needed),
+    injection("fdatasync", "error=EIO", TargetFiles::AllButSpares),
+    injection("pwrite64", "error=ENOSPC", TargetFiles::LogFiles),
+    injection("pwrite64", "error=EIO", TargetFiles::AllButSpares),
+    injection("fsync", "error=EIO", TargetFiles::AllButSpares),
 ];
-/// A fault in a call that a node makes mostly at startup.
-const STARTUP_FAULT: Injection = injection("fsync", "error=EIO", Files::Needed);
+/// An I/O error in `fsync`, which a node calls mostly at startup.
+const STARTUP_FSYNC_FAULT: Injection = injection("fsync", "error=EIO", TargetFiles::AllButSpares);
 /// The minimum number of `fsync` calls that a new node makes at startup.
-const STARTUP_SYNCS: u64 = 8;
-/// A stall of ten seconds, well after startup.
-const STALL: Injection = Injection {
+const STARTUP_FSYNC_COUNT: u64 = 8;
+/// Delays an `fdatasync` call by ten seconds. The call number is high enough that the node has finished starting.
+const SYNC_STALL: Injection = Injection {
     call_number: 60,
-    ..injection("fdatasync", "delay_enter=10s", Files::Needed)
+    ..injection("fdatasync", "delay_enter=10s", TargetFiles::AllButSpares)
 };
 
-const MAX_CALL_NUMBER: u64 = 50;
+const MAX_FAILING_CALL_NUMBER: u64 = 50;
 /// After this many runs, the next node starts with an empty folder.
 const RUNS_PER_FOLDER: u64 = 5;
 /// The maximum time from a failed call to the exit of the node.
 const MAX_EXIT_MICROS: u64 = 1_000_000;
 
-const fn injection(call: &'static str, how: &'static str, files: Files) -> Injection {
+const fn injection(
+    syscall: &'static str,
+    strace_fault: &'static str,
+    target_files: TargetFiles,
+) -> Injection {
     Injection {
-        call,
-        how,
+        syscall,
+        strace_fault,
         call_number: 1,
-        files,
+        target_files,
     }
 }
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     if let Some(missing) = unavailable_reason() {
-        report.skip(&format!("needs {missing}"));
+        report.record_skip(&format!("needs {missing}"));
         return Ok(());
     }
-    // A `--quick` run samples a few call numbers, beginning with the calls at startup.
-    let each = report.rounds(MAX_CALL_NUMBER, 5);
+    // A `--quick` run fails only a few of the system calls, beginning with those that the node makes at startup.
+    let each = report.round_count(MAX_FAILING_CALL_NUMBER, 5);
     let (mut failed, mut stalled) = (0, 0);
     let kinds = if store.has_segments() {
         SEGMENT_FAULTS
@@ -72,12 +77,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     };
     for &kind in kinds {
         // With the smallest segment size, almost every command starts a new segment.
-        let small_store = store.with_segment_bytes(if kind.call == "fsync" { 1024 } else { 8192 });
-        let name = format!("{}-{:?}", kind.call, kind.files);
+        let small_store =
+            store.with_segment_bytes(if kind.syscall == "fsync" { 1024 } else { 8192 });
+        let name = format!("{}-{:?}", kind.syscall, kind.target_files);
         let mut node = Node::new(report, small_store, &name)?;
         let mut starts = 0;
         for nth in 1..=each {
-            let call_number = if each == MAX_CALL_NUMBER {
+            let call_number = if each == MAX_FAILING_CALL_NUMBER {
                 nth
             } else {
                 nth * nth * 2 - 1
@@ -85,7 +91,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             if nth % RUNS_PER_FOLDER == 0 {
                 node = Node::new(report, small_store, &format!("{name}-{nth}"))?;
             }
-            match node.fail(
+            match node.test_failed_call(
                 report,
                 Injection {
                     call_number,
@@ -94,57 +100,63 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             )? {
                 Some(end) => {
                     failed += 1;
-                    starts += u64::from(end == NOT_STARTED);
+                    starts += u64::from(end == EXIT_NOT_STARTED);
                 }
                 None => node = Node::new(report, small_store, &format!("{name}-{nth}-next"))?,
             }
         }
-        report.print(&format!(
+        report.print_progress(&format!(
             "{}: {each} calls failed, {starts} of them at startup",
-            kind.call
+            kind.syscall
         ));
     }
     let mut extra = 0;
-    for call_number in 1..=if report.quick { 2 } else { STARTUP_SYNCS } {
+    for call_number in 1..=if report.is_quick {
+        2
+    } else {
+        STARTUP_FSYNC_COUNT
+    } {
         let mut node = Node::new(
             report,
             store.with_segment_bytes(1024),
             &format!("start-{call_number}"),
         )?;
         extra += u64::from(
-            node.fail(
+            node.test_failed_call(
                 report,
                 Injection {
                     call_number,
-                    ..STARTUP_FAULT
+                    ..STARTUP_FSYNC_FAULT
                 },
             )?
             .is_some(),
         );
     }
-    report.print(&format!("fsync: {extra} calls failed"));
-    // A stall takes a long time, and both stores share the code that waits for it.
+    report.print_progress(&format!("fsync: {extra} calls failed"));
+    // A stall takes ten seconds, and both stores share the code that waits for a sync, so `--quick` stalls only
+    // RocksDB.
     let stalls = report.full_or_quick(5, u64::from(!store.has_segments()));
     for nth in 0..stalls {
         let mut node = Node::new(report, store, &format!("stall-{nth}"))?;
-        let call_number = STALL.call_number + random.below(100);
-        stalled += u64::from(node.stall(
+        let call_number = SYNC_STALL.call_number + random.below(100);
+        stalled += u64::from(node.test_stalled_call(
             report,
             Injection {
                 call_number,
-                ..STALL
+                ..SYNC_STALL
             },
         )?);
     }
     if store.has_segments() {
-        Node::new(report, store.with_segment_bytes(64 << 10), "spares")?.fail_spares(report)?;
+        Node::new(report, store.with_segment_bytes(64 << 10), "spares")?
+            .test_failing_spare_writes(report)?;
     }
     let kinds = kinds.len() as u64;
     report
-        .figures
+        .metrics
         .add_exactly("failed_calls", failed, "count", each * kinds);
     report
-        .figures
+        .metrics
         .add_exactly("stalled_calls", stalled, "count", stalls);
     Ok(())
 }
@@ -154,7 +166,7 @@ struct Node {
     store: Store,
     dir: PathBuf,
     port: u16,
-    acked: Vec<Command>,
+    acked_commands: Vec<Command>,
     next: u64,
 }
 
@@ -165,7 +177,7 @@ impl Node {
             store,
             dir: report.dir().join(name),
             port: *port.first().context("a port")?,
-            acked: Vec::new(),
+            acked_commands: Vec::new(),
             next: 1,
         })
     }
@@ -174,62 +186,70 @@ impl Node {
         TracedNode::start(self.store, &self.dir, self.port, self.next, injection)
     }
 
-    /// Records a fault of `kind` unless `is_ok`, and keeps the folder for debugging. Returns `is_ok`.
-    fn require(&self, report: &mut Report, is_ok: bool, kind: &'static str, what: &str) -> bool {
+    /// If `is_ok` is false, records a fault of `kind` and keeps the node's folder for debugging. Returns `is_ok`.
+    fn check(&self, report: &mut Report, is_ok: bool, kind: &'static str, what: &str) -> bool {
         if !is_ok {
-            report.fault_of_kind(kind, what, Some(&self.dir));
+            report.record_fault_of_kind(kind, what, Some(&self.dir));
         }
         is_ok
     }
 
-    /// Fails every write to a spare segment, while the node fills several segments.
-    fn fail_spares(&mut self, report: &mut Report) -> Result<()> {
-        let mut traced = self.start(injection("write,pwrite64", "error=ENOSPC", Files::Spares))?;
+    /// Makes every write to a spare (preallocated) segment fail, and checks that the node keeps acknowledging commands.
+    fn test_failing_spare_writes(&mut self, report: &mut Report) -> Result<()> {
+        let mut traced = self.start(injection(
+            "write,pwrite64",
+            "error=ENOSPC",
+            TargetFiles::SpareSegments,
+        ))?;
         let is_done = |traced: &mut TracedNode| traced.acks().len() >= 300;
-        traced.wait(TIMEOUT, is_done);
+        traced.wait_until(TIMEOUT, is_done);
         let has_continued = is_done(&mut traced);
-        let ended = traced.end()?;
+        let ended = traced.stop()?;
         let what = "no space for spare segments";
         self.check_acks(report, &ended, what)?;
-        if !has_continued || ended.injected.is_none() {
-            let message = format!("{what}: {:?}: {}", ended.injected, ended.stderr);
-            report.fault_of_kind("other_faults", &message, Some(&self.dir));
+        if !has_continued || ended.injected_call.is_none() {
+            let message = format!("{what}: {:?}: {}", ended.injected_call, ended.stderr);
+            report.record_fault_of_kind("other_faults", &message, Some(&self.dir));
         }
         Ok(())
     }
 
-    /// Makes one call fail. Returns the node's exit code if all checks pass.
-    fn fail(&mut self, report: &mut Report, injection: Injection) -> Result<Option<i32>> {
+    /// Runs the node with one failing system call. Returns the node's exit code if all checks pass.
+    fn test_failed_call(
+        &mut self,
+        report: &mut Report,
+        injection: Injection,
+    ) -> Result<Option<i32>> {
         let mut traced = self.start(injection)?;
-        traced.wait(TIMEOUT, |_| false);
-        let ended = traced.end()?;
+        traced.wait_until(TIMEOUT, |_| false);
+        let ended = traced.stop()?;
         let what = format!(
             "{} {} {}",
-            injection.call, injection.how, injection.call_number
+            injection.syscall, injection.strace_fault, injection.call_number
         );
         let code = ended.status.and_then(|status| status.code());
         let mut right = self.check_acks(report, &ended, &what)?;
-        let Some(injected) = &ended.injected else {
+        let Some(injected) = &ended.injected_call else {
             let message = format!("{what}: never happened: {}", ended.stderr);
-            report.fault_of_kind("other_faults", &message, Some(&self.dir));
+            report.record_fault_of_kind("other_faults", &message, Some(&self.dir));
             return Ok(None);
         };
-        let what = format!("{what}: {}", injected.line);
-        let late = ended.at_micros.saturating_sub(injected.at_micros);
+        let what = format!("{what}: {}", injected.trace_line);
+        let late = ended.exited_at_micros.saturating_sub(injected.start_us);
         let is_prompt = ended.status.is_some() && late <= MAX_EXIT_MICROS;
         let message = format!("{what}: after {late} µs");
-        right &= self.require(report, is_prompt, "ended_late", &message);
+        right &= self.check(report, is_prompt, "ended_late", &message);
         // Only one command is in flight. It may be acknowledged after the failed call only if it was already durable,
         // which is impossible if the failed call was part of writing that command. The first command is an exception,
         // because the node writes its cluster metadata at the same time.
-        let is_first = !ended.acks.iter().any(|(_, at)| *at < injected.at_micros);
-        let in_flight = usize::from(!injected.is_in_a_write() || is_first);
-        let after = ended.acks.iter().filter(|(_, at)| *at > injected.at_micros);
+        let is_first = !ended.acks.iter().any(|(_, at)| *at < injected.start_us);
+        let in_flight = usize::from(!injected.is_entry_write() || is_first);
+        let after = ended.acks.iter().filter(|(_, at)| *at > injected.start_us);
         let after: Vec<_> = after.skip(in_flight).collect();
         let (count, first) = (after.len(), &after[..after.len().min(3)]);
         let message = format!("{what}: {count} acknowledged, the first ones {first:?}");
-        right &= self.require(report, count == 0, "acks_after_failure", &message);
-        // The very first sync is that of the parent folder, so the error may name the parent.
+        right &= self.check(report, count == 0, "acks_after_failure", &message);
+        // A node's first `fsync` is on the parent of its data folder, so the error message may name the parent.
         let above = self.dir.parent().unwrap_or(&self.dir);
         let by_name = ended.stderr.contains(&*above.to_string_lossy())
             && ["Input/output error", "No space left"]
@@ -239,44 +259,46 @@ impl Node {
         // RocksDB's background threads may still run when the program exits, and abort because its globals are gone.
         let aborted = ended.stderr.contains("pthread lock: Invalid argument");
         if aborted {
-            // This abort is rare, so a `--quick` run reports it without failing.
-            report.print(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
-            report.count("aborted_exits", u64::from(!report.quick));
+            // RocksDB rarely aborts at exit, so a `--quick` run prints the abort but does not fail.
+            report.print_progress(&format!("ABORTED on exit, {what}: {:?}", ended.stderr));
+            report.add_fault_count("aborted_exits", u64::from(!report.is_quick));
         }
-        let is_reported = by_name && (aborted || matches!(code, Some(FAILED | NOT_STARTED)));
+        let is_reported =
+            by_name && (aborted || matches!(code, Some(EXIT_FAILED | EXIT_NOT_STARTED)));
         let message = format!("{what}: {:?}: {:?}", ended.status, ended.stderr);
-        right &= self.require(report, is_reported, "nameless_refusals", &message);
-        Ok(code.or(aborted.then_some(FAILED)).filter(|_| right))
+        right &= self.check(report, is_reported, "nameless_refusals", &message);
+        Ok(code.or(aborted.then_some(EXIT_FAILED)).filter(|_| right))
     }
 
-    /// Stalls one call. Returns whether all checks pass.
-    fn stall(&mut self, report: &mut Report, injection: Injection) -> Result<bool> {
+    /// Runs the node with one stalled system call. Returns whether all checks pass.
+    fn test_stalled_call(&mut self, report: &mut Report, injection: Injection) -> Result<bool> {
         let mut traced = self.start(injection)?;
         let length = 10_000_000;
         let has_resumed = |traced: &mut TracedNode| {
-            let injected = traced.injected().ok().flatten();
+            let injected = traced.first_injected_call().ok().flatten();
             let last = traced.acks().last().map_or(0, |(_, at)| *at);
-            injected.is_some_and(|injected| last > injected.at_micros + length)
+            injected.is_some_and(|injected| last > injected.start_us + length)
         };
-        traced.wait(Duration::from_secs(40), has_resumed);
+        traced.wait_until(Duration::from_secs(40), has_resumed);
         let resumed = has_resumed(&mut traced);
-        let ended = traced.end()?;
+        let ended = traced.stop()?;
         let what = format!("a stall at fdatasync {}", injection.call_number);
         let mut right = self.check_acks(report, &ended, &what)?;
-        let injected = ended.injected.as_ref();
-        let from = injected.map_or(0, |injected| injected.at_micros);
-        let in_flight = usize::from(injected.is_some_and(|call| !call.is_in_a_write()));
-        // strace and the node use the same clock. The margin at the end allows for the duration of the call itself.
+        let injected = ended.injected_call.as_ref();
+        let from = injected.map_or(0, |injected| injected.start_us);
+        let in_flight = usize::from(injected.is_some_and(|call| !call.is_entry_write()));
+        // The timestamps of strace and of the node come from the same clock. The last 100 ms of the stall are excluded,
+        // to allow for the duration of the system call itself.
         let during = ended
             .acks
             .iter()
             .filter(|(_, at)| (from..from + length - 100_000).contains(at));
         let during = during.count().saturating_sub(in_flight);
         let message = format!("{what}: {during} acks during it");
-        right &= self.require(report, during == 0, "acks_after_failure", &message);
+        right &= self.check(report, during == 0, "acks_after_failure", &message);
         let message = format!("{what}: did not resume: {injected:?} {}", ended.stderr);
-        right &= self.require(report, resumed, "other_faults", &message);
-        report.print(&format!(
+        right &= self.check(report, resumed, "other_faults", &message);
+        report.print_progress(&format!(
             "{what}: {} acknowledged, none during the stall",
             ended.acks.len()
         ));
@@ -284,24 +306,29 @@ impl Node {
     }
 
     /// Records the acknowledgements of a run, and checks that the folder contains all acknowledged commands.
-    fn check_acks(&mut self, report: &mut Report, ended: &Ended, what: &str) -> Result<bool> {
-        self.acked
+    fn check_acks(&mut self, report: &mut Report, ended: &StoppedNode, what: &str) -> Result<bool> {
+        self.acked_commands
             .extend(ended.acks.iter().map(|(command, _)| *command));
         // Skip the numbers of commands that were in flight, so that no number is used twice.
-        self.next = self.acked.last().map_or(self.next, |last| last.n + 1) + 1000;
-        let (kind, why) = match run_json(self.store.command(&[], "commands", &self.dir)?)? {
-            Err(died) => ("died", died),
-            Ok(Err(why)) => ("wrong_refusals", why),
-            Ok(Ok::<BTreeSet<Command>, String>(found)) => {
-                let is_lost = |command: &&Command| !found.contains(command);
-                let lost: Vec<_> = self.acked.iter().filter(is_lost).collect();
-                if lost.is_empty() {
-                    return Ok(true);
+        self.next = self
+            .acked_commands
+            .last()
+            .map_or(self.next, |last| last.n + 1)
+            + 1000;
+        let (kind, why) =
+            match run_and_parse_json(self.store.command(&[], "commands", &self.dir)?)? {
+                Err(died) => ("died", died),
+                Ok(Err(why)) => ("wrong_refusals", why),
+                Ok(Ok::<BTreeSet<Command>, String>(found)) => {
+                    let is_lost = |command: &&Command| !found.contains(command);
+                    let lost: Vec<_> = self.acked_commands.iter().filter(is_lost).collect();
+                    if lost.is_empty() {
+                        return Ok(true);
+                    }
+                    ("lost_acks", format!("{lost:?}"))
                 }
-                ("lost_acks", format!("{lost:?}"))
-            }
-        };
-        report.fault_of_kind(kind, &format!("{what}: {why}"), Some(&self.dir));
+            };
+        report.record_fault_of_kind(kind, &format!("{what}: {why}"), Some(&self.dir));
         Ok(false)
     }
 }

@@ -6,8 +6,8 @@
 
 use std::ops::Range;
 
-/// The last frame of segment `number`, without its padding.
-pub(super) fn last_range(bytes: &[u8], number: u64) -> Option<Range<usize>> {
+/// Returns the byte range of the last frame in `bytes`, the contents of segment `number`. The padding is excluded.
+pub(super) fn last_frame_range(bytes: &[u8], number: u64) -> Option<Range<usize>> {
     let frame_at = |at: usize| {
         let header = bytes.get(at..at + 36)?;
         let place = [number, at as u64].map(u64::to_be_bytes).concat();

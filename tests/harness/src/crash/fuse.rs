@@ -3,7 +3,8 @@
 //! The kernel keeps no dirty pages for this file system (no write-back cache). Every write, sync and rename reaches the
 //! [`Disk`] immediately and in order, so a single lock on the disk serializes them.
 //!
-//! Invariant: the disk is unmounted on drop. If this process dies, the [sweeper](crate::crash::mounts) unmounts it.
+//! Invariant: the disk is unmounted on drop. If this process dies, a [cleanup process](crate::crash::mounts) unmounts
+//! it.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -20,20 +21,20 @@ use fuser::{
 };
 use processes::lock;
 
-use crate::crash::disk::{Attributes, Disk, PAGE};
+use crate::crash::disk::{Attributes, Disk, PAGE_BYTES};
 use crate::crash::mounts;
 
 /// How long the kernel may cache names and attributes. All changes pass through the kernel, so the cache stays valid.
-const TTL: Duration = Duration::from_secs(600);
+const KERNEL_CACHE_TTL: Duration = Duration::from_secs(600);
 
-/// A mounted disk. It is unmounted on drop.
-pub struct Mounted {
+/// A simulated disk that is mounted as a FUSE file system. It is unmounted on drop.
+pub struct MountedDisk {
     disk: Arc<Mutex<Disk>>,
     mount_point: PathBuf,
     session: Option<BackgroundSession>,
 }
 
-impl Mounted {
+impl MountedDisk {
     /// Mounts `disk` in the folder `mount_point`.
     pub fn mount(disk: Arc<Mutex<Disk>>, mount_point: &Path) -> Result<Self> {
         let mut config = Config::default();
@@ -49,7 +50,7 @@ impl Mounted {
     }
 
     /// Locks the disk. File system calls block while the lock is held.
-    pub fn disk(&self) -> MutexGuard<'_, Disk> {
+    pub fn lock_disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.disk)
     }
 
@@ -64,11 +65,11 @@ impl Mounted {
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedDisk {
     fn drop(&mut self) {
         if let Some(session) = self.session.take() {
             // Processes that still have a file open get errors from now on.
-            mounts::detach(&self.mount_point);
+            mounts::unmount_lazily(&self.mount_point);
             drop(session);
         }
     }
@@ -78,45 +79,45 @@ struct FuseDisk(Arc<Mutex<Disk>>);
 
 type DiskError = rustix::io::Errno;
 
-fn to_fuse(errno: DiskError) -> Errno {
+fn to_fuse_errno(errno: DiskError) -> Errno {
     Errno::from_i32(errno.raw_os_error())
 }
 
 impl FuseDisk {
-    fn disk(&self) -> MutexGuard<'_, Disk> {
+    fn lock_disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.0)
     }
 
-    /// Calls `make`, and returns the attributes of the inode whose number it returns.
-    fn entry(
+    /// Calls `make` on the locked disk to get an inode number, and returns the attributes of that inode.
+    fn inode_attributes(
         &self,
         make: impl FnOnce(&mut Disk) -> Result<u64, DiskError>,
     ) -> Result<FileAttr, Errno> {
-        let mut disk = self.disk();
-        let number = make(&mut disk).map_err(to_fuse)?;
+        let mut disk = self.lock_disk();
+        let number = make(&mut disk).map_err(to_fuse_errno)?;
         disk.attributes(number)
-            .map(|found| attributes(number, found))
-            .map_err(to_fuse)
+            .map(|found| to_file_attr(number, found))
+            .map_err(to_fuse_errno)
     }
 
-    fn reply_empty(
+    fn call_and_reply(
         &self,
         reply: ReplyEmpty,
         call: impl FnOnce(&mut Disk) -> Result<(), DiskError>,
     ) {
-        let answer = call(&mut self.disk());
+        let answer = call(&mut self.lock_disk());
         match answer {
             Ok(()) => reply.ok(),
-            Err(errno) => reply.error(to_fuse(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
 }
 
-fn name(name: &OsStr) -> Result<&str, DiskError> {
+fn name_as_str(name: &OsStr) -> Result<&str, DiskError> {
     name.to_str().ok_or(DiskError::NOENT)
 }
 
-fn attributes(number: u64, found: Attributes) -> FileAttr {
+fn to_file_attr(number: u64, found: Attributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(number),
         size: found.size,
@@ -125,18 +126,18 @@ fn attributes(number: u64, found: Attributes) -> FileAttr {
         mtime: UNIX_EPOCH,
         ctime: UNIX_EPOCH,
         crtime: UNIX_EPOCH,
-        kind: kind(found.is_folder),
+        kind: file_type(found.is_folder),
         perm: found.mode,
         nlink: 1,
         uid: 0,
         gid: 0,
         rdev: 0,
-        blksize: PAGE as u32,
+        blksize: PAGE_BYTES as u32,
         flags: 0,
     }
 }
 
-fn kind(is_folder: bool) -> FileType {
+fn file_type(is_folder: bool) -> FileType {
     if is_folder {
         FileType::Directory
     } else {
@@ -146,20 +147,20 @@ fn kind(is_folder: bool) -> FileType {
 
 fn reply_entry(reply: ReplyEntry, answer: Result<FileAttr, Errno>) {
     match answer {
-        Ok(found) => reply.entry(&TTL, &found, Generation(0)),
+        Ok(found) => reply.entry(&KERNEL_CACHE_TTL, &found, Generation(0)),
         Err(error) => reply.error(error),
     }
 }
 
 impl Filesystem for FuseDisk {
     fn lookup(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEntry) {
-        let answer = self.entry(|disk| disk.lookup(parent.0, name(of)?));
+        let answer = self.inode_attributes(|disk| disk.lookup(parent.0, name_as_str(of)?));
         reply_entry(reply, answer);
     }
 
     fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        match self.entry(|_| Ok(number.0)) {
-            Ok(found) => reply.attr(&TTL, &found),
+        match self.inode_attributes(|_| Ok(number.0)) {
+            Ok(found) => reply.attr(&KERNEL_CACHE_TTL, &found),
             Err(error) => reply.error(error),
         }
     }
@@ -182,7 +183,7 @@ impl Filesystem for FuseDisk {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let answer = self.entry(|disk| {
+        let answer = self.inode_attributes(|disk| {
             if let Some(mode) = mode {
                 disk.set_mode(number.0, (mode & 0o7777) as u16)?;
             }
@@ -192,7 +193,7 @@ impl Filesystem for FuseDisk {
             Ok(number.0)
         });
         match answer {
-            Ok(found) => reply.attr(&TTL, &found),
+            Ok(found) => reply.attr(&KERNEL_CACHE_TTL, &found),
             Err(error) => reply.error(error),
         }
     }
@@ -207,7 +208,8 @@ impl Filesystem for FuseDisk {
         reply: ReplyEntry,
     ) {
         let mode = (mode & !umask & 0o7777) as u16;
-        let answer = self.entry(|disk| disk.make(parent.0, name(of)?, true, mode));
+        let answer =
+            self.inode_attributes(|disk| disk.create(parent.0, name_as_str(of)?, true, mode));
         reply_entry(reply, answer);
     }
 
@@ -222,10 +224,11 @@ impl Filesystem for FuseDisk {
         reply: ReplyCreate,
     ) {
         let mode = (mode & !umask & 0o7777) as u16;
-        let answer = self.entry(|disk| disk.make(parent.0, name(of)?, false, mode));
+        let answer =
+            self.inode_attributes(|disk| disk.create(parent.0, name_as_str(of)?, false, mode));
         match answer {
             Ok(found) => reply.created(
-                &TTL,
+                &KERNEL_CACHE_TTL,
                 &found,
                 Generation(0),
                 FileHandle(0),
@@ -243,16 +246,17 @@ impl Filesystem for FuseDisk {
         new: &OsStr,
         reply: ReplyEntry,
     ) {
-        let answer = self.entry(|disk| disk.link(number.0, new_parent.0, name(new)?));
+        let answer =
+            self.inode_attributes(|disk| disk.link(number.0, new_parent.0, name_as_str(new)?));
         reply_entry(reply, answer);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEmpty) {
-        self.reply_empty(reply, |disk| disk.remove(parent.0, name(of)?, false));
+        self.call_and_reply(reply, |disk| disk.remove(parent.0, name_as_str(of)?, false));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, of: &OsStr, reply: ReplyEmpty) {
-        self.reply_empty(reply, |disk| disk.remove(parent.0, name(of)?, true));
+        self.call_and_reply(reply, |disk| disk.remove(parent.0, name_as_str(of)?, true));
     }
 
     fn rename(
@@ -268,8 +272,8 @@ impl Filesystem for FuseDisk {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        self.reply_empty(reply, |disk| {
-            disk.rename(parent.0, name(of)?, new_parent.0, name(new)?)
+        self.call_and_reply(reply, |disk| {
+            disk.rename(parent.0, name_as_str(of)?, new_parent.0, name_as_str(new)?)
         });
     }
 
@@ -284,10 +288,10 @@ impl Filesystem for FuseDisk {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let answer = self.disk().read(number.0, offset, size as usize);
+        let answer = self.lock_disk().read(number.0, offset, size as usize);
         match answer {
             Ok(bytes) => reply.data(&bytes),
-            Err(errno) => reply.error(to_fuse(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
 
@@ -303,10 +307,10 @@ impl Filesystem for FuseDisk {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let answer = self.disk().write(number.0, offset, data);
+        let answer = self.lock_disk().write(number.0, offset, data);
         match answer {
             Ok(()) => reply.written(data.len() as u32),
-            Err(errno) => reply.error(to_fuse(errno)),
+            Err(errno) => reply.error(to_fuse_errno(errno)),
         }
     }
 
@@ -315,11 +319,11 @@ impl Filesystem for FuseDisk {
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.reply_empty(reply, |disk| disk.sync(number.0));
+        self.call_and_reply(reply, |disk| disk.sync(number.0));
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.reply_empty(reply, |disk| disk.sync(number.0));
+        self.call_and_reply(reply, |disk| disk.sync(number.0));
     }
 
     fn readdir(
@@ -330,17 +334,17 @@ impl Filesystem for FuseDisk {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let disk = self.disk();
-        let names = match disk.list(number.0) {
+        let disk = self.lock_disk();
+        let names = match disk.list_folder(number.0) {
             Ok(names) => names,
-            Err(errno) => return reply.error(to_fuse(errno)),
+            Err(errno) => return reply.error(to_fuse_errno(errno)),
         };
         let dots = [".", ".."].map(|dots| (dots.to_owned(), number.0));
         let all = dots.into_iter().chain(names).zip(1..);
         for ((name, number), next) in all.skip(offset as usize) {
             let found = disk.attributes(number);
             let is_folder = found.is_ok_and(|found| found.is_folder);
-            if reply.add(INodeNo(number), next, kind(is_folder), name) {
+            if reply.add(INodeNo(number), next, file_type(is_folder), name) {
                 break;
             }
         }
@@ -348,7 +352,7 @@ impl Filesystem for FuseDisk {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        // An arbitrary large size: only memory limits this disk.
+        // Report an arbitrary large size, because the simulated disk is limited only by memory.
         let blocks = 1 << 22;
         reply.statfs(
             blocks,
@@ -356,9 +360,9 @@ impl Filesystem for FuseDisk {
             blocks,
             1 << 20,
             1 << 20,
-            PAGE as u32,
+            PAGE_BYTES as u32,
             255,
-            PAGE as u32,
+            PAGE_BYTES as u32,
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Tests data folders after crashes: killed writers, lost, torn or corrupt data, and disks that fail, stall or fill up.
 //!
-//! Each part tests one kind of crash, with each store: [`opening`], [`kill`], [`unsynced`], [`calls`], [`tear`],
+//! Each scenario tests one kind of crash, with each store: [`opening`], [`kill`], [`unsynced`], [`calls`], [`tear`],
 //! [`damage`], [`fail`], [`reads`], [`full`], [`live`]. The supporting modules, in reading order:
 //!
 //! - [`store`] the store under test, and how the two stores differ;
@@ -8,21 +8,21 @@
 //! - [`writer`] a process that writes as a node does, and reports before and after each step;
 //! - [`watch`] the harness's view of the writer: what is acknowledged and what is in progress;
 //! - [`check`] a process that opens a folder and reads all of it;
-//! - [`verdict`] compares the actual contents with the expected ones;
+//! - [`verdict`] compares a folder's actual contents with the expected ones;
 //! - [`disk`] a disk that loses unsynced data, [`fuse`] that disk as a file system; [`mounts`] keeps mounts from
 //!   outliving the program;
-//! - [`wal`] and [`frames`] locate the last record of a log file; [`harm`] damages files;
+//! - [`wal`] and [`frames`] locate the last record of a log file; [`corruption`] damages files;
 //! - [`node`] a complete node that proposes its own commands; [`strace`] makes its system calls fail.
 
 mod calls;
 pub mod check;
+pub mod corruption;
 mod damage;
 pub mod disk;
 mod fail;
 mod frames;
 mod full;
 pub mod fuse;
-pub mod harm;
 mod kill;
 mod live;
 pub mod model;
@@ -49,14 +49,14 @@ use raft_storage::StoreKind;
 use crate::report::{self, Report, RunOptions};
 use check::OpenResult;
 use store::Store;
-use verdict::{Fault, Verdict, evaluate};
+use verdict::{Fault, Finding, evaluate};
 use watch::Expected;
 use writer::WriterOptions;
 
-/// The time limit for a writer or tool to finish or make progress.
+/// How long to wait for a child process, such as a writer or `raftctl`, to exit or make progress.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The kinds of faults that all parts count. Each count must be zero.
+/// The kinds of faults that every crash scenario counts. The test fails unless each count is zero.
 const FAULT_KINDS: [&str; 9] = [
     "lost_acks",
     "lost_votes",
@@ -69,9 +69,9 @@ const FAULT_KINDS: [&str; 9] = [
     "other_faults",
 ];
 
-/// One kind of crash.
+/// A test scenario of `harness crash`. Each scenario tests one kind of crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum CrashScenario {
     /// Folders that belong to another node or to none, have a newer format, are in use, or have very many files.
     Opening,
     /// Writers killed with SIGKILL.
@@ -94,9 +94,10 @@ pub(crate) enum Part {
     Live,
 }
 
-/// The processes that the tests crash, and those that check and clean up afterwards.
+/// The hidden subcommands that run the child processes of the crash tests: those that are crashed, and those that check
+/// and clean up afterwards.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Process {
+pub(crate) enum HelperCommand {
     /// Runs the writer that the tests crash.
     #[command(hide = true)]
     Write(WriterOptions),
@@ -132,21 +133,23 @@ pub(crate) enum Process {
     Sweep { dir: PathBuf },
 }
 
-pub(crate) fn process(process: Process) -> Result<bool> {
+pub(crate) fn run_helper_command(process: HelperCommand) -> Result<bool> {
     let answer = match process {
-        Process::Write(options) => std::process::exit(writer::write(&options)?),
-        Process::Node {
+        HelperCommand::Write(options) => std::process::exit(writer::run_writer(&options)?),
+        HelperCommand::Node {
             dir,
             store,
             port,
             first,
-        } => std::process::exit(node::run(store, &dir, port, first)),
-        Process::Check { dir, store, node } => {
-            serde_json::to_string(&check::check(store, &dir, node))?
+        } => std::process::exit(node::run_node(store, &dir, port, first)),
+        HelperCommand::Check { dir, store, node } => {
+            serde_json::to_string(&check::open_and_read(store, &dir, node))?
         }
-        Process::Commands { dir, store } => serde_json::to_string(&node::commands(store, &dir))?,
-        Process::Sweep { dir } => {
-            mounts::wait_and_sweep(&dir);
+        HelperCommand::Commands { dir, store } => {
+            serde_json::to_string(&node::read_stored_commands(store, &dir))?
+        }
+        HelperCommand::Sweep { dir } => {
+            mounts::unmount_after_parent_exit(&dir);
             return Ok(true);
         }
     };
@@ -154,41 +157,42 @@ pub(crate) fn process(process: Process) -> Result<bool> {
     Ok(true)
 }
 
-pub(crate) fn run(
-    part: Option<Part>,
+pub(crate) fn run_crash_tests(
+    part: Option<CrashScenario>,
     stores: &[StoreKind],
     lie: bool,
     rounds: Option<u64>,
     options: RunOptions,
 ) -> Result<bool> {
-    let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
+    let parts = part.map_or(CrashScenario::value_variants().to_vec(), |part| vec![part]);
     let mut passed = true;
     for store in stores.iter().copied().map(Store::new) {
         passed &= report::run(&format!("crash_{}", store.kind), options, |report| {
-            report.rounds = rounds;
+            report.rounds_override = rounds;
             for kind in FAULT_KINDS {
-                report.count(kind, 0);
+                report.add_fault_count(kind, 0);
             }
-            let _sweeper = mounts::sweeper(&report.dir())?;
-            report.parts(&parts, |part, report, random| match part {
-                Part::Opening => opening::run(report, random, store),
-                Part::Kill => kill::run(report, random, store),
-                Part::Unsynced => unsynced::run(report, random, store, lie),
-                Part::Calls => calls::run(report, random, store),
-                Part::Tear => tear::run(report, random, store),
-                Part::Damage => damage::run(report, random, store),
-                Part::Fail => fail::run(report, random, store),
-                Part::Reads => reads::run(report, random, store),
-                Part::Full => full::run(report, random, store),
-                Part::Live => live::run(report, random, store),
+            let _sweeper = mounts::start_unmounter(&report.dir())?;
+            report.run_scenarios(&parts, |part, report, random| match part {
+                CrashScenario::Opening => opening::run(report, random, store),
+                CrashScenario::Kill => kill::run(report, random, store),
+                CrashScenario::Unsynced => unsynced::run(report, random, store, lie),
+                CrashScenario::Calls => calls::run(report, random, store),
+                CrashScenario::Tear => tear::test_torn_writes(report, random, store),
+                CrashScenario::Damage => damage::test_file_damage(report, random, store),
+                CrashScenario::Fail => fail::run(report, random, store),
+                CrashScenario::Reads => reads::run(report, random, store),
+                CrashScenario::Full => full::test_full_disks(report, random, store),
+                CrashScenario::Live => live::test_live_backups(report, random, store),
             })
         })?;
     }
     Ok(passed)
 }
 
-/// Returns whether a healthy folder opened with all its data. Records a fault otherwise.
-fn reopens(
+/// Checks that an undamaged folder opened with all its data, and records a fault if not. Returns whether the check
+/// passed.
+fn check_open(
     report: &mut Report,
     found: OpenResult,
     expected: &mut Expected,
@@ -196,38 +200,42 @@ fn reopens(
     what: &str,
 ) -> bool {
     let verdict = match evaluate(found, expected, dir) {
-        Verdict::Intact { starts, state } => {
-            expected.opened(starts, state);
+        Finding::Intact {
+            start_count,
+            contents,
+        } => {
+            expected.record_opening(start_count, contents);
             return true;
         }
-        Verdict::Refused(why) => Verdict::Faulty(Fault::WronglyRefused, why),
-        faulty @ Verdict::Faulty(..) => faulty,
+        Finding::Refused(why) => Finding::Faulty(Fault::WronglyRefused, why),
+        faulty @ Finding::Faulty(..) => faulty,
     };
-    record_verdict(report, &verdict, what, dir)
+    record_if_faulty(report, &verdict, what, dir)
 }
 
-/// Records the verdict as a fault if it is one; `what` describes the test case. Returns true if there is no fault.
-fn record_verdict(report: &mut Report, verdict: &Verdict, what: &str, evidence: &Path) -> bool {
-    let Verdict::Faulty(fault, why) = verdict else {
+/// Records a fault in `report` if `verdict` is `Faulty`. `what` describes the test case. Returns true if there is no
+/// fault.
+fn record_if_faulty(report: &mut Report, verdict: &Finding, what: &str, evidence: &Path) -> bool {
+    let Finding::Faulty(fault, why) = verdict else {
         return true;
     };
     let kind = match fault {
-        Fault::LostAck => "lost_acks",
+        Fault::LostAckedEntry => "lost_acks",
         Fault::LostVote => "lost_votes",
-        Fault::SilentLoss => "silent_losses",
+        Fault::WrongContents => "silent_losses",
         Fault::UnhelpfulRefusal => "nameless_refusals",
         Fault::WronglyRefused => "wrong_refusals",
-        Fault::Died => "died",
+        Fault::ProcessDied => "died",
     };
-    report.fault_of_kind(kind, &format!("{what}: {why}"), Some(evidence));
+    report.record_fault_of_kind(kind, &format!("{what}: {why}"), Some(evidence));
     false
 }
 
 /// Records a fault and returns false if a writer opened its folder and found unexpected contents.
-fn check_consistent(report: &mut Report, expected: &mut Expected, what: &str) -> bool {
-    let Some(contradiction) = expected.contradiction.take() else {
+fn check_no_mismatch(report: &mut Report, expected: &mut Expected, what: &str) -> bool {
+    let Some(contradiction) = expected.first_mismatch.take() else {
         return true;
     };
-    report.fault_of_kind("silent_losses", &format!("{what}: {contradiction}"), None);
+    report.record_fault_of_kind("silent_losses", &format!("{what}: {contradiction}"), None);
     false
 }

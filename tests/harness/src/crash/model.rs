@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::random::Random;
 
-/// Consecutive entries of one term.
+/// A range of consecutive log entries that have the same term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
-    /// The term of all entries in the run.
+pub struct TermRun {
+    /// The term of all entries in the range.
     pub term: u64,
     /// The index of the first entry.
     pub first: u64,
@@ -32,7 +32,7 @@ pub type Id = (u64, u64);
 
 /// The contents of a store, without the bytes of its entries and its snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contents {
+pub struct StoreContents {
     /// The current term.
     pub term: u64,
     /// The node that received the vote in the current term.
@@ -41,9 +41,9 @@ pub struct Contents {
     pub snapshot: Option<Id>,
     /// The last entry that was removed from the start of the log.
     pub start: Id,
-    /// The entries after `start`.
-    pub runs: Vec<Run>,
-    /// The version of the last recorded member list: see [`members`].
+    /// The log entries after `start`, as one index range per term.
+    pub runs: Vec<TermRun>,
+    /// The number from which [`generate_members`] generated the stored member list, if one is stored.
     pub members: Option<u64>,
     /// The cluster id, once it is recorded.
     pub cluster: Option<u64>,
@@ -56,18 +56,18 @@ pub struct Contents {
 pub enum Step {
     /// Writes a vote, a truncation and entries in one batch.
     Write {
-        /// A new term and vote.
+        /// The new term and vote to persist, if they change.
         hard_state: Option<(u64, Option<u64>)>,
         /// Truncates the log from this index on.
         cut: Option<u64>,
-        /// How many entries of the (new) term are appended.
+        /// The number of entries to append. They have the term that is current after `hard_state` is applied.
         append: u64,
     },
-    /// Several writes in one batch.
+    /// Combines several `Write` operations in one atomic batch.
     Writes(Vec<Step>),
     /// Updates the metadata of the store.
     Record {
-        /// The version of a new member list.
+        /// If set, stores the member list that is generated from this number.
         members: Option<u64>,
         /// The cluster id, which is recorded only once.
         cluster: Option<u64>,
@@ -88,23 +88,23 @@ pub enum Step {
     },
 }
 
-impl Contents {
+impl StoreContents {
     /// The last entry's index; 0 for an empty log.
     #[must_use]
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         self.runs.last().map_or(self.start.1, |run| run.last)
     }
 
     /// The term of entry `index`, if there is one.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        let contains = |run: &&Run| (run.first..=run.last).contains(&index);
+        let contains = |run: &&TermRun| (run.first..=run.last).contains(&index);
         self.runs.iter().find(contains).map(|run| run.term)
     }
 
     /// Returns the contents that result from `step`.
     #[must_use]
-    pub fn after(&self, step: &Step) -> Self {
+    pub fn after_applying(&self, step: &Step) -> Self {
         let mut state = self.clone();
         match *step {
             Step::Write {
@@ -118,12 +118,14 @@ impl Contents {
                 if let Some(from) = cut {
                     state.truncate_from(from);
                 }
-                for index in state.last() + 1..=state.last() + append {
-                    state.push(state.term, index);
+                for index in state.last_index() + 1..=state.last_index() + append {
+                    state.push_entry(state.term, index);
                 }
             }
             Step::Writes(ref steps) => {
-                return steps.iter().fold(state, |state, step| state.after(step));
+                return steps
+                    .iter()
+                    .fold(state, |state, step| state.after_applying(step));
             }
             Step::Record {
                 members,
@@ -163,10 +165,10 @@ impl Contents {
     }
 
     /// Appends one entry to the log.
-    pub fn push(&mut self, term: u64, index: u64) {
+    pub fn push_entry(&mut self, term: u64, index: u64) {
         match self.runs.last_mut() {
             Some(run) if run.term == term && run.last + 1 == index => run.last = index,
-            _ => self.runs.push(Run {
+            _ => self.runs.push(TermRun {
                 term,
                 first: index,
                 last: index,
@@ -176,7 +178,7 @@ impl Contents {
 
     /// Builds the contents from the metadata that a store reports when it is opened. No entries are read.
     #[must_use]
-    pub fn reported(opened: &OpenedStore) -> Self {
+    pub fn from_opened_store(opened: &OpenedStore) -> Self {
         let OpenedStore {
             recovered,
             identity,
@@ -186,7 +188,7 @@ impl Contents {
         let HardState { term, voted_for } = recovered.hard_state;
         let ends = recovered.terms.iter().skip(1).map(|id| id.index.0 - 1);
         let ends = ends.chain([recovered.last.index.0]);
-        let runs = recovered.terms.iter().zip(ends).map(|(id, last)| Run {
+        let runs = recovered.terms.iter().zip(ends).map(|(id, last)| TermRun {
             term: id.term.0,
             first: id.index.0,
             last,
@@ -199,7 +201,7 @@ impl Contents {
             snapshot: recovered.snapshot.as_ref().map(|meta| id(meta.last)),
             start: id(recovered.log_start),
             runs: runs.collect(),
-            members: identity.known.as_ref().map(version_of),
+            members: identity.known.as_ref().map(member_list_version),
             cluster: identity.cluster.map(|cluster| cluster.0 as u64),
             cursors: cursors.collect(),
         }
@@ -208,7 +210,7 @@ impl Contents {
 
 /// Generates the metadata and bytes of the snapshot that ends at entry `last`.
 #[must_use]
-pub fn snapshot(last: Id) -> (SnapshotMeta, Vec<u8>) {
+pub fn generate_snapshot(last: Id) -> (SnapshotMeta, Vec<u8>) {
     let mut random = Random::new(last.0 << 40 ^ last.1 ^ 1 << 63);
     let voters = 1..=1 + random.below(5);
     let meta = SnapshotMeta {
@@ -220,20 +222,20 @@ pub fn snapshot(last: Id) -> (SnapshotMeta, Vec<u8>) {
     (meta, bytes(&mut random, length))
 }
 
-/// Generates the member list with number `version`.
+/// Generates a member list from the number `version`. The same number always yields the same list.
 #[must_use]
-pub fn members(version: u64) -> Configuration {
+pub fn generate_members(version: u64) -> Configuration {
     let others = (2..=1 + version % 5).map(|node| (NodeId(node), Incarnation(node.into())));
     let first = (NodeId(1), Incarnation(version.into()));
     Configuration::of_folders([first].into_iter().chain(others))
 }
 
-/// The inverse of [`members`]. Returns `u64::MAX` for a list that it does not generate.
-fn version_of(found: &Configuration) -> u64 {
+/// Returns the number from which [`generate_members`] generates `found`, or `u64::MAX` if there is no such number.
+fn member_list_version(found: &Configuration) -> u64 {
     let first = found.folders().get(&NodeId(1)).copied();
     let version = first.map(|incarnation| incarnation.0 as u64);
     version
-        .filter(|version| members(*version) == *found)
+        .filter(|version| generate_members(*version) == *found)
         .unwrap_or(u64::MAX)
 }
 
@@ -242,7 +244,7 @@ fn version_of(found: &Configuration) -> u64 {
 ///
 /// The bytes of a command look random and are never zero, so that zeros in a file are always damage.
 #[must_use]
-pub fn entry(term: u64, index: u64) -> Entry {
+pub fn generate_entry(term: u64, index: u64) -> Entry {
     let mut random = Random::new(term << 40 ^ index);
     let (kind, data) = match random.below(128) {
         0 => (EntryKind::Noop, Vec::new()),
@@ -264,7 +266,8 @@ pub fn entry(term: u64, index: u64) -> Entry {
 }
 
 fn bytes(random: &mut Random, length: usize) -> Vec<u8> {
-    let words = std::iter::repeat_with(|| (random.number() | 0x0101_0101_0101_0101).to_le_bytes());
+    let words =
+        std::iter::repeat_with(|| (random.next_u64() | 0x0101_0101_0101_0101).to_le_bytes());
     let mut bytes: Vec<u8> = words.take(length.div_ceil(8)).flatten().collect();
     bytes.truncate(length);
     bytes
@@ -281,39 +284,39 @@ mod tests {
             cut,
             append,
         };
-        let state = Contents::default().after(&write(Some((1, Some(1))), None, 5));
-        let state = state.after(&write(Some((3, None)), Some(4), 2));
-        let run = |term, first, last| Run { term, first, last };
+        let state = StoreContents::default().after_applying(&write(Some((1, Some(1))), None, 5));
+        let state = state.after_applying(&write(Some((3, None)), Some(4), 2));
+        let run = |term, first, last| TermRun { term, first, last };
         assert_eq!(state.runs, [run(1, 1, 3), run(3, 4, 5)]);
-        assert_eq!((state.term, state.vote, state.last()), (3, None, 5));
+        assert_eq!((state.term, state.vote, state.last_index()), (3, None, 5));
         assert_eq!((state.term_at(3), state.term_at(6)), (Some(1), None));
         let record = Step::Record {
             members: Some(7),
             cluster: None,
             cursor: None,
         };
-        assert_eq!(state.after(&record).members, Some(7));
-        let state = state.after(&Step::Compact {
+        assert_eq!(state.after_applying(&record).members, Some(7));
+        let state = state.after_applying(&Step::Compact {
             last: (3, 4),
             start: (1, 2),
         });
         assert_eq!(state.runs, [run(1, 3, 3), run(3, 4, 5)]);
-        let state = state.after(&Step::Install { last: (3, 9) });
-        assert_eq!((state.last(), state.runs), (9, vec![]));
+        let state = state.after_applying(&Step::Install { last: (3, 9) });
+        assert_eq!((state.last_index(), state.runs), (9, vec![]));
     }
 
     #[test]
     fn the_version_of_a_member_list_can_be_recovered() {
         for version in 0..20 {
-            assert_eq!(version_of(&members(version)), version);
+            assert_eq!(member_list_version(&generate_members(version)), version);
         }
-        assert_eq!(version_of(&Configuration::default()), u64::MAX);
+        assert_eq!(member_list_version(&Configuration::default()), u64::MAX);
     }
 
     #[test]
     fn no_byte_of_a_command_is_zero() {
         for index in 1..500 {
-            let entry = entry(2, index);
+            let entry = generate_entry(2, index);
             assert!(entry.kind != EntryKind::Command || !entry.data.contains(&0));
         }
     }

@@ -1,6 +1,7 @@
-//! Mounts that are removed when the harness exits for any reason.
+//! Mounts file systems, and makes sure that they are unmounted when the harness exits for any reason.
 //!
-//! A [`sweeper`] is a small process that waits for the harness to exit, then unmounts everything in its working folder.
+//! [`start_unmounter`] starts a small process that waits for the harness to exit, then unmounts everything in the
+//! harness's working folder.
 
 use std::fs;
 use std::io::Read as _;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use processes::Watcher;
+use processes::CleanupProcess;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
 use crate::programs;
@@ -26,14 +27,14 @@ pub fn unavailable_reason(with_fuse: bool) -> Option<String> {
 }
 
 /// Mounts a tmpfs of `bytes` in the folder `mount_point`.
-pub fn tmpfs(mount_point: &Path, bytes: u64) -> Result<Tmpfs> {
-    let (flags, options) = (MountFlags::empty(), size(bytes)?);
+pub fn mount_tmpfs(mount_point: &Path, bytes: u64) -> Result<Tmpfs> {
+    let (flags, options) = (MountFlags::empty(), size_arg(bytes)?);
     mount("crash", mount_point, "tmpfs", flags, options.as_c_str())
         .with_context(|| format!("mount a tmpfs on {}", mount_point.display()))?;
     Ok(Tmpfs(mount_point.to_owned()))
 }
 
-fn size(bytes: u64) -> Result<std::ffi::CString> {
+fn size_arg(bytes: u64) -> Result<std::ffi::CString> {
     Ok(std::ffi::CString::new(format!("size={bytes}"))?)
 }
 
@@ -43,32 +44,32 @@ pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
     /// Resizes the file system so that exactly `bytes` are free.
-    pub fn leave_free(&self, bytes: u64) -> Result<()> {
+    pub fn set_free_bytes(&self, bytes: u64) -> Result<()> {
         let disk = rustix::fs::statvfs(&self.0)?;
         self.resize((disk.f_blocks - disk.f_bfree) * disk.f_frsize + bytes)
     }
 
     /// Sets the total size of the file system.
     pub fn resize(&self, bytes: u64) -> Result<()> {
-        mount_remount(&self.0, MountFlags::empty(), size(bytes)?.as_c_str())
+        mount_remount(&self.0, MountFlags::empty(), size_arg(bytes)?.as_c_str())
             .with_context(|| format!("resize the tmpfs on {}", self.0.display()))
     }
 }
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        detach(&self.0);
+        unmount_lazily(&self.0);
     }
 }
 
 /// Unmounts immediately, even if the file system is in use.
-pub fn detach(mount_point: &Path) {
+pub fn unmount_lazily(mount_point: &Path) {
     // An error means that nothing is mounted here, or that this process may not unmount it.
     let _ = unmount(mount_point, UnmountFlags::DETACH);
 }
 
 /// Unmounts everything below `folder`.
-pub fn sweep(folder: &Path) {
+pub fn unmount_all_below(folder: &Path) {
     let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") else {
         return;
     };
@@ -80,21 +81,22 @@ pub fn sweep(folder: &Path) {
     // Unmount nested mounts first.
     points.sort();
     for mount_point in points.iter().rev() {
-        detach(mount_point);
+        unmount_lazily(mount_point);
     }
 }
 
-/// The main function of the sweeper process. Waits until its parent exits and closes the pipe, then calls [`sweep`].
-pub fn wait_and_sweep(folder: &Path) {
+/// The main function of the cleanup process. Waits until its parent exits and thereby closes standard input, then
+/// unmounts everything below `folder`.
+pub fn unmount_after_parent_exit(folder: &Path) {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
-    sweep(folder);
+    unmount_all_below(folder);
 }
 
 /// Unmounts what earlier runs left below `folder`, and starts a process that does so again when this process exits.
-pub fn sweeper(folder: &Path) -> Result<Watcher> {
+pub fn start_unmounter(folder: &Path) -> Result<CleanupProcess> {
     let folder = fs::canonicalize(folder).with_context(|| format!("find {}", folder.display()))?;
-    sweep(&folder);
-    let mut command = Command::new(programs::harness()?);
+    unmount_all_below(&folder);
+    let mut command = Command::new(programs::harness_path()?);
     command.arg("sweep").arg(folder);
-    Watcher::start(command)
+    CleanupProcess::start(command)
 }

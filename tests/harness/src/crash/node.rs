@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::crash::store::Store;
 use crate::random::Random;
 
-/// Exit code: the node did not start.
-pub const NOT_STARTED: i32 = 2;
-/// Exit code: the node failed.
-pub const FAILED: i32 = 3;
+/// The exit code of the process if the node could not start.
+pub const EXIT_NOT_STARTED: i32 = 2;
+/// The exit code of the process if the node failed after it had started.
+pub const EXIT_FAILED: i32 = 3;
 
 /// The wall-clock time in microseconds, which is comparable with strace's timestamps.
 #[must_use]
@@ -30,16 +30,16 @@ pub fn now_micros() -> u64 {
 }
 
 /// Generates command `n`: the number, followed by bytes that are derived from it.
-fn command(n: u64) -> Vec<u8> {
+fn generate_command(n: u64) -> Vec<u8> {
     let mut random = Random::new(n);
     let length = random.below(2000) as usize;
     let mut bytes = n.to_be_bytes().to_vec();
-    bytes.extend(std::iter::repeat_with(|| random.number() as u8).take(length));
+    bytes.extend(std::iter::repeat_with(|| random.next_u64() as u8).take(length));
     bytes
 }
 
 /// Runs the node until it fails, or until its standard input ends. Returns its exit code.
-pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
+pub fn run_node(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
     // Exit when standard input closes. Otherwise a node under strace would outlive the harness.
     std::thread::spawn(|| {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
@@ -62,30 +62,30 @@ pub fn run(store: Store, dir: &Path, port: u16, first: u64) -> i32 {
             Ok(raft) => raft,
             Err(error) => {
                 eprintln!("node: {:#}", anyhow::Error::new(error));
-                return NOT_STARTED;
+                return EXIT_NOT_STARTED;
             }
         };
-        actix::spawn(propose(raft.clone(), first));
+        actix::spawn(propose_continuously(raft.clone(), first));
         match raft.send(WaitForEnd).await {
             Ok(Ok(())) => 0,
             Ok(Err(failure)) => {
                 eprintln!("node: {:#}", anyhow::Error::new(failure));
-                FAILED
+                EXIT_FAILED
             }
             Err(error) => {
                 eprintln!("node: {error}");
-                FAILED
+                EXIT_FAILED
             }
         }
     });
-    // Dropping the system would wait for threads that are blocked in a stalled call.
+    // Leak the actix system, because dropping it would wait for threads that are blocked in a stalled system call.
     std::mem::forget(system);
     code
 }
 
-async fn propose(raft: actix::Addr<RaftActor>, first: u64) {
+async fn propose_continuously(raft: actix::Addr<RaftActor>, first: u64) {
     for n in first.. {
-        let line = match raft.send(Propose::new(command(n))).await {
+        let line = match raft.send(Propose::new(generate_command(n))).await {
             Ok(Ok(committed)) => format!(
                 "ack {n} {} {} {}\n",
                 committed.index,
@@ -97,7 +97,7 @@ async fn propose(raft: actix::Addr<RaftActor>, first: u64) {
                 continue;
             }
             Ok(Err(_)) => format!("unknown {n}\n"),
-            // The node has stopped. `run` prints the reason.
+            // The node has stopped. `run_node` prints the reason.
             Err(_) => return,
         };
         // Standard output is line-buffered, so this writes the line immediately.
@@ -107,7 +107,7 @@ async fn propose(raft: actix::Addr<RaftActor>, first: u64) {
     }
 }
 
-/// One committed command.
+/// The number and log position of a command that the node has committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Command {
     /// The sequence number, from which the command's bytes are generated.
@@ -132,8 +132,9 @@ impl Command {
     }
 }
 
-/// Reads all commands in a stopped node's folder, and verifies their bytes. Fails if the folder is refused.
-pub fn commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
+/// Reads all commands in a stopped node's folder, and verifies their bytes. Fails if the store refuses to open the
+/// folder.
+pub fn read_stored_commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
     let opened = store
         .open(dir, Some(NodeId(1)))
         .map_err(|error| error.to_string())?;
@@ -153,7 +154,7 @@ pub fn commands(store: Store, dir: &Path) -> Result<Vec<Command>, String> {
                 continue; // An entry that manages the node's own session.
             };
             let n = data.first_chunk().map(|n| u64::from_be_bytes(*n));
-            let n = n.filter(|n| command(*n) == data[..]);
+            let n = n.filter(|n| generate_command(*n) == data[..]);
             found.push(Command {
                 n: n.ok_or(format!(
                     "entry {} is not a proposed command",

@@ -10,14 +10,15 @@ use processes::wait_for;
 use super::check::{OpenResult, inspect};
 use super::store::Store;
 use super::watch::{Expected, Writer};
-use super::{TIMEOUT, reopens};
+use super::{TIMEOUT, check_open};
 use crate::random::Random;
 use crate::report::Report;
 
-/// The mark file has two slots of this many bytes. Each holds a magic string, a version, a checksum and a body.
-const SLOT_LEN: usize = 512;
-const SLOT_OFFSETS: [usize; 2] = [0, 4096];
-const MAGIC: &[u8] = b"raftmark";
+/// The size in bytes of each of the two records in the durability mark file. A record holds a magic string, a version,
+/// a checksum and a body.
+const MARK_RECORD_BYTES: usize = 512;
+const MARK_RECORD_OFFSETS: [usize; 2] = [0, 4096];
+const MARK_FILE_MAGIC: &[u8] = b"raftmark";
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     let mut right = 0;
@@ -40,7 +41,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let is_fresh =
         matches!(&found, OpenResult::Opened { starts: 1, state } if *state == Default::default());
     let what = format!("an empty folder starts anew: {found:?}");
-    right += require(report, is_fresh, &what);
+    right += check_condition(report, is_fresh, &what);
 
     let strange = report.dir().join("strange");
     fs::create_dir(&strange)?;
@@ -50,25 +51,25 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     right += expect_refusal(report, found, &strange, what, &["thesis.tex"]);
 
     let newer = report.dir().join("newer");
-    super::harm::copy(&dir, &newer)?;
+    super::corruption::copy_data_folder(&dir, &newer)?;
     bump_format_version(&newer.join("mark"))?;
     let found = inspect(store, &newer, 1)?;
     let what = "a newer format";
     right += expect_refusal(report, found, &newer, what, &["version", "newer program"]);
 
     let used = report.dir().join("used");
-    let mut writer = Writer::start(store, &used, Expected::default(), random.number(), &[])?;
+    let mut writer = Writer::start(store, &used, Expected::default(), random.next_u64(), &[])?;
     wait_for(TIMEOUT, || (writer.expected().acks > 0).then_some(()));
     let found = inspect(store, &used, 1)?;
     let acks = writer.expected().acks;
     right += expect_refusal(report, found, &used, "a folder in use", &["in use"]);
     wait_for(TIMEOUT, || (writer.expected().acks > acks).then_some(()));
-    let continues = writer.expected().acks > acks && !writer.has_ended();
-    right += require(report, continues, "the first process keeps running");
+    let continues = writer.expected().acks > acks && !writer.has_exited();
+    right += check_condition(report, continues, "the first process keeps running");
     writer.kill();
-    writer.end(TIMEOUT)?;
+    writer.wait_for_exit(TIMEOUT)?;
 
-    report.figures.add_exactly("openings", right, "count", 6);
+    report.metrics.add_exactly("openings", right, "count", 6);
     if store.has_segments() {
         test_many_segments(report, &mut random, store)?;
     }
@@ -87,13 +88,13 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
     let arguments = [&steps, "--full", "--batch=24", "--snapshot-every=0"];
     let mut expected = Writer::complete(store, &dir, Expected::default(), random, &arguments)?;
     let found = inspect(store, &dir, 1)?;
-    reopens(report, found, &mut expected, &dir, "128 open files");
-    let verify = store.raftctl(&["log", "verify"], &[&dir])?;
+    check_open(report, found, &mut expected, &dir, "128 open files");
+    let verify = store.run_raftctl(&["log", "verify"], &[&dir])?;
     let what = format!("128 open files: {verify:?}");
-    require(report, verify.status.success(), &what);
+    check_condition(report, verify.status.success(), &what);
     let segments = store.log_files(&dir).map_or(0, |segments| segments.len());
     report
-        .figures
+        .metrics
         .add_at_least("segments_with_128_files", segments, "count", wanted);
     Ok(())
 }
@@ -111,27 +112,30 @@ fn expect_refusal(
     if why.contains(&*dir.to_string_lossy()) && texts.iter().all(|text| why.contains(text)));
     if !is_refused {
         let message = format!("{what}: {found:?}");
-        report.fault_of_kind("nameless_refusals", &message, Some(dir));
+        report.record_fault_of_kind("nameless_refusals", &message, Some(dir));
     }
     u64::from(is_refused)
 }
 
-fn require(report: &mut Report, is_ok: bool, what: &str) -> u64 {
+fn check_condition(report: &mut Report, is_ok: bool, what: &str) -> u64 {
     if !is_ok {
-        report.fault_of_kind("other_faults", &format!("check failed: {what}"), None);
+        report.record_fault_of_kind("other_faults", &format!("check failed: {what}"), None);
     }
     u64::from(is_ok)
 }
 
-/// Rewrites the mark file with a higher format version and a valid checksum.
+/// Rewrites the durability mark file with a higher format version and a valid checksum.
 fn bump_format_version(mark: &Path) -> Result<()> {
     let mut bytes = fs::read(mark).with_context(|| format!("read {}", mark.display()))?;
-    for at in SLOT_OFFSETS {
-        let slot = &mut bytes[at..at + SLOT_LEN];
-        let (magic, sealed) = slot.split_at_mut(MAGIC.len());
-        ensure!(magic == MAGIC, "this part does not know the mark's format");
+    for at in MARK_RECORD_OFFSETS {
+        let slot = &mut bytes[at..at + MARK_RECORD_BYTES];
+        let (magic, sealed) = slot.split_at_mut(MARK_FILE_MAGIC.len());
+        ensure!(
+            magic == MARK_FILE_MAGIC,
+            "this part does not know the mark's format"
+        );
         sealed[0] = 99;
-        let sum = crc32c::crc32c_append(crc32c::crc32c(MAGIC), &sealed[..1]);
+        let sum = crc32c::crc32c_append(crc32c::crc32c(MARK_FILE_MAGIC), &sealed[..1]);
         let sum = crc32c::crc32c_append(sum, &sealed[5..]);
         sealed[1..5].copy_from_slice(&sum.to_be_bytes());
     }

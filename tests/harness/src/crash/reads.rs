@@ -7,18 +7,18 @@ use std::fs;
 
 use anyhow::Result;
 
-use super::check::{OpenResult, inspect, run_json};
-use super::harm::{copy, files};
-use super::reopens;
+use super::check::{OpenResult, inspect, run_and_parse_json};
+use super::check_open;
+use super::corruption::{copy_data_folder, list_files};
 use super::store::Store;
-use super::strace::{unavailable_reason, wrapper};
+use super::strace::{strace_command_line, unavailable_reason};
 use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::{Report, create_empty_folder};
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
     if let Some(missing) = unavailable_reason() {
-        report.skip(&format!("needs {missing}"));
+        report.record_skip(&format!("needs {missing}"));
         return Ok(());
     }
     let store = store.with_segment_bytes(64 << 10);
@@ -29,7 +29,8 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let aside = format!("--mark-aside={}", mark.display());
     let steps = ["--steps=20", "--snapshot-every=0", "--killed", &aside];
     let expected = Writer::complete(store, &stopped, expected, &mut random, &steps)?;
-    // Restore the older mark file, as after a power loss. The mark then cannot reveal that the last step is missing.
+    // Restore the older durability mark file, as a power loss could. The store then cannot use that file to detect that
+    // the last write is missing.
     fs::rename(&mark, stopped.join("mark"))?;
 
     let (mut failed, mut right) = (0, 0);
@@ -37,16 +38,16 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         // Opens a fresh copy of the folder while call number `call_number` fails. Returns the result and the trace.
         let start = |call_number: u64| -> Result<(OpenResult, String)> {
             create_empty_folder(&dir)?;
-            copy(&stopped, &dir)?;
-            let mut paths = files(&dir)?;
+            copy_data_folder(&stopped, &dir)?;
+            let mut paths = list_files(&dir)?;
             paths.extend([dir.clone(), dir.join("db"), dir.join("snapshots")]);
-            let strace = wrapper(
+            let strace = strace_command_line(
                 &trace,
                 call,
                 &format!("error=EIO:when={call_number}"),
                 &paths,
             );
-            let found = run_json(store.command(&strace, "check", &dir)?)?;
+            let found = run_and_parse_json(store.command(&strace, "check", &dir)?)?;
             Ok((
                 found.unwrap_or_else(OpenResult::Died),
                 fs::read_to_string(&trace)?,
@@ -56,9 +57,10 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             .1
             .matches(&format!(" {call}("))
             .count();
-        for call_number in random.sample_evenly(calls as u64, report.rounds(100, 2)) {
+        for call_number in random.sample_evenly(calls as u64, report.round_count(100, 2)) {
             let (found, trace) = start(call_number)?;
-            // strace counts the calls of each thread separately.
+            // strace counts calls per thread, so it is possible that no thread reached this call number and no read
+            // failed.
             let Some(line) = trace.lines().find(|line| line.contains("(INJECTED)")) else {
                 continue;
             };
@@ -66,13 +68,13 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             let mut expected = expected.clone();
             let is_reported = matches!(&found, OpenResult::Refused(why)
                 if why.contains("Input/output error") && !why.contains("damaged"));
-            let is_right = (is_reported || reopens(report, found, &mut expected, &dir, &what))
-                && reopens(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);
+            let is_right = (is_reported || check_open(report, found, &mut expected, &dir, &what))
+                && check_open(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);
             failed += 1;
             right += u64::from(is_right);
         }
     }
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_exactly("failed_reads", right, "count", failed.max(1));
     Ok(())
 }

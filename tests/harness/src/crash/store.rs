@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use processes::{Ended, command, run};
+use processes::{ProcessOutput, command, run};
 use raft_core::NodeId;
 use raft_storage::{OpenError, OpenedStore, StoreKind, open_folder, open_small_segments};
 
-use super::harm::files;
+use super::corruption::list_files;
 use super::{TIMEOUT, frames, wal};
 use crate::programs;
 use crate::random::Random;
 
-/// An upper bound for the file numbers in a folder that a test uses only briefly.
+/// An upper bound on the numbers in the names of the log files that a store creates during a short test.
 const MAX_FILE_NUMBER: u64 = 400;
 
-/// How the processes of a test open their folder.
+/// The kind of store and the limits with which a test's processes open their data folder.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Store {
     /// The kind of store to create in a new folder.
@@ -33,7 +33,7 @@ pub struct Store {
     pub max_files: Option<u64>,
 }
 
-/// The last record or frame of a log.
+/// The location of the last record of a log. The segment store calls its records frames.
 #[derive(Clone, Debug)]
 pub struct LastRecord {
     /// The newest log file.
@@ -45,7 +45,7 @@ pub struct LastRecord {
 }
 
 impl Store {
-    /// Returns a store with the settings of a real node.
+    /// Returns the options with which a real node opens a store of this kind.
     #[must_use]
     pub fn new(kind: StoreKind) -> Self {
         Self {
@@ -72,14 +72,14 @@ impl Store {
 
     /// Picks a random segment size, usually a small one, so that segments are often switched, reused and deleted.
     #[must_use]
-    pub fn with_random_segments(self, random: &mut Random) -> Self {
+    pub fn with_random_segment_size(self, random: &mut Random) -> Self {
         match random.below(4) {
             0 => Self::new(self.kind),
             size => self.with_segment_bytes(512 << (3 * size)),
         }
     }
 
-    /// Opens or creates a folder.
+    /// Opens the store in the data folder `dir`, and creates the store if there is none.
     pub fn open(self, dir: &Path, node: Option<NodeId>) -> Result<OpenedStore, OpenError> {
         match self.segment_bytes {
             Some(bytes) => open_small_segments(dir, node, bytes),
@@ -89,7 +89,7 @@ impl Store {
 
     /// Builds a harness command that opens `dir`. If `wrapper` is not empty, that program runs the command.
     pub fn command(self, wrapper: &[String], subcommand: &str, dir: &Path) -> Result<Command> {
-        let mut command = self.with_file_limit(wrapper, &programs::harness()?);
+        let mut command = self.with_file_limit(wrapper, &programs::harness_path()?);
         command.arg(subcommand).arg(dir);
         command.arg(format!("--store={}", self.kind));
         let size = self.segment_bytes;
@@ -98,8 +98,8 @@ impl Store {
     }
 
     /// Runs `raftctl` and waits for it to exit.
-    pub fn raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<Ended> {
-        let mut command = self.with_file_limit(&[], &programs::folder()?.join("raftctl"));
+    pub fn run_raftctl(self, subcommand: &[&str], dirs: &[&Path]) -> Result<ProcessOutput> {
+        let mut command = self.with_file_limit(&[], &programs::programs_dir()?.join("raftctl"));
         command.args(subcommand).args(dirs);
         run("raftctl", command, TIMEOUT)
     }
@@ -123,7 +123,7 @@ impl Store {
 
     /// The log files in `dir`, oldest first.
     pub fn log_files(self, dir: &Path) -> Result<Vec<PathBuf>> {
-        let mut log_files = files(&dir.join("db"))?;
+        let mut log_files = list_files(&dir.join("db"))?;
         log_files.retain(|file| file.extension() == Some(OsStr::new(self.log_extension())));
         Ok(log_files)
     }
@@ -145,8 +145,8 @@ impl Store {
         let number = file.file_stem().and_then(OsStr::to_str);
         let number: u64 = number.context("a file's number")?.parse()?;
         let range = match self.has_segments() {
-            true => frames::last_range(&bytes, number),
-            false => wal::last_range(&bytes, number as u32),
+            true => frames::last_frame_range(&bytes, number),
+            false => wal::last_record_range(&bytes, number as u32),
         };
         let range = range.with_context(|| format!("no record in {}", file.display()))?;
         Ok(LastRecord {
@@ -156,9 +156,10 @@ impl Store {
         })
     }
 
-    /// The text that the error must contain if a record is incomplete although the mark file says it is durable.
+    /// The text that the store's error must contain if a record is incomplete although the durability mark file says
+    /// that it was synced.
     #[must_use]
-    pub fn torn_message(self) -> &'static str {
+    pub fn torn_record_error_text(self) -> &'static str {
         match self.has_segments() {
             true => {
                 ".segment: this segment of the log is damaged: there is no complete record at byte"

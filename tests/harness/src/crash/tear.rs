@@ -1,4 +1,5 @@
-//! Truncates or tears the last record of the log at any byte, with and without a mark file that covers the record.
+//! Truncates or tears the last record of the log at any byte, with and without a durability mark file that records it
+//! as synced.
 //!
 //! A writer is killed after its last step, and its folder is copied twice for each tear. In one copy the mark file
 //! covers the last record, so the store must detect the tear and refuse the folder. The other copy has the mark file
@@ -14,53 +15,59 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 
 use super::check::inspect;
-use super::harm::{TEAR_KINDS, copy, tear};
-use super::record_verdict;
+use super::corruption::{TORN_WRITE_KINDS, copy_data_folder, simulate_torn_write};
+use super::record_if_faulty;
 use super::store::{LastRecord, Store};
-use super::verdict::{Verdict, evaluate};
+use super::verdict::{Finding, evaluate};
 use super::watch::{Expected, Writer};
 use crate::random::Random;
 use crate::report::Report;
 
-/// The number of tears that are tried on each writer's folder.
-const TEARS_PER_WRITER: u64 = 10;
+/// The number of torn writes that are simulated on copies of each writer's folder.
+const TORN_WRITES_PER_FOLDER: u64 = 10;
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
-/// A killed writer's folder.
-struct KilledWriter {
+/// The data folder that a killed writer process left behind, and its expected contents.
+struct KilledWriterFolder {
     store: Store,
     dir: PathBuf,
-    mark_before: PathBuf,
+    old_mark_file: PathBuf,
     expected: Expected,
-    record: LastRecord,
+    last_record: LastRecord,
 }
 
-pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
-    let rounds = report.rounds(200, 40);
+pub(crate) fn test_torn_writes(
+    report: &mut Report,
+    mut random: Random,
+    store: Store,
+) -> Result<()> {
+    let rounds = report.round_count(200, 40);
     let (mut right, mut refused, mut round) = (0, 0, 0);
     while round < rounds {
         let killed = prepare(report, &mut random, store, round)?;
-        for _ in 0..TEARS_PER_WRITER.min(rounds - round) {
+        for _ in 0..TORN_WRITES_PER_FOLDER.min(rounds - round) {
             round += 1;
             let is_marked_durable = random.below(2) == 0;
             let damage_log = |file: &Path| loop {
-                let kind = random.below(TEAR_KINDS.len() as u64) as usize;
-                if let Some(how) = tear(file, &killed.record.range, kind, &mut random)? {
+                let kind = random.below(TORN_WRITE_KINDS.len() as u64) as usize;
+                if let Some(how) =
+                    simulate_torn_write(file, &killed.last_record.range, kind, &mut random)?
+                {
                     return Ok(how);
                 }
             };
-            if check_tear(report, &killed, is_marked_durable, damage_log)? {
+            if check_torn(report, &killed, is_marked_durable, damage_log)? {
                 right += 1;
                 refused += u64::from(is_marked_durable);
             }
         }
         fs::remove_dir_all(&killed.dir)?;
-        report.print(&format!(
+        report.print_progress(&format!(
             "{round} of {rounds}: {refused} refused, {} opened, the last record had {} bytes{}",
             right - refused,
-            killed.record.range.len(),
-            if killed.record.is_in_reused_file {
+            killed.last_record.range.len(),
+            if killed.last_record.is_in_reused_file {
                 ", over an older log file"
             } else {
                 ""
@@ -68,20 +75,22 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         ));
     }
     report
-        .figures
+        .metrics
         .add_exactly("tears_judged_right", right, "count", rounds);
-    lose_sector_subsets(report, &mut random, store)
+    test_lost_sectors(report, &mut random, store)
 }
 
 /// Discards each subset of the last record's sectors. A lost sector reverts to zeros or to part of an older record.
-fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
-    let killed = prepare_sectors(report, random, store, report.full_or_quick(2600, 700))?;
-    let range = &killed.record.range;
-    let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
+fn test_lost_sectors(report: &mut Report, random: &mut Random, store: Store) -> Result<()> {
+    let killed =
+        prepare_sector_test_folder(report, random, store, report.full_or_quick(2600, 700))?;
+    let range = &killed.last_record.range;
+    let sectors = range.start / SECTOR_BYTES..range.end.div_ceil(SECTOR_BYTES);
     let (mut tried, mut right) = (0, 0);
     for lost in 1..1_u32 << sectors.len() {
         for (is_marked_durable, is_reused) in [(false, lost % 2 == 1), (true, lost % 2 == 0)] {
-            // RocksDB accepts a copy of a record anywhere in the same file, but a reused file never has such a copy.
+            // Fill lost sectors with old data only for the segment store. RocksDB would accept a copy of a record from
+            // the same file, but a file that it really reuses never contains such a copy.
             let is_reused = is_reused && store.has_segments();
             let damage_log = |file: &Path| {
                 let mut bytes = fs::read(file)?;
@@ -89,7 +98,7 @@ fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -
                     if lost >> (sector - sectors.start) & 1 == 0 {
                         continue;
                     }
-                    let (start, end) = (sector * SECTOR, (sector + 1) * SECTOR);
+                    let (start, end) = (sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES);
                     for at in range.start.max(start)..range.end.min(end) {
                         bytes[at] = if is_reused {
                             bytes[at - range.start]
@@ -104,30 +113,30 @@ fn lose_sector_subsets(report: &mut Report, random: &mut Random, store: Store) -
                 ))
             };
             tried += 1;
-            right += u64::from(check_tear(report, &killed, is_marked_durable, damage_log)?);
+            right += u64::from(check_torn(report, &killed, is_marked_durable, damage_log)?);
         }
     }
     report
-        .figures
+        .metrics
         .add_exactly("sector_subsets", right, "count", tried);
     Ok(())
 }
 
 /// Prepares a folder whose last record overwrites entries. The record is about `bytes` long, and occupies more than 16
 /// bytes of each sector that it touches.
-fn prepare_sectors(
+fn prepare_sector_test_folder(
     report: &Report,
     random: &mut Random,
     store: Store,
     bytes: u64,
-) -> Result<KilledWriter> {
+) -> Result<KilledWriterFolder> {
     let overwrite = format!("--overwrite={bytes}");
     for attempt in 0..50 {
         let dir = report.dir().join(format!("sectors-{attempt}"));
         let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
         let killed = run_and_kill_writer(store, dir, Expected::default(), random, &steps)?;
-        let (start, end) = (killed.record.range.start, killed.record.range.end);
-        if start % SECTOR < SECTOR - 16 && end % SECTOR > 16 {
+        let (start, end) = (killed.last_record.range.start, killed.last_record.range.end);
+        if start % SECTOR_BYTES < SECTOR_BYTES - 16 && end % SECTOR_BYTES > 16 {
             return Ok(killed);
         }
         fs::remove_dir_all(&killed.dir)?;
@@ -135,9 +144,14 @@ fn prepare_sectors(
     bail!("each writer's last record began or ended at the border of a sector")
 }
 
-fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Result<KilledWriter> {
+fn prepare(
+    report: &Report,
+    random: &mut Random,
+    store: Store,
+    round: u64,
+) -> Result<KilledWriterFolder> {
     let dir = report.dir().join(format!("{round}"));
-    let mut store = store.with_random_segments(random);
+    let mut store = store.with_random_segment_size(random);
     let mut expected = Expected::default();
     // Half of the folders have table files from an earlier run.
     if random.below(2) == 0 {
@@ -147,7 +161,7 @@ fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Re
     let batch = ["--batch=3", "--batch=40", "--batch=400"][random.below(3) as usize];
     let mut arguments = vec![&steps, batch];
     // Some writers run until they reuse an old log file.
-    if round % (5 * TEARS_PER_WRITER) == TEARS_PER_WRITER {
+    if round % (5 * TORN_WRITES_PER_FOLDER) == TORN_WRITES_PER_FOLDER {
         store = store.with_segment_bytes(256 << 10);
         arguments = match store.has_segments() {
             true => vec!["--steps=203", "--snapshot-every=50"],
@@ -157,43 +171,44 @@ fn prepare(report: &Report, random: &mut Random, store: Store, round: u64) -> Re
     run_and_kill_writer(store, dir, expected, random, &arguments)
 }
 
-/// Runs a writer that saves a copy of its mark file before its last step, and is killed after that step.
+/// Runs a writer process that saves a copy of its durability mark file before its last write, and is killed after that
+/// write.
 fn run_and_kill_writer(
     store: Store,
     dir: PathBuf,
     expected: Expected,
     random: &mut Random,
     arguments: &[&str],
-) -> Result<KilledWriter> {
-    let mark_before = dir.with_extension("mark");
-    let aside = format!("--mark-aside={}", mark_before.display());
+) -> Result<KilledWriterFolder> {
+    let old_mark_file = dir.with_extension("mark");
+    let aside = format!("--mark-aside={}", old_mark_file.display());
     let arguments = [arguments, &["--killed", &aside]].concat();
-    Ok(KilledWriter {
+    Ok(KilledWriterFolder {
         expected: Writer::complete(store, &dir, expected, random, &arguments)?,
-        record: store.last_record(&dir)?,
+        last_record: store.last_record(&dir)?,
         store,
         dir,
-        mark_before,
+        old_mark_file,
     })
 }
 
 /// Opens a copy of the folder after `damage_log` has torn its log file, and returns whether the result is correct.
-/// If `is_marked_durable` is true, the copy gets the mark file that covers the last record.
-fn check_tear(
+/// If `is_marked_durable` is true, the copy gets the durability mark file that records the last write as synced.
+fn check_torn(
     report: &mut Report,
-    killed: &KilledWriter,
+    killed: &KilledWriterFolder,
     is_marked_durable: bool,
     damage_log: impl FnOnce(&Path) -> Result<String>,
 ) -> Result<bool> {
     let dir = report.dir().join("torn");
-    copy(&killed.dir, &dir)?;
-    let name = killed.record.file.file_name().context("a name")?;
+    copy_data_folder(&killed.dir, &dir)?;
+    let name = killed.last_record.file.file_name().context("a name")?;
     let how = damage_log(&dir.join("db").join(name))?;
     let mut expected = killed.expected.clone();
     if !is_marked_durable {
-        fs::copy(&killed.mark_before, dir.join("mark"))?;
+        fs::copy(&killed.old_mark_file, dir.join("mark"))?;
         expected.pending = Some(expected.acked.clone());
-        expected.acked = killed.expected.before_last.clone();
+        expected.acked = killed.expected.previous_acked.clone();
     }
     let what = format!(
         "{how}, the mark {} it",
@@ -205,19 +220,21 @@ fn check_tear(
     );
     let verdict = evaluate(inspect(killed.store, &dir, 1)?, &expected, &dir);
     let right = match &verdict {
-        Verdict::Refused(why) if is_marked_durable && why.contains(killed.store.torn_message()) => {
+        Finding::Refused(why)
+            if is_marked_durable && why.contains(killed.store.torn_record_error_text()) =>
+        {
             true
         }
-        Verdict::Intact { .. } if !is_marked_durable => true,
-        Verdict::Refused(why) => {
-            report.fault_of_kind("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
+        Finding::Intact { .. } if !is_marked_durable => true,
+        Finding::Refused(why) => {
+            report.record_fault_of_kind("wrong_refusals", &format!("{what}: {why}"), Some(&dir));
             false
         }
-        Verdict::Intact { .. } => {
-            report.fault_of_kind("silent_losses", &format!("{what}: {verdict}"), Some(&dir));
+        Finding::Intact { .. } => {
+            report.record_fault_of_kind("silent_losses", &format!("{what}: {verdict}"), Some(&dir));
             false
         }
-        Verdict::Faulty(..) => record_verdict(report, &verdict, &what, &dir),
+        Finding::Faulty(..) => record_if_faulty(report, &verdict, &what, &dir),
     };
     if dir.exists() {
         fs::remove_dir_all(&dir)?;

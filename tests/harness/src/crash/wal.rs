@@ -7,22 +7,22 @@
 
 use std::ops::Range;
 
-const BLOCK: usize = 32 << 10;
-const HEADER: usize = 7;
-const RECYCLABLE_HEADER: usize = 11;
+const BLOCK_LEN: usize = 32 << 10;
+const HEADER_BYTES: usize = 7;
+const RECYCLABLE_HEADER_BYTES: usize = 11;
 
 /// The byte range of the last complete record of log file `number`.
-pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
+pub(super) fn last_record_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
     let (mut at, mut begun, mut last) = (0, None, None);
     loop {
-        let left = BLOCK - at % BLOCK;
-        if left < HEADER {
+        let left = BLOCK_LEN - at % BLOCK_LEN;
+        if left < HEADER_BYTES {
             at += left;
             continue;
         }
-        let Some((kind, end)) = fragment(bytes, at, number) else {
-            // The end of a block is also padding if the longer header does not fit there.
-            if left < RECYCLABLE_HEADER {
+        let Some((kind, end)) = parse_fragment(bytes, at, number) else {
+            // RocksDB also pads the end of a block if the 11-byte header of a recyclable file does not fit there.
+            if left < RECYCLABLE_HEADER_BYTES {
                 at += left;
                 continue;
             }
@@ -39,21 +39,21 @@ pub(super) fn last_range(bytes: &[u8], number: u32) -> Option<Range<usize>> {
 }
 
 /// The kind and end offset of the fragment at `at`. `None` if it is invalid or left over from an older file.
-fn fragment(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
-    let header = bytes.get(at..at + HEADER)?;
+fn parse_fragment(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
+    let header = bytes.get(at..at + HEADER_BYTES)?;
     let kind = header[6];
     let is_numbered = matches!(kind, 5..=8 | 11 | 131);
     let length = if is_numbered {
-        RECYCLABLE_HEADER
+        RECYCLABLE_HEADER_BYTES
     } else {
-        HEADER
+        HEADER_BYTES
     };
     let end = at + length + usize::from(u16::from_le_bytes([header[4], header[5]]));
     let checked = bytes.get(at + 6..end)?;
     let sum = crc32c::crc32c(checked);
-    // RocksDB masks stored checksums.
+    // RocksDB stores a checksum in masked form: rotated, with a constant added.
     let stored = sum.rotate_right(15).wrapping_add(0xa282_ead8);
-    let is_own = !is_numbered || bytes.get(at + HEADER..at + length)? == number.to_le_bytes();
+    let is_own = !is_numbered || bytes.get(at + HEADER_BYTES..at + length)? == number.to_le_bytes();
     (kind != 0 && header[..4] == stored.to_le_bytes() && is_own).then_some((kind, end))
 }
 
@@ -61,7 +61,7 @@ fn fragment(bytes: &[u8], at: usize, number: u32) -> Option<(u8, usize)> {
 mod tests {
     use super::*;
 
-    fn fragment(kind: u8, length: u16, number: Option<u32>) -> Vec<u8> {
+    fn encode_fragment(kind: u8, length: u16, number: Option<u32>) -> Vec<u8> {
         let mut checked = vec![kind];
         checked.extend(number.into_iter().flat_map(u32::to_le_bytes));
         checked.extend(vec![7; usize::from(length)]);
@@ -74,35 +74,41 @@ mod tests {
 
     #[test]
     fn the_last_record_can_span_two_blocks() {
-        let first = fragment(1, 32_700, None);
-        let mut bytes = [first.clone(), fragment(2, 54, None)].concat();
-        assert_eq!(bytes.len(), BLOCK);
-        assert_eq!(last_range(&bytes, 3), Some(0..first.len()));
-        bytes.extend(fragment(4, 100, None));
-        assert_eq!(last_range(&bytes, 3), Some(first.len()..bytes.len()));
-        assert_eq!(last_range(&[], 3), None);
+        let first = encode_fragment(1, 32_700, None);
+        let mut bytes = [first.clone(), encode_fragment(2, 54, None)].concat();
+        assert_eq!(bytes.len(), BLOCK_LEN);
+        assert_eq!(last_record_range(&bytes, 3), Some(0..first.len()));
+        bytes.extend(encode_fragment(4, 100, None));
+        assert_eq!(last_record_range(&bytes, 3), Some(first.len()..bytes.len()));
+        assert_eq!(last_record_range(&[], 3), None);
     }
 
     #[test]
     fn padding_is_skipped() {
-        let mut bytes = fragment(1, 32_757, None);
-        bytes.resize(BLOCK, 0);
-        bytes.extend(fragment(1, 5, None));
-        assert_eq!(last_range(&bytes, 3), Some(BLOCK..BLOCK + 12));
+        let mut bytes = encode_fragment(1, 32_757, None);
+        bytes.resize(BLOCK_LEN, 0);
+        bytes.extend(encode_fragment(1, 5, None));
+        assert_eq!(
+            last_record_range(&bytes, 3),
+            Some(BLOCK_LEN..BLOCK_LEN + 12)
+        );
         // Ten bytes are left in the block, but the header needs eleven.
-        let mut bytes = fragment(5, 32_747, Some(3));
-        bytes.resize(BLOCK, 0);
-        assert_eq!(last_range(&bytes, 3), Some(0..BLOCK - 10));
-        bytes.extend(fragment(5, 5, Some(3)));
-        assert_eq!(last_range(&bytes, 3), Some(BLOCK..BLOCK + 16));
+        let mut bytes = encode_fragment(5, 32_747, Some(3));
+        bytes.resize(BLOCK_LEN, 0);
+        assert_eq!(last_record_range(&bytes, 3), Some(0..BLOCK_LEN - 10));
+        bytes.extend(encode_fragment(5, 5, Some(3)));
+        assert_eq!(
+            last_record_range(&bytes, 3),
+            Some(BLOCK_LEN..BLOCK_LEN + 16)
+        );
     }
 
     #[test]
     fn leftovers_of_an_older_file_are_ignored() {
-        let own = fragment(5, 10, Some(3));
-        let bytes = [own.clone(), fragment(5, 10, Some(2))].concat();
-        assert_eq!(last_range(&bytes, 3), Some(0..own.len()));
-        let torn = [own.clone(), fragment(5, 10, Some(3))[4..].to_vec()].concat();
-        assert_eq!(last_range(&torn, 3), Some(0..own.len()));
+        let own = encode_fragment(5, 10, Some(3));
+        let bytes = [own.clone(), encode_fragment(5, 10, Some(2))].concat();
+        assert_eq!(last_record_range(&bytes, 3), Some(0..own.len()));
+        let torn = [own.clone(), encode_fragment(5, 10, Some(3))[4..].to_vec()].concat();
+        assert_eq!(last_record_range(&torn, 3), Some(0..own.len()));
     }
 }

@@ -1,4 +1,5 @@
-//! The harness's view of a writer: its process and what it has reported so far.
+//! Starts a writer (a child process that writes to a store), and derives the store's expected contents from the
+//! writer's output.
 
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -8,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use processes::{Capture, Process, Signal};
 
 use crate::crash::TIMEOUT;
-use crate::crash::model::{Contents, Step};
+use crate::crash::model::{Step, StoreContents};
 use crate::crash::store::Store;
 use crate::random::Random;
 
@@ -16,19 +17,20 @@ use crate::random::Random;
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
     /// The contents after the last acknowledged step.
-    pub acked: Contents,
-    /// The contents if the step in progress has reached the disk.
-    pub pending: Option<Contents>,
-    /// The folder's start counter when it was last opened.
-    pub starts: u64,
+    pub acked: StoreContents,
+    /// The contents that the store has if the unacknowledged step in progress reached the disk. `None` if no step is in
+    /// progress.
+    pub pending: Option<StoreContents>,
+    /// How many times the folder has been opened, as the store reported at the last opening.
+    pub start_count: u64,
     /// How many steps were acknowledged.
     pub acks: u64,
     /// Whether the last writer closed its store.
-    pub closed: bool,
+    pub was_closed: bool,
     /// The value of `acked` before the last acknowledged step.
-    pub before_last: Contents,
+    pub previous_acked: StoreContents,
     /// Describes the first unexpected contents or malformed line that a writer reported.
-    pub contradiction: Option<String>,
+    pub first_mismatch: Option<String>,
 }
 
 impl Expected {
@@ -38,36 +40,36 @@ impl Expected {
         match word {
             "opened" => {
                 let (starts, state) = rest.split_once(' ').context("malformed `opened` line")?;
-                self.opened(starts.parse()?, serde_json::from_str(state)?);
+                self.record_opening(starts.parse()?, serde_json::from_str(state)?);
             }
             "about" => {
                 let step: Step = serde_json::from_str(rest)?;
-                self.pending = Some(self.acked.after(&step));
+                self.pending = Some(self.acked.after_applying(&step));
             }
             "ack" => {
                 let acked = self.pending.take().context("an ack without a step")?;
-                self.before_last = std::mem::replace(&mut self.acked, acked);
+                self.previous_acked = std::mem::replace(&mut self.acked, acked);
                 self.acks += 1;
             }
-            "closed" => self.closed = true,
+            "closed" => self.was_closed = true,
             _ => bail!("an unknown line"),
         }
         Ok(())
     }
 
     /// Checks the contents that were found when the folder was opened, and makes them the new expected contents.
-    pub fn opened(&mut self, starts: u64, state: Contents) {
+    pub fn record_opening(&mut self, starts: u64, state: StoreContents) {
         let is_expected = state == self.acked || self.pending.as_ref() == Some(&state);
-        if !is_expected || starts <= self.starts {
-            self.contradiction.get_or_insert(format!(
+        if !is_expected || starts <= self.start_count {
+            self.first_mismatch.get_or_insert(format!(
                 "start {starts} after {}: found {state:?}, acknowledged {:?}, in progress {:?}",
-                self.starts, self.acked, self.pending
+                self.start_count, self.acked, self.pending
             ));
         }
-        self.starts = starts;
+        self.start_count = starts;
         self.acked = state;
         self.pending = None;
-        self.closed = false;
+        self.was_closed = false;
     }
 }
 
@@ -81,7 +83,7 @@ pub struct Writer {
 
 /// The exit status and output of a writer that has stopped.
 #[derive(Debug)]
-pub struct Ended {
+pub struct StoppedWriter {
     /// The expected contents of the folder after this run.
     pub expected: Expected,
     /// The exit status of the process.
@@ -118,14 +120,14 @@ impl Writer {
         random: &mut Random,
         arguments: &[&str],
     ) -> Result<Expected> {
-        let writer = Self::start(store, dir, expected, random.number(), arguments)?;
-        let Ended {
+        let writer = Self::start(store, dir, expected, random.next_u64(), arguments)?;
+        let StoppedWriter {
             expected, stderr, ..
-        } = writer.end(5 * TIMEOUT)?;
+        } = writer.wait_for_exit(5 * TIMEOUT)?;
         ensure!(
-            expected.contradiction.is_none() && expected.pending.is_none() && stderr.is_empty(),
+            expected.first_mismatch.is_none() && expected.pending.is_none() && stderr.is_empty(),
             "an undisturbed writer failed: {:?} {stderr}",
-            expected.contradiction
+            expected.first_mismatch
         );
         Ok(expected)
     }
@@ -137,17 +139,18 @@ impl Writer {
 
     /// The expected contents of the folder, according to the writer's output so far.
     pub fn expected(&mut self) -> &Expected {
-        self.announced();
+        self.read_announced_states();
         &self.expected
     }
 
-    /// Reads the writer's new lines. Returns the state after each step that they announce.
-    pub fn announced(&mut self) -> Vec<Contents> {
+    /// Processes the writer's new output lines. Returns the store contents that result from each step that the writer
+    /// has announced in them.
+    pub fn read_announced_states(&mut self) -> Vec<StoreContents> {
         let mut states = Vec::new();
-        for line in self.output.lines() {
+        for line in self.output.take_new_lines() {
             if let Err(error) = self.expected.process_line(&line) {
                 let text = format!("{line:?}: {error:#}");
-                self.expected.contradiction.get_or_insert(text);
+                self.expected.first_mismatch.get_or_insert(text);
             }
             states.extend(self.expected.pending.clone());
         }
@@ -156,16 +159,16 @@ impl Writer {
 
     /// Whether the process has exited.
     #[must_use]
-    pub fn has_ended(&self) -> bool {
-        self.process.ended().is_some()
+    pub fn has_exited(&self) -> bool {
+        self.process.exit_status().is_some()
     }
 
     /// Waits for the process to exit. Fails after `timeout`.
-    pub fn end(mut self, timeout: Duration) -> Result<Ended> {
-        Ok(Ended {
+    pub fn wait_for_exit(mut self, timeout: Duration) -> Result<StoppedWriter> {
+        Ok(StoppedWriter {
             status: self.process.wait(timeout)?,
             expected: self.expected().clone(),
-            stderr: self.process.log(),
+            stderr: self.process.read_log(),
         })
     }
 }

@@ -1,8 +1,8 @@
 //! The process that the tests crash. It writes to a store like a real node, and reports each step.
 //!
-//! It prints these lines to standard output: `opened STARTS HELD` once its folder is open, `about STEP` before a call
-//! to the store, `ack` when the call returns, and `closed` after a clean shutdown. Lines that were printed before a
-//! kill can still be read.
+//! It prints these lines to standard output: `opened START_COUNT CONTENTS` once its folder is open, `about STEP` before
+//! a call to the store, `ack` when the call returns, and `closed` after a clean shutdown. Lines that were printed
+//! before a kill can still be read.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,16 +15,16 @@ use raft_core::{Entry, HardState, LogId, LogIndex, NodeId, SnapshotWrite, Term};
 use raft_storage::{Batch, LogStore, MetadataUpdate, OpenedStore, StorageError};
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::crash::model::{self, Contents, Id, Step, entry, snapshot};
+use crate::crash::model::{self, Id, Step, StoreContents, generate_entry, generate_snapshot};
 use crate::crash::store::Store;
 use crate::random::Random;
 
-/// Exit code: the folder was refused.
-pub const REFUSED: i32 = 4;
-/// Exit code: the store failed.
-pub const FAILED: i32 = 3;
+/// The exit code of the writer if the store refused to open the folder.
+pub const EXIT_OPEN_REFUSED: i32 = 4;
+/// The exit code of the writer if an operation on the store failed.
+pub const EXIT_FAILED: i32 = 3;
 
-/// The options of a writer.
+/// The command-line options of the writer, the child process that writes to a store until it is crashed.
 #[derive(Clone, Debug, clap::Args)]
 pub struct WriterOptions {
     /// The data folder.
@@ -66,71 +66,71 @@ pub struct WriterOptions {
 }
 
 /// Runs the writer, and returns its exit code.
-pub fn write(options: &WriterOptions) -> Result<i32> {
+pub fn run_writer(options: &WriterOptions) -> Result<i32> {
     let opened = match options.store.open(&options.dir, Some(NodeId(options.node))) {
         Ok(opened) => opened,
         Err(error) => {
             eprintln!("writer: {error}");
-            return Ok(REFUSED);
+            return Ok(EXIT_OPEN_REFUSED);
         }
     };
-    let mut writer = Writer::new(options, opened)?;
-    match writer.run()? {
+    let mut writer = StoreWriter::new(options, opened)?;
+    match writer.run_steps()? {
         Ok(()) => Ok(0),
         Err(error) => {
             eprintln!("writer: {error}");
-            Ok(FAILED)
+            Ok(EXIT_FAILED)
         }
     }
 }
 
-struct Writer<'w> {
+struct StoreWriter<'w> {
     options: &'w WriterOptions,
     store: Box<dyn LogStore>,
-    state: Contents,
+    contents: StoreContents,
     random: Random,
-    last_settle: Instant,
-    steps: u64,
+    last_settle_call_at: Instant,
+    step_count: u64,
 }
 
-impl<'w> Writer<'w> {
+impl<'w> StoreWriter<'w> {
     fn new(options: &'w WriterOptions, opened: OpenedStore) -> Result<Self> {
-        let state = Contents::reported(&opened);
+        let contents = StoreContents::from_opened_store(&opened);
         let starts = opened.identity.starts;
         print_line(&format!(
             "opened {starts} {}",
-            serde_json::to_string(&state)?
+            serde_json::to_string(&contents)?
         ))?;
         Ok(Self {
             options,
             store: opened.store,
-            state,
+            contents,
             random: Random::new(options.seed ^ starts << 32),
-            last_settle: Instant::now(),
-            steps: 0,
+            last_settle_call_at: Instant::now(),
+            step_count: 0,
         })
     }
 
-    fn run(&mut self) -> Result<Result<(), StorageError>> {
+    fn run_steps(&mut self) -> Result<Result<(), StorageError>> {
         let mut left = self.options.steps;
         while left != Some(0) {
             left = left.map(|left| left - 1);
-            self.steps += 1;
-            let step = self.choose(left == Some(0));
+            self.step_count += 1;
+            let step = self.choose_next_step(left == Some(0));
             if let (Some(0), Some(aside)) = (left, &self.options.mark_aside) {
                 let mark = self.options.dir.join("mark");
                 fs::copy(&mark, aside).with_context(|| format!("copy {}", mark.display()))?;
             }
             print_line(&format!("about {}", serde_json::to_string(&step)?))?;
-            let state = self.state.after(&step);
+            let state = self.contents.after_applying(&step);
             if let Err(error) = self.execute(&step) {
                 return Ok(Err(error));
             }
             print_line("ack")?;
-            self.state = state;
-            // The storage actor also calls `settle` between its writes.
-            if self.last_settle.elapsed() > Duration::from_millis(500) {
-                self.last_settle = Instant::now();
+            self.contents = state;
+            // The storage actor of a real node also makes this periodic call to the store between its writes.
+            if self.last_settle_call_at.elapsed() > Duration::from_millis(500) {
+                self.last_settle_call_at = Instant::now();
                 if let Err(error) = self.store.settle() {
                     return Ok(Err(error));
                 }
@@ -146,21 +146,23 @@ impl<'w> Writer<'w> {
         Ok(Ok(()))
     }
 
-    fn choose(&mut self, is_last: bool) -> Step {
-        let Contents { term, vote, .. } = self.state;
-        let last = self.state.last();
+    fn choose_next_step(&mut self, is_last: bool) -> Step {
+        let StoreContents { term, vote, .. } = self.contents;
+        let last = self.contents.last_index();
         let write = |hard_state, cut, append| Step::Write {
             hard_state,
             cut,
             append,
         };
         // Entries that a snapshot covers are committed, so they are never truncated.
-        let covered = self.state.snapshot.map_or(0, |(_, index)| index);
+        let covered = self.contents.snapshot.map_or(0, |(_, index)| index);
         if let Some(bytes) = self.options.overwrite.filter(|_| is_last && last > covered) {
-            // The sizes of the entries depend on their term.
+            // An entry's size is derived from its term, so search for the term that brings the batch closest to
+            // `bytes`.
             let count = bytes / 300;
             let size = |term| {
-                let entries = (0..2 * count).map(|nth| entry(term + nth / count, last + nth));
+                let entries =
+                    (0..2 * count).map(|nth| generate_entry(term + nth / count, last + nth));
                 entries.map(|entry| entry.data.len() as u64).sum::<u64>()
             };
             let term = (term + 1..term + 100).min_by_key(|term| size(*term).abs_diff(bytes));
@@ -169,14 +171,15 @@ impl<'w> Writer<'w> {
             return Step::Writes(vec![cut, write(Some((term + 1, Some(2))), None, count)]);
         }
         let every = self.options.snapshot_every;
-        if every.is_some_and(|every| self.steps.is_multiple_of(every)) && last > covered {
-            let last = (self.state.term_at(last).unwrap_or(term), last);
+        if every.is_some_and(|every| self.step_count.is_multiple_of(every)) && last > covered {
+            let last = (self.contents.term_at(last).unwrap_or(term), last);
             return Step::Compact { last, start: last };
         }
         let kept_aside = is_last && self.options.mark_aside.is_some();
-        // If the mark file is saved before the last step, that step must be one log record. A snapshot needs several.
+        // If the durability mark file is copied before the last step, that step must write a single log record. A
+        // snapshot writes several, so none may be taken then.
         let may_snapshot = !kept_aside && every.is_none();
-        let other = self.choose_other();
+        let other = self.choose_metadata_or_snapshot();
         if let Some(step) = other.filter(|step| may_snapshot || matches!(step, Step::Record { .. }))
         {
             return step;
@@ -199,7 +202,7 @@ impl<'w> Writer<'w> {
                 None,
                 append * self.random.below(2),
             ),
-            // The leader of a newer term overwrites the end of the log.
+            // Simulate a leader of a newer term that overwrites the end of the log.
             14..20 if last > covered && !kept_aside => {
                 let depth = if self.random.below(10) == 0 { 400 } else { 30 };
                 let from = last - self.random.below((last - covered).min(depth));
@@ -215,9 +218,9 @@ impl<'w> Writer<'w> {
     }
 
     /// Occasionally chooses a metadata update or a snapshot.
-    fn choose_other(&mut self) -> Option<Step> {
-        let state = &self.state;
-        let (start, last) = (state.start.1, state.last());
+    fn choose_metadata_or_snapshot(&mut self) -> Option<Step> {
+        let state = &self.contents;
+        let (start, last) = (state.start.1, state.last_index());
         let covered = state.snapshot.map_or(0, |(_, index)| index).max(start);
         let dice = self.random.below(200);
         let is_first = state.members.is_none();
@@ -266,7 +269,7 @@ impl<'w> Writer<'w> {
                 let cursors = cursor.iter();
                 self.store.record(&MetadataUpdate {
                     node: None,
-                    known: members.map(model::members),
+                    known: members.map(model::generate_members),
                     cluster: cluster.map(|id| raft_core::ClusterId(id.into())),
                     cursors: cursors
                         .map(|(name, at)| (name.clone(), at.map(LogIndex)))
@@ -281,9 +284,9 @@ impl<'w> Writer<'w> {
     }
 
     fn write_batch(&mut self, steps: &[Step]) -> Result<(), StorageError> {
-        let (mut batch, mut state) = (Batch::new(), self.state.clone());
+        let (mut batch, mut state) = (Batch::new(), self.contents.clone());
         for step in steps {
-            state = state.after(step);
+            state = state.after_applying(step);
             if let Step::Write {
                 hard_state,
                 cut,
@@ -294,8 +297,8 @@ impl<'w> Writer<'w> {
                     term: Term(term),
                     voted_for: vote.map(NodeId),
                 });
-                let entries: Arc<[Entry]> = (state.last() + 1 - append..=state.last())
-                    .map(|index| entry(state.term, index))
+                let entries: Arc<[Entry]> = (state.last_index() + 1 - append..=state.last_index())
+                    .map(|index| generate_entry(state.term, index))
                     .collect();
                 batch.push(hard_state, cut.map(LogIndex), entries);
             }
@@ -304,7 +307,7 @@ impl<'w> Writer<'w> {
     }
 
     fn write_snapshot(&mut self, last: Id, start: Id, replaces: bool) -> Result<(), StorageError> {
-        let (meta, bytes) = snapshot(last);
+        let (meta, bytes) = generate_snapshot(last);
         let mut sink = self.store.snapshots().create(&meta)?;
         for piece in bytes.chunks(100_000) {
             sink.write(piece)?;

@@ -1,37 +1,39 @@
-//! Follows docs/stores.md to link the RocksDB archive into a project, and checks what cargo links.
+//! Follows the instructions in docs/stores.md for linking a prebuilt RocksDB archive into a project, and checks what
+//! cargo links.
 //!
-//! Only the package that would compile RocksDB is built: its build script decides and reports what is linked.
+//! Only the package that would compile RocksDB is built, because its build script decides and reports what is linked.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const PAGE: &str = include_str!("../../../../docs/stores.md");
+const STORES_DOC: &str = include_str!("../../../../docs/stores.md");
 
-/// The first code block in `language` that contains `word`.
-fn code_block<'a>(language: &str, word: &str) -> &'a str {
+/// Returns the first code block of docs/stores.md that is in `language` and contains `word`.
+fn find_code_block<'a>(language: &str, word: &str) -> &'a str {
     let opening = format!("```{language}\n");
-    let bodies = PAGE.split(opening.as_str()).skip(1);
+    let bodies = STORES_DOC.split(opening.as_str()).skip(1);
     let mut bodies = bodies.filter_map(|rest| rest.split("```").next());
     let body = bodies.find(|body| body.contains(word));
     body.unwrap_or_else(|| panic!("the page has no {language} with {word}"))
 }
 
 /// Cargo's target folder, which contains this test's executable.
-fn target() -> PathBuf {
+fn cargo_target_dir() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     test.ancestors().nth(3).unwrap().to_path_buf()
 }
 
-/// Runs `script` in `folder` as in a new terminal, without the variables that the page's other commands export.
-fn run(folder: &Path, script: &str) -> String {
+/// Runs `script` in `folder` and returns its output. As in a new terminal, the variables that other commands in
+/// docs/stores.md export are not set.
+fn run_script(folder: &Path, script: &str) -> String {
     let output = Command::new("bash")
         .args(["-euo", "pipefail", "-c", script])
         .current_dir(folder)
         .env("PWD", folder)
         // Reuse the dependencies that are already built.
-        .env("CARGO_TARGET_DIR", target())
+        .env("CARGO_TARGET_DIR", cargo_target_dir())
         .env_remove("ROCKSDB_LIB_DIR")
         .env_remove("ROCKSDB_STATIC")
         // These variables are inherited from the `make test` that runs this test.
@@ -45,9 +47,9 @@ fn run(folder: &Path, script: &str) -> String {
     printed
 }
 
-/// Creates a project with the dependencies that the page lists.
-fn project(folder: &Path) {
-    let dependencies = code_block("toml", "[dependencies]");
+/// Creates a cargo project in `folder` with the dependencies that docs/stores.md lists.
+fn create_project(folder: &Path) {
+    let dependencies = find_code_block("toml", "[dependencies]");
     fs::create_dir_all(folder.join("src")).unwrap();
     fs::write(folder.join("src/main.rs"), "fn main() {}\n").unwrap();
     let package = "[package]\nname = \"hello\"\nversion = \"0.1.0\"\nedition = \"2024\"\n";
@@ -66,24 +68,24 @@ fn the_documented_steps_link_the_archive_without_compiling_rocksdb() {
     fs::create_dir_all(&folder).unwrap();
     symlink(root, folder.join("raft-actor")).unwrap();
     let hello = folder.join("hello");
-    project(&hello);
+    create_project(&hello);
     // Use the tested versions of the dependencies.
     fs::copy(root.join("Cargo.lock"), hello.join("Cargo.lock")).unwrap();
-    // The commands must cope with an existing configuration.
+    // Create a cargo configuration first, because the documented commands must work if one already exists.
     fs::create_dir(hello.join(".cargo")).unwrap();
     fs::write(hello.join(".cargo/config.toml"), "[env]\nOTHER = '1'\n").unwrap();
 
-    let commands = code_block("sh", "archive-toml");
-    run(&hello, commands);
+    let commands = find_code_block("sh", "archive-toml");
+    run_script(&hello, commands);
     // Running the commands again must change nothing.
     let once = fs::read_to_string(hello.join(".cargo/config.toml")).unwrap();
-    run(&hello, commands);
+    run_script(&hello, commands);
     assert_eq!(
         fs::read_to_string(hello.join(".cargo/config.toml")).unwrap(),
         once
     );
 
-    let built = run(
+    let built = run_script(
         &hello,
         "cargo build --quiet --package librocksdb-sys --message-format json",
     );

@@ -1,4 +1,4 @@
-//! Checks the documents and reports where they differ from the actual behavior.
+//! Runs the commands in the Markdown documents, and reports where the results differ from what the documents say.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,24 +8,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::document::{Action, Document, Reference, Step};
-use super::ports::Ports;
-use super::stand_in::Repository;
+use super::document::{Document, DocumentStep, Reference, TerminalAction};
+use super::ports::PortMap;
+use super::stubs::Repository;
 use super::terminal::{OUTPUT_TIMEOUT, Terminal};
 use crate::report::Report;
 
 /// The number of lines from the end of a terminal's output that are shown after a failure.
-const LINES_SHOWN: usize = 12;
+const FAILURE_OUTPUT_LINES: usize = 12;
 /// The timeout for the commands of one code block.
-const BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout for a make target that the prose mentions, which may have to compile first.
+const CODE_BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
+/// The timeout for running a make target that a document's text mentions. The target may have to compile code first.
 const MAKE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// If all documents together have fewer commands than this, the parser is probably broken.
 const MIN_COMMANDS: u64 = 12;
 
-/// Make targets for which `QUICK=1` is not enough. Each entry has the target, the arguments that shorten its run, and
-/// the output to wait for if the target never exits.
-const QUICK_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
+/// Make targets that need more than `QUICK=1` for a short run. Each entry has the target, the arguments that shorten
+/// its run, and the output to wait for if the target never exits.
+const QUICK_MAKE_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
     ("chat", "ID=1", Some("cannot reach the peer")),
     ("checkers", "HISTORIES=1000", None),
     ("explore", "", Some("http://")),
@@ -38,39 +38,40 @@ const QUICK_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
 ];
 
 /// Benchmark targets. They must run and print results, but may miss their performance limits on this machine.
-const BENCHMARKS: [&str; 3] = ["bench", "bench-storage", "peers"];
+const BENCHMARK_TARGETS: [&str; 3] = ["bench", "bench-storage", "peers"];
 
-/// Runs the documents in `only`, or all if it is empty, and records each discrepancy as a fault.
+/// Runs the commands of the documents listed in `only`, or of all documents if `only` is empty. Records each
+/// discrepancy as a fault.
 pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String]) -> Result<()> {
     let folder = report.dir();
     let stand_ins = folder.join("stand-ins");
-    repository.write_stand_ins(&stand_ins)?;
-    let ports = Ports::free()?;
+    repository.write_stubs(&stand_ins)?;
+    let ports = PortMap::with_free_ports()?;
     let shells = |name: &str| {
         let folder = folder.join(name.replace('/', "-"));
         fs::create_dir_all(folder.join("work"))?;
-        anyhow::Ok(Shells {
+        anyhow::Ok(DocumentShells {
             repository,
             ports,
-            stand_ins: &stand_ins,
+            stub_dir: &stand_ins,
             folder,
-            open: BTreeMap::new(),
+            open_terminals: BTreeMap::new(),
         })
     };
     let mut done = 0;
     let mut targets = BTreeSet::new();
-    for name in documents(&repository.root, only)? {
+    for name in list_documents(&repository.root, only)? {
         let started = Instant::now();
         let text = fs::read_to_string(repository.root.join(&name))
             .with_context(|| format!("cannot read {name}"))?;
         let document = match Document::parse(&text) {
             Ok(document) => document,
             Err(error) => {
-                report.fault(&format!("{name}: {error:#}"));
+                report.record_fault(&format!("{name}: {error:#}"));
                 continue;
             }
         };
-        check_mentions(report, repository, &name, &document, &mut targets);
+        check_references(report, repository, &name, &document, &mut targets);
         if document.steps.is_empty() {
             continue;
         }
@@ -80,43 +81,49 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             .steps
             .iter()
             .try_for_each(|step| {
-                done += commands(&step.action);
-                shells.step(step).map_err(|error| (step.line, error))
+                done += count_commands(&step.action);
+                shells
+                    .run_step(step)
+                    .map_err(|error| (step.line_number, error))
             })
-            .and_then(|()| shells.end().map_err(|error| (text.lines().count(), error)));
+            .and_then(|()| {
+                shells
+                    .finish()
+                    .map_err(|error| (text.lines().count(), error))
+            });
         match ended {
-            Ok(()) => report.print(&format!(
+            Ok(()) => report.print_progress(&format!(
                 "{name}: {} commands, {} s",
                 done - before,
                 started.elapsed().as_secs()
             )),
             Err((line, error)) => {
-                report.fault(&format!("{name}:{line}: {error:#}"));
+                report.record_fault(&format!("{name}:{line}: {error:#}"));
                 shells.print_last_lines();
             }
         }
     }
-    if only.is_empty() && !report.quick {
+    if only.is_empty() && !report.is_quick {
         let mut shells = shells("make")?;
-        for target in targets.difference(&repository.tested_targets()) {
+        for target in targets.difference(&repository.tested_make_targets()) {
             done += 1;
-            let ended = shells.make(target);
+            let ended = shells.run_make_target(target);
             if let Err(error) = ended {
-                report.fault(&format!("make {target}: {error:#}"));
+                report.record_fault(&format!("make {target}: {error:#}"));
                 shells.print_last_lines();
-                shells.open.clear();
+                shells.open_terminals.clear();
             }
         }
     }
     let floor = if only.is_empty() { MIN_COMMANDS } else { 0 };
     report
-        .figures
+        .metrics
         .add_at_least("commands", done, "count", floor);
     Ok(())
 }
 
 /// Lists the documents to check, with the README first.
-fn documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
+fn list_documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
     if !only.is_empty() {
         return Ok(only.to_vec());
     }
@@ -151,7 +158,7 @@ fn documents(root: &Path, only: &[String]) -> Result<Vec<String>> {
 
 /// Records a fault for each missing make target, missing file or uncompiled Rust block. Adds the make targets that
 /// the document mentions to `targets`.
-fn check_mentions<'a>(
+fn check_references<'a>(
     report: &mut Report,
     repository: &'a Repository,
     name: &str,
@@ -162,30 +169,30 @@ fn check_mentions<'a>(
     let folder = repository
         .root
         .join(folder.parent().unwrap_or(Path::new("")));
-    for mention in &document.mentions {
-        let wrong = match &mention.what {
-            Reference::Target(target) => match repository.targets().get(target.as_str()) {
+    for mention in &document.references {
+        let wrong = match &mention.target {
+            Reference::MakeTarget(target) => match repository.make_targets().get(target.as_str()) {
                 Some(target) => {
                     targets.insert(target);
                     continue;
                 }
                 None => format!("{target} is not a make target"),
             },
-            Reference::Rust if repository.is_doctested(name) => continue,
-            Reference::Rust => "no doctest includes this document".to_owned(),
-            Reference::File(file) if folder.join(file).exists() => continue,
-            Reference::File(file) => format!("{file} does not exist"),
+            Reference::RustBlock if repository.is_doctested(name) => continue,
+            Reference::RustBlock => "no doctest includes this document".to_owned(),
+            Reference::FileLink(file) if folder.join(file).exists() => continue,
+            Reference::FileLink(file) => format!("{file} does not exist"),
         };
-        report.fault(&format!("{name}:{}: {wrong}", mention.line));
+        report.record_fault(&format!("{name}:{}: {wrong}", mention.line_number));
     }
 }
 
 /// Counts the commands of a step. Empty lines, comments and continuation lines do not count.
-fn commands(action: &Action) -> u64 {
+fn count_commands(action: &TerminalAction) -> u64 {
     let lines = match action {
-        Action::Run { script, .. } => script,
-        Action::Type { lines, .. } => lines,
-        Action::Press(_) => return 0,
+        TerminalAction::RunScript { script, .. } => script,
+        TerminalAction::TypeInput { lines, .. } => lines,
+        TerminalAction::PressKey(_) => return 0,
     };
     let mut keeps_running = false;
     let begins = |line: &&str| {
@@ -196,92 +203,101 @@ fn commands(action: &Action) -> u64 {
     lines.lines().filter(begins).count() as u64
 }
 
-/// The terminals of a document.
-struct Shells<'a> {
+/// The shell sessions in which the commands of one document run.
+struct DocumentShells<'a> {
     repository: &'a Repository,
-    ports: Ports,
-    stand_ins: &'a Path,
+    ports: PortMap,
+    stub_dir: &'a Path,
     folder: PathBuf,
-    open: BTreeMap<u32, Terminal>,
+    open_terminals: BTreeMap<u32, Terminal>,
 }
 
-impl Shells<'_> {
-    fn step(&mut self, step: &Step) -> Result<()> {
+impl DocumentShells<'_> {
+    fn run_step(&mut self, step: &DocumentStep) -> Result<()> {
         let ports = self.ports;
         let all = |texts: &[String]| -> Vec<String> {
-            texts.iter().map(|text| ports.mapped(text)).collect()
+            texts.iter().map(|text| ports.replace_ports(text)).collect()
         };
-        let terminal = self.terminal(step.terminal)?;
+        let terminal = self.terminal(step.terminal_number)?;
         match &step.action {
-            Action::Run {
+            TerminalAction::RunScript {
                 script,
-                until: Some(text),
+                repeat_until_text: Some(text),
                 ..
-            } => terminal.run_until(&ports.mapped(script), &ports.mapped(text)),
-            Action::Run {
+            } => terminal
+                .repeat_until_output(&ports.replace_ports(script), &ports.replace_ports(text)),
+            TerminalAction::RunScript {
                 script,
-                expect,
-                until: None,
-                exit,
+                expected_texts,
+                repeat_until_text: None,
+                expected_exit_code: exit,
                 keeps_running,
             } => {
                 let within = if *keeps_running {
                     OUTPUT_TIMEOUT
                 } else {
-                    BLOCK_TIMEOUT
+                    CODE_BLOCK_TIMEOUT
                 };
-                let script = ports.mapped(script);
-                terminal.run(&script, &all(expect), *exit, *keeps_running, within)
+                let script = ports.replace_ports(script);
+                terminal.run_script(&script, &all(expected_texts), *exit, *keeps_running, within)
             }
-            Action::Type {
+            TerminalAction::TypeInput {
                 lines,
-                expect,
-                until,
+                expected_texts,
+                repeat_until_text: until,
             } => {
-                let until = until.as_ref().map(|text| ports.mapped(text));
-                terminal.type_lines(&ports.mapped(lines), &all(expect), until.as_deref())
+                let until = until.as_ref().map(|text| ports.replace_ports(text));
+                terminal.type_lines(
+                    &ports.replace_ports(lines),
+                    &all(expected_texts),
+                    until.as_deref(),
+                )
             }
-            Action::Press(key) => terminal.press(*key),
+            TerminalAction::PressKey(key) => terminal.press_key(*key),
         }
-        .with_context(|| format!("in terminal {}", step.terminal))
+        .with_context(|| format!("in terminal {}", step.terminal_number))
     }
 
-    /// Runs a make target that the prose mentions.
-    fn make(&mut self, target: &str) -> Result<()> {
-        let short = QUICK_ARGUMENTS.iter().find(|(name, _, _)| *name == target);
+    /// Runs a make target that a document mentions outside its code blocks.
+    fn run_make_target(&mut self, target: &str) -> Result<()> {
+        let short = QUICK_MAKE_ARGUMENTS
+            .iter()
+            .find(|(name, _, _)| *name == target);
         let (arguments, ready_text) = short.map_or(("", None), |(_, arguments, ready_text)| {
             (arguments, *ready_text)
         });
         let mut script = format!("make {target} {arguments}");
         let mut expect: Vec<_> = ready_text.into_iter().map(str::to_owned).collect();
-        if BENCHMARKS.contains(&target) {
+        if BENCHMARK_TARGETS.contains(&target) {
             script.push_str(" || true");
             expect.push("FIGURE".to_owned());
         }
         script.push('\n');
         self.terminal(1)?
-            .run(&script, &expect, 0, ready_text.is_some(), MAKE_TIMEOUT)?;
+            .run_script(&script, &expect, 0, ready_text.is_some(), MAKE_TIMEOUT)?;
         if ready_text.is_some() {
-            self.open.clear();
+            self.open_terminals.clear();
         }
         Ok(())
     }
 
     fn terminal(&mut self, number: u32) -> Result<&mut Terminal> {
-        if !self.open.contains_key(&number) {
-            let command = self.repository.shell(self.stand_ins, self.ports.first())?;
+        if !self.open_terminals.contains_key(&number) {
+            let command = self
+                .repository
+                .shell_command(self.stub_dir, self.ports.first_node_port())?;
             let control = self.folder.join(format!("terminal{number}"));
             let terminal = Terminal::open(command, &self.folder.join("work"), &control)?;
-            self.open.insert(number, terminal);
+            self.open_terminals.insert(number, terminal);
         }
-        self.open
+        self.open_terminals
             .get_mut(&number)
             .context("the terminal is not open")
     }
 
     /// Checks the exit codes of the background programs that have exited.
-    fn end(&mut self) -> Result<()> {
-        for (number, terminal) in &mut self.open {
+    fn finish(&mut self) -> Result<()> {
+        for (number, terminal) in &mut self.open_terminals {
             terminal
                 .check_if_exited()
                 .with_context(|| format!("in terminal {number}"))?;
@@ -290,11 +306,11 @@ impl Shells<'_> {
     }
 
     fn print_last_lines(&self) {
-        // The last output may still be in the pipe.
+        // Wait briefly, because the shells' last output may still be in the pipe.
         thread::sleep(Duration::from_millis(100));
-        for (number, terminal) in &self.open {
+        for (number, terminal) in &self.open_terminals {
             println!("docs: the last lines of terminal {number}:");
-            println!("{}", terminal.last_lines(LINES_SHOWN));
+            println!("{}", terminal.last_lines(FAILURE_OUTPUT_LINES));
         }
     }
 }

@@ -19,39 +19,39 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// An action that a code block or a marker in a document specifies.
+/// An action that a document specifies in a code block or an HTML comment, with its line and its terminal.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Step {
-    /// The line on which the code block or marker begins, counted from 1.
-    pub(crate) line: usize,
-    pub(crate) terminal: u32,
-    pub(crate) action: Action,
+pub(crate) struct DocumentStep {
+    /// The line on which the code block or HTML comment begins, counted from 1.
+    pub(crate) line_number: usize,
+    pub(crate) terminal_number: u32,
+    pub(crate) action: TerminalAction,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Action {
-    /// Commands for the shell.
-    Run {
+pub(crate) enum TerminalAction {
+    /// Runs a script in the shell.
+    RunScript {
         script: String,
-        expect: Vec<String>,
+        expected_texts: Vec<String>,
         /// The commands are repeated until this text appears.
-        until: Option<String>,
-        exit: i32,
+        repeat_until_text: Option<String>,
+        expected_exit_code: i32,
         /// Whether the last command keeps running after all expected texts have appeared.
         keeps_running: bool,
     },
-    /// Input for the program that is running in the terminal.
-    Type {
+    /// Types lines into the program that is running in the terminal.
+    TypeInput {
         lines: String,
-        expect: Vec<String>,
-        until: Option<String>,
+        expected_texts: Vec<String>,
+        repeat_until_text: Option<String>,
     },
     /// Presses a key that stops the running program: ctrl-c, or ctrl-\, which skips the clean shutdown.
-    Press(Key),
+    PressKey(InterruptKey),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Key {
+pub(crate) enum InterruptKey {
     CtrlC,
     CtrlBackslash,
 }
@@ -59,48 +59,48 @@ pub(crate) enum Key {
 /// A make target, file or Rust block that a document refers to, and that must be valid in the repository.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Mention {
-    pub(crate) line: usize,
-    pub(crate) what: Reference,
+    pub(crate) line_number: usize,
+    pub(crate) target: Reference,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
-    /// `make TARGET`, in inline code.
-    Target(String),
-    /// The target of a link to a file, as it is written.
-    File(String),
+    /// A make target that appears in inline code as `make TARGET`.
+    MakeTarget(String),
+    /// A Markdown link to a file, with the path as the document spells it.
+    FileLink(String),
     /// A Rust code block, which a doctest must compile.
-    Rust,
+    RustBlock,
 }
 
-/// A parsed document.
+/// A parsed Markdown document: the steps to run, and its references to the repository.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Document {
-    pub(crate) steps: Vec<Step>,
-    pub(crate) mentions: Vec<Mention>,
+    pub(crate) steps: Vec<DocumentStep>,
+    pub(crate) references: Vec<Mention>,
 }
 
-/// The HTML comments before a code block.
+/// The directives that control how a code block is run. They are written as HTML comments before the block.
 #[derive(Default)]
-struct Markers {
-    /// The line number of the first marker.
-    line: Option<usize>,
-    terminal: Option<u32>,
-    expect: Vec<String>,
-    until: Option<String>,
-    exit: Option<i32>,
+struct BlockDirectives {
+    /// The line number of the first directive, or `None` if there is no directive.
+    first_line_number: Option<usize>,
+    terminal_number: Option<u32>,
+    expected_texts: Vec<String>,
+    repeat_until_text: Option<String>,
+    expected_exit_code: Option<i32>,
     keeps_running: bool,
-    typed: bool,
+    is_typed_input: bool,
 }
 
 /// The languages of code blocks that are not run here. Rust is compiled by doctests.
-const NOT_RUN: [&str; 3] = ["text", "toml", "rust"];
+const SKIPPED_LANGUAGES: [&str; 3] = ["text", "toml", "rust"];
 
 impl Document {
     /// Parses Markdown. An error includes the line number.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let mut document = Self::default();
-        let mut markers = Markers::default();
+        let mut markers = BlockDirectives::default();
         let mut lines = (1..).zip(text.lines());
         while let Some((line, text)) = lines.next() {
             if let Some(language) = text.strip_prefix("```") {
@@ -116,81 +116,86 @@ impl Document {
                     body.push('\n');
                 }
                 if language.starts_with("rust") {
-                    let what = Reference::Rust;
-                    document.mentions.push(Mention { line, what });
+                    let target = Reference::RustBlock;
+                    document.references.push(Mention {
+                        line_number: line,
+                        target,
+                    });
                 }
                 let action = std::mem::take(&mut markers)
                     .into_action(language, body)
                     .with_context(|| format!("line {line}"))?;
-                document.steps.extend(action.map(|(terminal, action)| Step {
-                    line,
-                    terminal,
-                    action,
-                }));
+                document
+                    .steps
+                    .extend(action.map(|(terminal_number, action)| DocumentStep {
+                        line_number: line,
+                        terminal_number,
+                        action,
+                    }));
             } else if let Some(comment) = text.strip_prefix("<!--") {
                 let comment = comment.strip_suffix("-->").with_context(|| {
                     format!("line {line}: the comment does not end on this line")
                 })?;
-                if let Some((terminal, key)) = parse_key(comment.trim()) {
-                    let action = Action::Press(key);
-                    document.steps.push(Step {
-                        line,
-                        terminal,
+                if let Some((terminal_number, key)) = parse_key_press(comment.trim()) {
+                    let action = TerminalAction::PressKey(key);
+                    document.steps.push(DocumentStep {
+                        line_number: line,
+                        terminal_number,
                         action,
                     });
                 } else {
                     markers
-                        .add_marker(line, comment.trim())
+                        .add_directive(line, comment.trim())
                         .with_context(|| format!("line {line}"))?;
                 }
             } else {
-                document.mentions.extend(mentions(line, text));
+                document.references.extend(find_references(line, text));
                 if !text.trim().is_empty() {
-                    markers.end()?;
+                    markers.ensure_empty()?;
                 }
             }
         }
-        markers.end()?;
+        markers.ensure_empty()?;
         Ok(document)
     }
 }
 
-impl Markers {
-    fn add_marker(&mut self, line: usize, comment: &str) -> Result<()> {
-        self.line.get_or_insert(line);
+impl BlockDirectives {
+    fn add_directive(&mut self, line: usize, comment: &str) -> Result<()> {
+        self.first_line_number.get_or_insert(line);
         let (word, rest) = comment.split_once([':', ' ']).unwrap_or((comment, ""));
         let rest = rest.trim();
         match word {
-            "terminal" => self.terminal = Some(rest.parse().context("invalid terminal")?),
-            "expect" if !rest.is_empty() => self.expect.push(rest.to_owned()),
-            "until" if !rest.is_empty() => self.until = Some(rest.to_owned()),
-            "exit" => self.exit = Some(rest.parse().context("invalid exit code")?),
+            "terminal" => self.terminal_number = Some(rest.parse().context("invalid terminal")?),
+            "expect" if !rest.is_empty() => self.expected_texts.push(rest.to_owned()),
+            "until" if !rest.is_empty() => self.repeat_until_text = Some(rest.to_owned()),
+            "exit" => self.expected_exit_code = Some(rest.parse().context("invalid exit code")?),
             "goes" if rest == "on" => self.keeps_running = true,
-            "typed" if rest.is_empty() => self.typed = true,
+            "typed" if rest.is_empty() => self.is_typed_input = true,
             _ => bail!("unknown marker: <!-- {comment} -->"),
         }
         Ok(())
     }
 
-    /// Called when no code block follows. Fails if there are unused markers.
-    fn end(&self) -> Result<()> {
-        match self.line {
+    /// Fails if any directive has been collected. The parser calls this where no code block follows.
+    fn ensure_empty(&self) -> Result<()> {
+        match self.first_line_number {
             None => Ok(()),
             Some(line) => bail!("line {line}: no code block follows this comment"),
         }
     }
 
-    fn into_action(self, language: &str, body: String) -> Result<Option<(u32, Action)>> {
+    fn into_action(self, language: &str, body: String) -> Result<Option<(u32, TerminalAction)>> {
         let Self {
-            terminal,
-            expect,
-            until,
-            exit,
+            terminal_number,
+            expected_texts: expect,
+            repeat_until_text: until,
+            expected_exit_code: exit,
             keeps_running,
-            typed,
-            line,
+            is_typed_input: typed,
+            first_line_number: line,
         } = self;
-        let terminal = terminal.unwrap_or(1);
+        let terminal_number = terminal_number.unwrap_or(1);
         let word = language.split(',').next().unwrap_or_default();
         if word == "sh" {
             ensure!(!typed, "`typed` needs a `text` code block");
@@ -203,19 +208,19 @@ impl Markers {
                 "`until` cannot be combined with `expect`, `exit` or `goes on`"
             );
             return Ok(Some((
-                terminal,
-                Action::Run {
+                terminal_number,
+                TerminalAction::RunScript {
                     script: body,
-                    expect,
-                    until,
-                    exit: exit.unwrap_or(0),
+                    expected_texts: expect,
+                    repeat_until_text: until,
+                    expected_exit_code: exit.unwrap_or(0),
                     keeps_running,
                 },
             )));
         }
         ensure!(
-            NOT_RUN.contains(&word),
-            "language {word:?} is neither sh, which is run, nor one of {NOT_RUN:?}"
+            SKIPPED_LANGUAGES.contains(&word),
+            "language {word:?} is neither sh, which is run, nor one of {SKIPPED_LANGUAGES:?}"
         );
         if typed {
             ensure!(word == "text", "`typed` needs a `text` code block");
@@ -224,11 +229,11 @@ impl Markers {
                 "`exit` and `goes on` belong on the block that starts the program"
             );
             return Ok(Some((
-                terminal,
-                Action::Type {
+                terminal_number,
+                TerminalAction::TypeInput {
                     lines: body,
-                    expect,
-                    until,
+                    expected_texts: expect,
+                    repeat_until_text: until,
                 },
             )));
         }
@@ -237,41 +242,47 @@ impl Markers {
     }
 }
 
-/// Parses a marker such as `ctrl-c in terminal 2`.
-fn parse_key(comment: &str) -> Option<(u32, Key)> {
+/// Parses a directive such as `ctrl-c in terminal 2` into the terminal's number and the key.
+fn parse_key_press(comment: &str) -> Option<(u32, InterruptKey)> {
     let (key, terminal) = comment.split_once(" in terminal ")?;
     let key = match key {
-        "ctrl-c" => Key::CtrlC,
-        "ctrl-\\" => Key::CtrlBackslash,
+        "ctrl-c" => InterruptKey::CtrlC,
+        "ctrl-\\" => InterruptKey::CtrlBackslash,
         _ => return None,
     };
     Some((terminal.parse().ok()?, key))
 }
 
 /// Finds the make targets and file links in a line of prose.
-fn mentions(line: usize, text: &str) -> Vec<Mention> {
+fn find_references(line_number: usize, text: &str) -> Vec<Mention> {
     let mut mentions = Vec::new();
     // Every second piece between backticks is inline code.
     for (n, piece) in text.split('`').enumerate() {
         if n % 2 == 1
-            && let Some(target) = target_of(piece)
+            && let Some(target) = parse_make_target(piece)
         {
-            let what = Reference::Target(target.to_owned());
-            mentions.push(Mention { line, what });
+            let what = Reference::MakeTarget(target.to_owned());
+            mentions.push(Mention {
+                line_number,
+                target: what,
+            });
         }
     }
     for piece in text.split("](").skip(1) {
         let link = piece.split([')', '#']).next().unwrap_or_default();
         if !link.is_empty() && !link.contains("://") {
-            let what = Reference::File(link.to_owned());
-            mentions.push(Mention { line, what });
+            let what = Reference::FileLink(link.to_owned());
+            mentions.push(Mention {
+                line_number,
+                target: what,
+            });
         }
     }
     mentions
 }
 
-/// The target of `make -s -C FOLDER target VARIABLE=value`.
-pub(crate) fn target_of(command: &str) -> Option<&str> {
+/// Extracts the target from a command line such as `make -s -C FOLDER target VARIABLE=value`.
+pub(crate) fn parse_make_target(command: &str) -> Option<&str> {
     let mut words = command.split_whitespace();
     if words.next()? != "make" {
         return None;
@@ -290,53 +301,53 @@ pub(crate) fn target_of(command: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn run(script: &str, exit: i32) -> Action {
-        Action::Run {
+    fn script_action(script: &str, exit: i32) -> TerminalAction {
+        TerminalAction::RunScript {
             script: script.into(),
-            expect: Vec::new(),
-            until: None,
-            exit,
+            expected_texts: Vec::new(),
+            repeat_until_text: None,
+            expected_exit_code: exit,
             keeps_running: false,
         }
     }
 
     #[test]
-    fn code_blocks_and_markers_become_steps() {
+    fn code_blocks_and_directives_become_steps() {
         let text = "prose\n```sh\na\nb\n```\n\n<!-- terminal 2 -->\n<!-- goes on -->\n<!-- expect: up: 7001 -->\n```sh\nnode\n```\n\
             <!-- terminal 2 -->\n<!-- typed -->\n<!-- until: two -->\n\n```text\n/members\n```\n<!-- ctrl-\\ in terminal 2 -->\n\
             ```rust,no_run\n```\n```text\n```\n<!-- exit: 3 -->\n```sh\nc\n```\n";
         let steps = Document::parse(text).unwrap().steps;
-        let step = |line, terminal, action| Step {
-            line,
-            terminal,
+        let step = |line_number, terminal_number, action| DocumentStep {
+            line_number,
+            terminal_number,
             action,
         };
-        let node = Action::Run {
+        let node = TerminalAction::RunScript {
             script: "node\n".into(),
-            expect: vec!["up: 7001".into()],
-            until: None,
-            exit: 0,
+            expected_texts: vec!["up: 7001".into()],
+            repeat_until_text: None,
+            expected_exit_code: 0,
             keeps_running: true,
         };
-        let typed = Action::Type {
+        let typed = TerminalAction::TypeInput {
             lines: "/members\n".into(),
-            expect: Vec::new(),
-            until: Some("two".into()),
+            expected_texts: Vec::new(),
+            repeat_until_text: Some("two".into()),
         };
         assert_eq!(
             steps,
             [
-                step(2, 1, run("a\nb\n", 0)),
+                step(2, 1, script_action("a\nb\n", 0)),
                 step(10, 2, node),
                 step(17, 2, typed),
-                step(20, 2, Action::Press(Key::CtrlBackslash)),
-                step(26, 1, run("c\n", 3)),
+                step(20, 2, TerminalAction::PressKey(InterruptKey::CtrlBackslash)),
+                step(26, 1, script_action("c\n", 3)),
             ]
         );
     }
 
     #[test]
-    fn nothing_is_skipped_silently() {
+    fn invalid_blocks_and_directives_are_errors() {
         for (text, mistake) in [
             ("```sh\na\n", "line 1: unclosed code block"),
             ("```\na\n```", "line 1: language \"\""),
@@ -360,15 +371,15 @@ mod tests {
     fn make_targets_and_file_links_are_found_in_prose() {
         let text = "`make sim SEED=7` and [`a`](docs/a.md#b), [c](https://c) or `make -s -C ../d archive-env`; make do; `made`\n\
             ```text\n`make nothing`\n```\n```rust,no_run\n```";
-        let mentions = Document::parse(text).unwrap().mentions;
-        let things: Vec<_> = mentions.into_iter().map(|mention| mention.what).collect();
+        let mentions = Document::parse(text).unwrap().references;
+        let things: Vec<_> = mentions.into_iter().map(|mention| mention.target).collect();
         assert_eq!(
             things,
             [
-                Reference::Target("sim".into()),
-                Reference::Target("archive-env".into()),
-                Reference::File("docs/a.md".into()),
-                Reference::Rust,
+                Reference::MakeTarget("sim".into()),
+                Reference::MakeTarget("archive-env".into()),
+                Reference::FileLink("docs/a.md".into()),
+                Reference::RustBlock,
             ]
         );
     }

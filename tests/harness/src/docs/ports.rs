@@ -4,29 +4,31 @@ use anyhow::Result;
 use processes::free_ports;
 
 /// The number of ports in each range that documents may use: 7000 to 7019, and 8000 to 8019.
-const RANGE_LEN: u16 = 20;
-const RANGE_STARTS: [u16; 2] = [7000, 8000];
+const PORTS_PER_RANGE: u16 = 20;
+const FIRST_DOCUMENT_PORTS: [u16; 2] = [7000, 8000];
 
-/// Maps the ports in the documents to the ports of this run.
+/// Maps the port numbers that appear in the documents to ports that are free during this test run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ports {
-    base: u16,
+pub(crate) struct PortMap {
+    base_port: u16,
 }
 
-impl Ports {
+impl PortMap {
     /// Chooses a range of free ports.
-    pub(crate) fn free() -> Result<Self> {
-        let ports = free_ports(usize::from(2 * RANGE_LEN))?;
-        Ok(Self { base: ports[0] })
+    pub(crate) fn with_free_ports() -> Result<Self> {
+        let ports = free_ports(usize::from(2 * PORTS_PER_RANGE))?;
+        Ok(Self {
+            base_port: ports[0],
+        })
     }
 
-    /// The port to which 7001 is mapped.
-    pub(crate) fn first(self) -> u16 {
-        self.base + 1
+    /// The free port that replaces port 7001, the first node's port in the documents.
+    pub(crate) fn first_node_port(self) -> u16 {
+        self.base_port + 1
     }
 
-    /// Replaces each port number of the documents in `text` with the mapped one.
-    pub(crate) fn mapped(self, text: &str) -> String {
+    /// Returns `text` with each port number from the documents' ranges replaced by the corresponding free port.
+    pub(crate) fn replace_ports(self, text: &str) -> String {
         let mut mapped = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
@@ -47,9 +49,11 @@ impl Ports {
 
     fn map_port(self, word: &str) -> Option<u16> {
         let port: u16 = word.parse().ok()?;
-        (0..).zip(RANGE_STARTS).find_map(|(n, named)| {
-            let place = port.checked_sub(named).filter(|place| *place < RANGE_LEN)?;
-            Some(self.base + n * RANGE_LEN + place)
+        (0..).zip(FIRST_DOCUMENT_PORTS).find_map(|(n, named)| {
+            let place = port
+                .checked_sub(named)
+                .filter(|place| *place < PORTS_PER_RANGE)?;
+            Some(self.base_port + n * PORTS_PER_RANGE + place)
         })
     }
 }
@@ -60,9 +64,9 @@ mod tests {
 
     #[test]
     fn only_document_ports_are_remapped() {
-        let ports = Ports { base: 10_040 };
+        let ports = PortMap { base_port: 10_040 };
         assert_eq!(
-            ports.mapped("1=127.0.0.1:7001,2=[::1]:7019/8000 7020 x7001 17001 7001, ü 8001"),
+            ports.replace_ports("1=127.0.0.1:7001,2=[::1]:7019/8000 7020 x7001 17001 7001, ü 8001"),
             "1=127.0.0.1:10041,2=[::1]:10059/10060 7020 x7001 17001 10041, ü 10061"
         );
     }

@@ -19,17 +19,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use processes::{Signal, Watcher, lock};
+use processes::{CleanupProcess, Signal, lock};
 use rustix::process::{Pid, kill_process};
 
-use super::document::Key;
+use super::document::InterruptKey;
 use crate::report::create_empty_folder;
 
 /// The timeout for each run of a repeated block, and for a program to exit after it was asked to.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for an expected text to appear.
 pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause between two runs of a repeated block.
+/// The pause between two runs of a code block that is repeated until a text appears.
 const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum amount of output that is kept. Older output is discarded.
@@ -39,33 +39,35 @@ const MAX_OUTPUT_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct Terminal {
     shell: Child,
-    /// Kills the process group when it is dropped or this process exits.
-    watcher: Option<Watcher>,
+    /// Kills the shell's process group when this field is dropped or the harness exits.
+    process_group_guard: Option<CleanupProcess>,
     /// The shell's standard input.
     input: Option<ChildStdin>,
-    output: Arc<Mutex<Output>>,
+    output: Arc<Mutex<CapturedOutput>>,
     /// The folder for the sourced scripts and the files with their exit codes.
-    control: PathBuf,
-    count: usize,
+    script_dir: PathBuf,
+    script_count: usize,
     /// For a program that is still running: the file that will hold its exit code, and the expected code.
     running: Option<(PathBuf, i32)>,
 }
 
 #[derive(Debug, Default)]
-struct Output {
-    /// The number of bytes that were discarded from the start.
-    discarded: usize,
+struct CapturedOutput {
+    /// The number of old output bytes that were discarded to stay within the size limit.
+    discarded_bytes: usize,
     bytes: Vec<u8>,
 }
 
-impl Output {
-    fn end(&self) -> usize {
-        self.discarded + self.bytes.len()
+impl CapturedOutput {
+    fn end_offset(&self) -> usize {
+        self.discarded_bytes + self.bytes.len()
     }
 
     /// Returns the output from `offset` on, except for any part that has been discarded.
-    fn since(&self, offset: usize) -> String {
-        let from = offset.saturating_sub(self.discarded).min(self.bytes.len());
+    fn text_from(&self, offset: usize) -> String {
+        let from = offset
+            .saturating_sub(self.discarded_bytes)
+            .min(self.bytes.len());
         String::from_utf8_lossy(&self.bytes[from..]).into_owned()
     }
 }
@@ -89,10 +91,10 @@ impl Terminal {
             .arg(shell.id().to_string())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let watcher = Some(Watcher::start(watcher)?);
+        let watcher = Some(CleanupProcess::start(watcher)?);
         let input = shell.stdin.take();
         let mut stream = shell.stdout.take().context("its output is a pipe")?;
-        let output = Arc::new(Mutex::new(Output::default()));
+        let output = Arc::new(Mutex::new(CapturedOutput::default()));
         let kept = Arc::clone(&output);
         thread::spawn(move || {
             let mut buffer = [0; 1 << 14];
@@ -101,19 +103,19 @@ impl Terminal {
                 kept.bytes.extend_from_slice(&buffer[..len]);
                 let over = kept.bytes.len().saturating_sub(MAX_OUTPUT_BYTES);
                 kept.bytes.drain(..over);
-                kept.discarded += over;
+                kept.discarded_bytes += over;
             }
         });
         let mut terminal = Self {
             shell,
-            watcher,
+            process_group_guard: watcher,
             input,
             output,
-            control: control.to_path_buf(),
-            count: 0,
+            script_dir: control.to_path_buf(),
+            script_count: 0,
             running: None,
         };
-        terminal.type_in(
+        terminal.write_to_stdin(
             r#"exec 2>&1; ulimit -c 0; set -o pipefail; trap 'echo "failed: $BASH_COMMAND"' ERR
 "#,
         )?;
@@ -122,7 +124,7 @@ impl Terminal {
 
     /// Runs `script`, and waits for all texts in `expect`. Unless `keeps_running` is set, the script must also finish
     /// with the code `exit` before `within` expires.
-    pub(crate) fn run(
+    pub(crate) fn run_script(
         &mut self,
         script: &str,
         expect: &[String],
@@ -131,28 +133,29 @@ impl Terminal {
         within: Duration,
     ) -> Result<()> {
         self.wait_for_program()?;
-        let from = self.offset();
-        let code = self.source(script, exit == 0)?;
+        let from = self.output_end_offset();
+        let code = self.start_script(script, exit == 0)?;
         if keeps_running {
             self.running = Some((code.clone(), exit));
-            self.expect(from, expect, Some(&code), within)
+            self.wait_for_texts(from, expect, Some(&code), within)
         } else {
-            self.wait_for_end(&code, exit, within)?;
-            // The script's output may still be in the pipe.
-            self.expect(from, expect, None, OUTPUT_TIMEOUT)
+            self.expect_exit_code(&code, exit, within)?;
+            // Wait for the expected texts although the script has finished, because its output may still be in the
+            // pipe.
+            self.wait_for_texts(from, expect, None, OUTPUT_TIMEOUT)
         }
     }
 
     /// Runs `script` repeatedly until the terminal shows `text`. Exit codes are ignored.
-    pub(crate) fn run_until(&mut self, script: &str, text: &str) -> Result<()> {
+    pub(crate) fn repeat_until_output(&mut self, script: &str, text: &str) -> Result<()> {
         self.wait_for_program()?;
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
         loop {
-            let from = self.offset();
-            let code = self.source(script, false)?;
-            self.wait_for_code(&code, EXIT_TIMEOUT)?;
+            let from = self.output_end_offset();
+            let code = self.start_script(script, false)?;
+            self.wait_for_exit_code(&code, EXIT_TIMEOUT)?;
             thread::sleep(REPEAT_PAUSE);
-            if self.shows(from, text) {
+            if self.output_contains(from, text) {
                 return Ok(());
             }
             ensure!(
@@ -171,18 +174,18 @@ impl Terminal {
     ) -> Result<()> {
         let (code, _) = self.running.clone().context("no program is running")?;
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
-        let from = self.offset();
+        let from = self.output_end_offset();
         loop {
-            self.type_in(lines)?;
+            self.write_to_stdin(lines)?;
             let Some(text) = until else {
                 // The input may make the program exit, which is not an error.
-                return self.expect(from, expect, None, OUTPUT_TIMEOUT);
+                return self.wait_for_texts(from, expect, None, OUTPUT_TIMEOUT);
             };
             thread::sleep(REPEAT_PAUSE);
-            if self.shows(from, text) {
+            if self.output_contains(from, text) {
                 return Ok(());
             }
-            if let Some(code) = self.ended(&code)? {
+            if let Some(code) = self.poll_exit_code(&code)? {
                 bail!("exited with {code}");
             }
             ensure!(
@@ -193,11 +196,11 @@ impl Terminal {
     }
 
     /// Sends the key's signal to the running program, and waits for it to exit.
-    pub(crate) fn press(&mut self, key: Key) -> Result<()> {
+    pub(crate) fn press_key(&mut self, key: InterruptKey) -> Result<()> {
         ensure!(self.running.is_some(), "no program is running");
         let signal = match key {
-            Key::CtrlC => Signal::INT,
-            Key::CtrlBackslash => Signal::QUIT,
+            InterruptKey::CtrlC => Signal::INT,
+            InterruptKey::CtrlBackslash => Signal::QUIT,
         };
         let id = self.shell.id();
         let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"))?;
@@ -212,32 +215,32 @@ impl Terminal {
     pub(crate) fn wait_for_program(&mut self) -> Result<()> {
         match self.running.take() {
             None => Ok(()),
-            Some((code, exit)) => self.wait_for_end(&code, exit, EXIT_TIMEOUT),
+            Some((code, exit)) => self.expect_exit_code(&code, exit, EXIT_TIMEOUT),
         }
     }
 
     /// Checks the exit code of the last program if it has already exited.
     pub(crate) fn check_if_exited(&mut self) -> Result<()> {
         match self.running.clone() {
-            Some((code, _)) if self.ended(&code)?.is_some() => self.wait_for_program(),
+            Some((code, _)) if self.poll_exit_code(&code)?.is_some() => self.wait_for_program(),
             _ => Ok(()),
         }
     }
 
-    /// The last lines that were printed.
+    /// Returns the last `count` lines of the terminal's output.
     pub(crate) fn last_lines(&self, count: usize) -> String {
-        let all = self.output().since(0);
+        let all = self.lock_output().text_from(0);
         let lines: Vec<_> = all.lines().collect();
         lines[lines.len().saturating_sub(count)..].join("\n")
     }
 
     /// Starts `script`, and returns the file that will hold its exit code. With `strict`, the shell exits at the first
     /// command that fails.
-    fn source(&mut self, script: &str, strict: bool) -> Result<PathBuf> {
-        self.count += 1;
-        let file = self.control.join(format!("{}.sh", self.count));
-        let code = self.control.join(format!("{}.code", self.count));
-        let written = self.control.join("code");
+    fn start_script(&mut self, script: &str, strict: bool) -> Result<PathBuf> {
+        self.script_count += 1;
+        let file = self.script_dir.join(format!("{}.sh", self.script_count));
+        let code = self.script_dir.join(format!("{}.code", self.script_count));
+        let written = self.script_dir.join("code");
         fs::write(&file, script)?;
         let (before, after) = if strict {
             ("set -e; ", "set +e; ")
@@ -251,38 +254,39 @@ impl Terminal {
             written.display(),
             code.display(),
         );
-        self.type_in(&line)?;
+        self.write_to_stdin(&line)?;
         Ok(code)
     }
 
-    fn type_in(&mut self, text: &str) -> Result<()> {
+    fn write_to_stdin(&mut self, text: &str) -> Result<()> {
         let input = self.input.as_mut().context("stdin is closed")?;
         input
             .write_all(text.as_bytes())
             .context("the shell has exited")
     }
 
-    fn wait_for_end(&mut self, code: &Path, exit: i32, within: Duration) -> Result<()> {
-        let ended = self.wait_for_code(code, within)?;
+    fn expect_exit_code(&mut self, code: &Path, exit: i32, within: Duration) -> Result<()> {
+        let ended = self.wait_for_exit_code(code, within)?;
         ensure!(ended == exit, "exited with {ended}, expected {exit}");
         Ok(())
     }
 
-    fn wait_for_code(&mut self, code: &Path, within: Duration) -> Result<i32> {
-        processes::wait_for(within, || self.ended(code).transpose())
+    fn wait_for_exit_code(&mut self, code: &Path, within: Duration) -> Result<i32> {
+        processes::wait_for(within, || self.poll_exit_code(code).transpose())
             .with_context(|| format!("still running after {within:?}"))?
     }
 
-    /// The script's exit code once it has finished, or the shell's if the shell has exited.
-    fn ended(&mut self, code: &Path) -> Result<Option<i32>> {
+    /// Returns the script's exit code if the script has finished, or the shell's exit code if the shell has exited.
+    fn poll_exit_code(&mut self, code: &Path) -> Result<Option<i32>> {
         if let Ok(text) = fs::read_to_string(code) {
             return Ok(Some(text.trim().parse().context("an exit code")?));
         }
         Ok(self.shell.try_wait()?.map(exit_code))
     }
 
-    /// Waits for all texts in `expect`. Fails early if the script whose exit code file is `keeps_running` finishes.
-    fn expect(
+    /// Waits until all texts in `expect` appear in the output after offset `from`. If `keeps_running` holds the exit
+    /// code file of a script, fails as soon as that script finishes.
+    fn wait_for_texts(
         &mut self,
         from: usize,
         expect: &[String],
@@ -291,9 +295,9 @@ impl Terminal {
     ) -> Result<()> {
         let deadline = Instant::now() + within;
         for text in expect {
-            while !self.shows(from, text) {
+            while !self.output_contains(from, text) {
                 if let Some(code) = keeps_running
-                    .map(|code| self.ended(code))
+                    .map(|code| self.poll_exit_code(code))
                     .transpose()?
                     .flatten()
                 {
@@ -309,22 +313,22 @@ impl Terminal {
         Ok(())
     }
 
-    fn shows(&self, from: usize, text: &str) -> bool {
-        self.output().since(from).contains(text)
+    fn output_contains(&self, from: usize, text: &str) -> bool {
+        self.lock_output().text_from(from).contains(text)
     }
 
-    fn offset(&self) -> usize {
-        self.output().end()
+    fn output_end_offset(&self) -> usize {
+        self.lock_output().end_offset()
     }
 
-    fn output(&self) -> std::sync::MutexGuard<'_, Output> {
+    fn lock_output(&self) -> std::sync::MutexGuard<'_, CapturedOutput> {
         lock(&self.output)
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        drop(self.watcher.take());
+        drop(self.process_group_guard.take());
         let _ = self.shell.wait();
     }
 }

@@ -4,121 +4,128 @@ use std::net::TcpStream;
 
 use anyhow::{Context as _, Result};
 
-use super::forge::{Handshake, connect, kind, send, wait_end};
+use super::forge::{Handshake, connect, kind, read_to_eof, send};
 use super::impostor::{Impostor, refusal_metric, sum_metric, wait_for_metric};
 use crate::report::Report;
 
 /// How the input of a case is generated and sent.
 pub(crate) enum Input {
-    /// Raw bytes, each time on a new connection without a handshake.
-    Raw(fn(u64) -> Vec<u8>),
+    /// Sends the bytes that the function returns, each time on a new connection without a handshake.
+    RawBytes(fn(u64) -> Vec<u8>),
     /// The impersonated node's `Hello`, modified by this function and sent on a new connection each time.
-    Hello(fn(&mut Handshake)),
-    /// A frame, each time on a new connection of the impersonated node. The receiver must close the connection.
+    ModifiedHello(fn(&mut Handshake)),
+    /// Sends a frame, each time on a new connection that is opened as the impersonated node. The receiver must close
+    /// the connection.
     Frame(fn(&LeaderState) -> Vec<u8>),
     /// A message from the impersonated node to the leader. All repeats use one connection, which must stay open.
     Message(fn(&LeaderState) -> Vec<u8>),
-    /// A snapshot offer, each time on a new snapshot connection of the impersonated node.
-    Offer(fn(&LeaderState) -> Vec<u8>),
-    /// A function that sends the input to the given node itself.
+    /// Sends a snapshot offer, each time on a new snapshot connection that is opened as the impersonated node.
+    SnapshotOffer(fn(&LeaderState) -> Vec<u8>),
+    /// Calls a function that connects to the node with the given id and sends the input.
     Custom(fn(&Impostor<'_>, &LeaderState, u64) -> Result<()>),
 }
 
-/// The leader's state when a case starts.
+/// The leader's state at the start of a test case. The invalid messages are built from it.
 pub(crate) struct LeaderState {
     pub(crate) term: u64,
     pub(crate) commit: u64,
-    pub(crate) leader: u64,
+    pub(crate) leader_id: u64,
     /// The index of the last entry that the leader's snapshot covers.
-    pub(crate) snapshot: u64,
+    pub(crate) snapshot_index: u64,
 }
 
 /// An invalid input, and the labels under which the nodes must count its refusal.
 pub(crate) struct Case {
     /// Describes what is wrong with the input.
     pub(crate) name: &'static str,
-    /// What is refused: a connection, a frame, a message or a snapshot.
-    pub(crate) what: &'static str,
+    /// The `what` label of `raft_refused_total`, which says what is refused: a connection, a frame, a message or a
+    /// snapshot.
+    pub(crate) what_label: &'static str,
     /// The `reason` label of `raft_refused_total`.
-    pub(crate) reason: &'static str,
+    pub(crate) reason_label: &'static str,
     pub(crate) input: Input,
 }
 
 impl Case {
     pub(crate) const fn new(
         name: &'static str,
-        what: &'static str,
-        reason: &'static str,
+        what_label: &'static str,
+        reason_label: &'static str,
         input: Input,
     ) -> Self {
         Self {
             name,
-            what,
-            reason,
+            what_label,
+            reason_label,
             input,
         }
     }
 
     /// Sends the input `times` times. Returns the number of refusals that were counted with the expected labels.
-    pub(crate) fn run(
+    pub(crate) fn send_and_count_refusals(
         &self,
         impostor: &Impostor<'_>,
         report: &mut Report,
         times: u64,
     ) -> Result<u64> {
-        let counter = refusal_metric(self.what, self.reason);
+        let counter = refusal_metric(self.what_label, self.reason_label);
         let before = sum_metric(impostor.replicas, &counter)?;
         // Keep the connection open until the node has read everything: a reset could discard unread data.
-        let _open = match self.send(impostor, times) {
+        let _open = match self.send_repeatedly(impostor, times) {
             Ok(open) => open,
             Err(error) => {
-                report.fault(&format!("while sending {}: {error:#}", self.name));
+                report.record_fault(&format!("while sending {}: {error:#}", self.name));
                 None
             }
         };
         let after = wait_for_metric(impostor.replicas, &counter, before + times)?;
         let counted = after - before;
         if counted != times {
-            report.fault(&format!(
+            report.record_fault(&format!(
                 "{}: sent {times} times, {counted} counted as refused ({}, reason {})",
-                self.name, self.what, self.reason
+                self.name, self.what_label, self.reason_label
             ));
         }
         Ok(counted.min(times))
     }
 
-    fn send(&self, impostor: &Impostor<'_>, times: u64) -> Result<Option<TcpStream>> {
+    fn send_repeatedly(&self, impostor: &Impostor<'_>, times: u64) -> Result<Option<TcpStream>> {
         let replicas = impostor.replicas;
-        let leader = replicas.leader(Some(super::impostor::IMPERSONATED));
-        let leader = leader.context("no leader")?.number;
-        let status = replicas.slot(leader).status()?;
+        let leader_id = replicas.leader(Some(super::impostor::IMPERSONATED_ID));
+        let leader_id = leader_id.context("no leader")?.number;
+        let status = replicas.replica(leader_id).status()?;
         let state = LeaderState {
             term: status.term,
             commit: status.commit,
-            leader,
-            snapshot: status.snapshot,
+            leader_id,
+            snapshot_index: status.snapshot,
         };
-        let nodes = impostor.nodes();
+        let nodes = impostor.target_ids();
         let mut open: Option<TcpStream> = None;
         for number in 0..times as usize {
             let node = nodes[number % nodes.len()];
-            let anonymous = || connect(replicas.slot(node).address);
+            let anonymous = || connect(replicas.replica(node).address);
             let (mut stream, bytes) = match self.input {
-                Input::Raw(bytes) => (anonymous()?, bytes(node)),
-                Input::Hello(change) => {
+                Input::RawBytes(bytes) => (anonymous()?, bytes(node)),
+                Input::ModifiedHello(change) => {
                     let mut hello = impostor.build_handshake(node);
                     change(&mut hello);
-                    (anonymous()?, hello.frame(kind::HELLO))
+                    (anonymous()?, hello.to_frame(kind::HELLO))
                 }
-                Input::Frame(bytes) => (impostor.handshake(node, kind::HELLO)?, bytes(&state)),
-                Input::Offer(bytes) => (
-                    impostor.handshake(node, kind::SNAPSHOT_HELLO)?,
+                Input::Frame(bytes) => (
+                    impostor.connect_and_handshake(node, kind::HELLO)?,
+                    bytes(&state),
+                ),
+                Input::SnapshotOffer(bytes) => (
+                    impostor.connect_and_handshake(node, kind::SNAPSHOT_HELLO)?,
                     bytes(&state),
                 ),
                 Input::Message(bytes) => {
                     let stream = match &mut open {
                         Some(stream) => stream,
-                        None => open.insert(impostor.handshake(leader, kind::HELLO)?),
+                        None => {
+                            open.insert(impostor.connect_and_handshake(leader_id, kind::HELLO)?)
+                        }
                     };
                     send(stream, &bytes(&state));
                     continue;
@@ -129,7 +136,7 @@ impl Case {
                 }
             };
             send(&mut stream, &bytes);
-            wait_end(&mut stream)?;
+            read_to_eof(&mut stream)?;
         }
         Ok(open)
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_bytes::ByteBuf;
 
-/// The wire numbers of the frame kinds.
+/// The numbers that identify each kind of frame in a frame's header.
 pub mod kind {
     pub const HELLO: u8 = 1;
     pub const WELCOME: u8 = 2;
@@ -49,17 +49,19 @@ impl Body {
         self
     }
 
-    pub fn uint(mut self, number: u64) -> Self {
+    pub fn push_uint(mut self, number: u64) -> Self {
         self.0.push(0xcf);
         self.0.extend(number.to_be_bytes());
         self
     }
 
     pub fn uints(self, numbers: &[u64]) -> Self {
-        numbers.iter().fold(self, |body, number| body.uint(*number))
+        numbers
+            .iter()
+            .fold(self, |body, number| body.push_uint(*number))
     }
 
-    pub fn bin(mut self, bytes: &[u8]) -> Self {
+    pub fn push_bytes(mut self, bytes: &[u8]) -> Self {
         self.0.push(0xc6);
         self.0.extend((bytes.len() as u32).to_be_bytes());
         self.0.extend(bytes);
@@ -67,46 +69,46 @@ impl Body {
     }
 
     /// Appends `bytes`, or nil if they are empty.
-    pub fn bin_or_nil(mut self, bytes: &[u8]) -> Self {
+    pub fn push_bytes_or_nil(mut self, bytes: &[u8]) -> Self {
         if bytes.is_empty() {
             self.0.push(0xc0);
             return self;
         }
-        self.bin(bytes)
+        self.push_bytes(bytes)
     }
 
-    pub fn text(mut self, text: &str) -> Self {
+    pub fn push_str(mut self, text: &str) -> Self {
         self.0.push(0xdb);
         self.0.extend((text.len() as u32).to_be_bytes());
         self.0.extend(text.as_bytes());
         self
     }
 
-    pub fn flag(mut self, is: bool) -> Self {
+    pub fn push_bool(mut self, is: bool) -> Self {
         self.0.push(if is { 0xc3 } else { 0xc2 });
         self
     }
 
     /// Appends nil inside `deep` nested arrays.
-    pub fn nested(mut self, deep: usize) -> Self {
+    pub fn push_nested_arrays(mut self, deep: usize) -> Self {
         self.0.extend(std::iter::repeat_n(0x91, deep));
         self.0.push(0xc0);
         self
     }
 
     /// Wraps the body in a frame with a valid header.
-    pub fn frame(&self, kind: u8) -> Vec<u8> {
-        frame(version(kind), kind, self.0.len() as u32, &self.0)
+    pub fn to_frame(&self, kind: u8) -> Vec<u8> {
+        encode(frame_version(kind), kind, self.0.len() as u32, &self.0)
     }
 }
 
-/// The version that frames of this kind carry.
-fn version(kind: u8) -> u8 {
+/// Returns the protocol version for the header of a frame of this kind.
+fn frame_version(kind: u8) -> u8 {
     u8::from(kind >= kind::APPEND_ENTRIES)
 }
 
 /// Builds a frame with arbitrary header fields and a valid checksum.
-pub fn frame(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
+pub fn encode(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(HEADER_LEN + body.len());
     frame.extend(b"rAFt");
     frame.extend([version, kind, 0, 0]);
@@ -121,24 +123,24 @@ pub fn frame(version: u8, kind: u8, len: u32, body: &[u8]) -> Vec<u8> {
 /// The body of a `Hello` or `Welcome` handshake frame, in which a node identifies itself.
 #[derive(Clone, Debug)]
 pub struct Handshake {
-    pub versions: (u64, u64),
+    pub version_range: (u64, u64),
     /// The cluster id. Empty if the cluster has not formed yet.
-    pub cluster: Vec<u8>,
+    pub cluster_id: Vec<u8>,
     pub from: u64,
     pub to: u64,
     pub incarnation: Vec<u8>,
-    pub starts: u64,
-    pub run: u64,
-    /// The incarnation that the sender has recorded for the receiver.
-    pub known: Vec<u8>,
+    pub start_count: u64,
+    pub run_id: u64,
+    /// The incarnation (the id of the data folder) that the sender has recorded for the receiver.
+    pub receiver_incarnation: Vec<u8>,
     /// The sender's durable term, and the term and index of its last entry.
-    pub durable: [u64; 3],
+    pub durable_position: [u64; 3],
     pub members: Vec<u64>,
     pub address: String,
-    pub extra: Vec<u8>,
+    pub extension_bytes: Vec<u8>,
 }
 
-type Fields = (
+type HandshakeFields = (
     u64,
     u64,
     Option<ByteBuf>,
@@ -160,64 +162,67 @@ impl Handshake {
     /// Builds a handshake from node 3 to `to`, with a made-up cluster id and incarnations.
     pub fn with_fake_identity(to: u64) -> Self {
         Self {
-            versions: (1, 1),
-            cluster: vec![1; 16],
+            version_range: (1, 1),
+            cluster_id: vec![1; 16],
             from: 3,
             to,
             incarnation: vec![2; 16],
-            starts: 1,
-            run: 1,
-            known: vec![3; 16],
-            durable: [0; 3],
+            start_count: 1,
+            run_id: 1,
+            receiver_incarnation: vec![3; 16],
+            durable_position: [0; 3],
             members: vec![1, 2, 3],
             address: String::new(),
-            extra: Vec::new(),
+            extension_bytes: Vec::new(),
         }
     }
 
     /// Encodes the handshake as a frame of the given kind.
-    pub fn frame(&self, kind: u8) -> Vec<u8> {
+    pub fn to_frame(&self, kind: u8) -> Vec<u8> {
         let body = Body::array(15)
-            .uints(&[self.versions.0, self.versions.1])
-            .bin_or_nil(&self.cluster)
+            .uints(&[self.version_range.0, self.version_range.1])
+            .push_bytes_or_nil(&self.cluster_id)
             .uints(&[self.from, self.to])
-            .bin(&self.incarnation)
-            .uints(&[self.starts, self.run])
-            .bin_or_nil(&self.known)
-            .uints(&self.durable)
+            .push_bytes(&self.incarnation)
+            .uints(&[self.start_count, self.run_id])
+            .push_bytes_or_nil(&self.receiver_incarnation)
+            .uints(&self.durable_position)
             .list(self.members.len() as u32)
             .uints(&self.members)
-            .text(&self.address)
-            .bin(&self.extra);
-        body.frame(kind)
+            .push_str(&self.address)
+            .push_bytes(&self.extension_bytes);
+        body.to_frame(kind)
     }
 
     /// Builds the `Confirm` frame that echoes the nonce of this `Welcome`.
-    pub fn confirm(&self) -> Result<Vec<u8>> {
-        let number = self.extra.first_chunk().context("no number to confirm")?;
-        let body = Body::array(1).uint(u64::from_be_bytes(*number));
-        Ok(body.frame(kind::CONFIRM))
+    pub fn confirm_frame(&self) -> Result<Vec<u8>> {
+        let number = self
+            .extension_bytes
+            .first_chunk()
+            .context("no number to confirm")?;
+        let body = Body::array(1).push_uint(u64::from_be_bytes(*number));
+        Ok(body.to_frame(kind::CONFIRM))
     }
 
     /// Parses the body of a handshake frame. Fails if it has no cluster id.
-    pub fn read(body: &[u8]) -> Result<Self> {
-        let fields: Fields = rmp_serde::from_slice(body).context("an introduction")?;
-        let (min, max, cluster, from, to, incarnation, starts, run, known, ..) = fields;
+    pub fn decode(body: &[u8]) -> Result<Self> {
+        let fields: HandshakeFields = rmp_serde::from_slice(body).context("an introduction")?;
+        let (min, max, cluster, from, to, incarnation, start_count, run_id, known, ..) = fields;
         let (term, last_term, last_index) = (fields.9, fields.10, fields.11);
         let (members, address, extra) = (fields.12, fields.13, fields.14);
         Ok(Self {
-            versions: (min, max),
-            cluster: cluster.context("no cluster id")?.into_vec(),
+            version_range: (min, max),
+            cluster_id: cluster.context("no cluster id")?.into_vec(),
             from,
             to,
             incarnation: incarnation.into_vec(),
-            starts,
-            run,
-            known: known.map(ByteBuf::into_vec).unwrap_or_default(),
-            durable: [term, last_term, last_index],
+            start_count,
+            run_id,
+            receiver_incarnation: known.map(ByteBuf::into_vec).unwrap_or_default(),
+            durable_position: [term, last_term, last_index],
             members,
             address,
-            extra: extra.into_vec(),
+            extension_bytes: extra.into_vec(),
         })
     }
 }
@@ -248,7 +253,7 @@ pub fn send(stream: &mut TcpStream, bytes: &[u8]) {
 }
 
 /// Reads until the node closes the connection, and returns the received bytes.
-pub fn wait_end(stream: &mut TcpStream) -> Result<Vec<u8>> {
+pub fn read_to_eof(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let started = Instant::now();
     let (mut received, mut buffer) = (Vec::new(), vec![0; 16 << 10]);
     loop {

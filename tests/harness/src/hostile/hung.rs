@@ -9,42 +9,43 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::forge::{Body, Handshake, kind, read_frame};
-use super::impostor::{IMPERSONATED, Impostor};
+use super::impostor::{IMPERSONATED_ID, Impostor};
 use crate::replicas::load::{Workload, with_load};
 use crate::replicas::memory::read_usage;
 use crate::report::Report;
 
 /// A workload without pauses, whose commands are large enough to fill the peer's send queue.
-const WORKLOAD: Workload = Workload::new(8, Duration::ZERO).bytes(16 << 10);
+const WORKLOAD: Workload = Workload::new(8, Duration::ZERO).with_payload(16 << 10);
 /// The default limit of the send queue for one peer.
-const QUEUE_MIB: u64 = 32;
+const SEND_QUEUE_MIB: u64 = 32;
 /// How much memory the leader may use in addition to the send queue.
-const MARGIN_MIB: u64 = 32;
+const MEMORY_MARGIN_MIB: u64 = 32;
 
-pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
+pub(crate) fn test_hung_peer(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
     let replicas = impostor.replicas;
-    let leader = replicas.leader(Some(IMPERSONATED));
+    let leader = replicas.leader(Some(IMPERSONATED_ID));
     let leader = leader.context("no leader")?.number;
-    let pid = replicas.slot(leader).pid()?;
+    let pid = replicas.replica(leader).pid()?;
     let length = Duration::from_secs(report.full_or_quick(300, 20));
     let nodes = [leader];
-    // Measure the baseline under the same load without the hung peer, until the memory use is stable.
+    // First measure the leader's memory under the same load without the hung peer. This baseline run also lets the
+    // memory use stabilize.
     let warm_up = length.min(Duration::from_secs(20)) / 2;
-    let (before, quiet) = with_load(replicas, &nodes, &WORKLOAD, || peak_memory(pid, warm_up));
+    let (before, quiet) = with_load(replicas, &nodes, &WORKLOAD, || peak_kib(pid, warm_up));
     let before = before?;
     let stop = AtomicBool::new(false);
     let (hung, (during, loud)) = thread::scope(|scope| {
         let hangs = scope.spawn(|| act_as_hung_peer(impostor, leader, &stop));
-        let seen = with_load(replicas, &nodes, &WORKLOAD, || peak_memory(pid, length));
+        let seen = with_load(replicas, &nodes, &WORKLOAD, || peak_kib(pid, length));
         stop.store(true, Ordering::Relaxed);
         (hangs.join(), seen)
     });
     let times = hung.ok().context("the hung peer's thread panicked")??;
     let during = during?;
-    report.print(&format!(
+    report.print_progress(&format!(
         "the leader dialled the peer that reads nothing {times} times"
     ));
-    report.print(&format!(
+    report.print_progress(&format!(
         "commits per second: {} without, {} with a peer that reads nothing; {} and {} MiB",
         quiet.committed.len() as u64 / warm_up.as_secs().max(1),
         loud.committed.len() as u64 / length.as_secs().max(1),
@@ -52,27 +53,31 @@ pub(crate) fn run(report: &mut Report, impostor: &Impostor<'_>) -> Result<()> {
         during >> 10,
     ));
     let more = during.saturating_sub(before).div_ceil(1 << 10);
-    report
-        .figures
-        .add_at_most("hostile_hung_memory", more, "MiB", QUEUE_MIB + MARGIN_MIB);
+    report.metrics.add_at_most(
+        "hostile_hung_memory",
+        more,
+        "MiB",
+        SEND_QUEUE_MIB + MEMORY_MARGIN_MIB,
+    );
     Ok(())
 }
 
 /// Samples the anonymous memory of process `pid` for `length`, and returns the maximum in KiB.
-fn peak_memory(pid: u32, length: Duration) -> Result<u64> {
+fn peak_kib(pid: u32, length: Duration) -> Result<u64> {
     let until = Instant::now() + length;
     let mut peak_memory = 0;
     while Instant::now() < until {
-        peak_memory = peak_memory.max(read_usage(pid)?.anonymous);
+        peak_memory = peak_memory.max(read_usage(pid)?.anonymous_kib);
         thread::sleep(Duration::from_millis(20));
     }
     Ok(peak_memory)
 }
 
-/// Acts as the hung peer until `stop` is set. Returns how often the leader connected to it.
+/// Acts as a peer that acknowledges everything but reads nothing, until `stop` is set. Returns how often the leader
+/// connected to this peer.
 fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> Result<u64> {
-    let listener =
-        TcpListener::bind(impostor.replicas.slot(IMPERSONATED).address).context("its address")?;
+    let listener = TcpListener::bind(impostor.replicas.replica(IMPERSONATED_ID).address)
+        .context("its address")?;
     listener.set_nonblocking(true)?;
     // Keep all connections open, so that only the leader ever closes one.
     let mut open: Vec<TcpStream> = Vec::new();
@@ -84,18 +89,19 @@ fn act_as_hung_peer(impostor: &Impostor<'_>, leader: u64, stop: &AtomicBool) -> 
             dialled += u64::from(from == leader);
             open.push(stream);
         }
-        let status = impostor.replicas.slot(leader).status()?;
+        let status = impostor.replicas.replica(leader).status()?;
         let stream = match &mut outgoing {
             Some(stream) => stream,
-            None => outgoing.insert(impostor.handshake(leader, kind::HELLO)?),
+            None => outgoing.insert(impostor.connect_and_handshake(leader, kind::HELLO)?),
         };
-        // Claim to be alive and up to date.
+        // Send a heartbeat response and an acknowledgement, so that the leader considers this peer alive and up to
+        // date.
         let response = Body::array(2)
             .uints(&[status.term, 0])
-            .frame(kind::HEARTBEAT_RESPONSE);
+            .to_frame(kind::HEARTBEAT_RESPONSE);
         let accepted = Body::array(2)
             .uints(&[status.term, status.commit])
-            .frame(kind::APPEND_ACCEPTED);
+            .to_frame(kind::APPEND_ACCEPTED);
         if stream.write_all(&[response, accepted].concat()).is_err() {
             outgoing = None;
         }
@@ -109,8 +115,8 @@ fn accept_handshake(impostor: &Impostor<'_>, mut stream: TcpStream) -> Option<(u
     stream.set_nonblocking(false).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
     let (_, body) = read_frame(&mut stream).ok()?;
-    let from = Handshake::read(&body).ok()?.from;
-    let ours = impostor.build_handshake(from).frame(kind::WELCOME);
+    let from = Handshake::decode(&body).ok()?.from;
+    let ours = impostor.build_handshake(from).to_frame(kind::WELCOME);
     stream.write_all(&ours).ok()?;
     Some((from, stream))
 }

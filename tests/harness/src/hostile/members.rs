@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 
 use super::cases::{Case, Input, LeaderState};
-use super::forge::{Body, frame, kind, read_frame, send, wait_end};
+use super::forge::{Body, encode, kind, read_frame, read_to_eof, send};
 use super::impostor::Impostor;
 
-/// The cases, in the order in which they are sent.
-pub(crate) const CASES: &[Case] = &[
-    // Terms and indexes near 2^64, and near the protocol's limit of 2^63.
+/// The invalid inputs that are sent over a member's connection, in the order in which they are sent.
+pub(crate) const FAULTY_MEMBER_CASES: &[Case] = &[
+    // These cases have terms and indexes near 2^64, or near the protocol's limit of 2^63.
     frame_case("a heartbeat of term 2^64 - 1", "number", |_| {
-        heartbeat(u64::MAX, 1, 1)
+        heartbeat_frame(u64::MAX, 1, 1)
     }),
     frame_case("entries after index 2^64 - 1", "number", |state| {
         append(state.term, (1, u64::MAX), 1, &[])
@@ -22,7 +22,7 @@ pub(crate) const CASES: &[Case] = &[
         append(state.term + 1, (1, (1 << 63) - 1), 1, &[(1, 1, b"x")])
     }),
     message_case("a term of 2^63 - 1", "term_beyond", |_| {
-        heartbeat(i64::MAX as u64, 1, 0)
+        heartbeat_frame(i64::MAX as u64, 1, 0)
     }),
     message_case("a vote in term 2^62", "term_beyond", |_| {
         vote_response(1 << 62)
@@ -41,26 +41,26 @@ pub(crate) const CASES: &[Case] = &[
     message_case("an answer to round 2^62", "round", |state| {
         heartbeat_response(state.term, 1 << 62)
     }),
-    // A commit index beyond the log.
+    // These cases have a commit index beyond the end of the log.
     message_case("a commit index beyond the log", "commit", |state| {
-        heartbeat(state.term + 1, 1 << 40, 1)
+        heartbeat_frame(state.term + 1, 1 << 40, 1)
     }),
     message_case("a second leader's bad commit", "another_leads", |state| {
         append(state.term, (0, 0), state.commit + (1 << 20), &[])
     }),
     message_case("a second leader's heartbeat", "another_leads", |state| {
-        heartbeat(state.term, 1, 1)
+        heartbeat_frame(state.term, 1, 1)
     }),
-    // Invalid entries.
+    // These cases contain invalid log entries.
     frame_case("two million empty entries", "too_long", |state| {
-        empty_entries(state, 2_000_000)
+        empty_entries_frame(state, 2_000_000)
     }),
     frame_case("as many empty entries as fit a frame", "body", |state| {
-        empty_entries(state, 100_000)
+        empty_entries_frame(state, 100_000)
     }),
     frame_case("a claim of a million entries", "body", |state| {
         let body = Body::array(5).uints(&[state.term + 1, state.term, state.commit, 1]);
-        body.list(1_000_000).frame(kind::APPEND_ENTRIES)
+        body.list(1_000_000).to_frame(kind::APPEND_ENTRIES)
     }),
     frame_case("entries of decreasing terms", "entry_term", |state| {
         let entries = [(state.term + 1, 1, &b"x"[..]), (state.term, 1, b"x")];
@@ -78,12 +78,12 @@ pub(crate) const CASES: &[Case] = &[
         "a configuration of ten thousand nodes",
         "configuration",
         |state| {
-            let nodes = configuration(10_000);
+            let nodes = encode_configuration(10_000);
             append(
                 state.term + 1,
                 (state.term, state.commit),
                 1,
-                &[(state.term, CONFIGURATION, &nodes)],
+                &[(state.term, CONFIGURATION_ENTRY_KIND, &nodes)],
             )
         },
     ),
@@ -97,46 +97,52 @@ pub(crate) const CASES: &[Case] = &[
         "position",
         |state| request_vote(state.term + 1, (0, 1 << 40)),
     ),
-    // Attempts to pose as another sender. Frames have no sender field, so these are malformed.
+    // These cases try to pose as another sender. Frames have no sender field, so such frames are malformed.
     frame_case("a sender's name in a message", "body", |state| {
         Body::array(4)
-            .uints(&[state.term, 1, 1, state.leader])
-            .frame(kind::HEARTBEAT)
+            .uints(&[state.term, 1, 1, state.leader_id])
+            .to_frame(kind::HEARTBEAT)
     }),
     Case::new(
         "another node's introduction",
         "frame",
         "out_of_place",
-        Input::Custom(second_hello),
+        Input::Custom(send_second_hello),
     ),
-    // Invalid encodings.
+    // These cases are frames with an invalid encoding.
     frame_case("a value nested 1000 deep", "body", |_| {
-        Body::default().nested(1000).frame(kind::HEARTBEAT)
+        Body::default()
+            .push_nested_arrays(1000)
+            .to_frame(kind::HEARTBEAT)
     }),
     frame_case("answers nested 1000 deep", "body", |_| {
-        Body::array(1).nested(1000).frame(kind::ANSWERS)
+        Body::array(1)
+            .push_nested_arrays(1000)
+            .to_frame(kind::ANSWERS)
     }),
     frame_case("a false length", "too_long", |_| {
-        frame(1, kind::HEARTBEAT, u32::MAX, &[0; 64])
+        encode(1, kind::HEARTBEAT, u32::MAX, &[0; 64])
     }),
     frame_case("a wrong checksum", "checksum", |state| {
-        let mut bytes = heartbeat(state.term, 1, 1);
+        let mut bytes = heartbeat_frame(state.term, 1, 1);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
         bytes
     }),
     frame_case("an old protocol version", "version", |state| {
         let body = Body::array(3).uints(&[state.term, 1, 1]);
-        frame(0, kind::HEARTBEAT, body.0.len() as u32, &body.0)
+        encode(0, kind::HEARTBEAT, body.0.len() as u32, &body.0)
     }),
-    frame_case("zero length", "body", |_| frame(1, kind::HEARTBEAT, 0, &[])),
+    frame_case("zero length", "body", |_| {
+        encode(1, kind::HEARTBEAT, 0, &[])
+    }),
     Case::new(
         "a false claim that the receiver's disk is lost",
         "refusal",
         "lost_acknowledged",
-        Input::Custom(claim_lost_entries),
+        Input::Custom(send_false_data_loss_report),
     ),
-    // Invalid snapshots.
+    // These cases send invalid snapshot offers or chunks.
     offer_case("a snapshot of an absurd size", "too_large", |state| {
         offer(
             state.term + 1,
@@ -163,24 +169,29 @@ pub(crate) const CASES: &[Case] = &[
         offer(state.term, (state.term, state.commit + 100_000), 100, 3)
     }),
     offer_case("the receiver's own snapshot", "failed", |state| {
-        offer(state.term + 1, (state.term, state.snapshot.max(1)), 100, 3)
+        offer(
+            state.term + 1,
+            (state.term, state.snapshot_index.max(1)),
+            100,
+            3,
+        )
     }),
     Case::new(
         "an invalid snapshot",
         "snapshot",
         "failed",
-        Input::Custom(|impostor, state, node| bad_chunk(impostor, state, node, false)),
+        Input::Custom(|impostor, state, node| send_chunk(impostor, state, node, false)),
     ),
     Case::new(
         "a snapshot with a wrong digest",
         "snapshot",
         "malformed",
-        Input::Custom(|impostor, state, node| bad_chunk(impostor, state, node, true)),
+        Input::Custom(|impostor, state, node| send_chunk(impostor, state, node, true)),
     ),
 ];
 
-/// The wire number of the entry kind `Configuration`.
-const CONFIGURATION: u64 = 3;
+/// The number that encodes the entry kind `Configuration` in a frame.
+const CONFIGURATION_ENTRY_KIND: u64 = 3;
 
 const fn frame_case(
     name: &'static str,
@@ -203,37 +214,37 @@ const fn offer_case(
     reason: &'static str,
     bytes: fn(&LeaderState) -> Vec<u8>,
 ) -> Case {
-    Case::new(name, "snapshot", reason, Input::Offer(bytes))
+    Case::new(name, "snapshot", reason, Input::SnapshotOffer(bytes))
 }
 
-fn heartbeat(term: u64, commit: u64, round: u64) -> Vec<u8> {
+fn heartbeat_frame(term: u64, commit: u64, round: u64) -> Vec<u8> {
     Body::array(3)
         .uints(&[term, commit, round])
-        .frame(kind::HEARTBEAT)
+        .to_frame(kind::HEARTBEAT)
 }
 
 fn heartbeat_response(term: u64, round: u64) -> Vec<u8> {
     Body::array(2)
         .uints(&[term, round])
-        .frame(kind::HEARTBEAT_RESPONSE)
+        .to_frame(kind::HEARTBEAT_RESPONSE)
 }
 
 fn vote_response(term: u64) -> Vec<u8> {
     Body::array(2)
-        .uint(term)
-        .flag(false)
-        .frame(kind::VOTE_RESPONSE)
+        .push_uint(term)
+        .push_bool(false)
+        .to_frame(kind::VOTE_RESPONSE)
 }
 
 fn request_vote(term: u64, (last_term, last_index): (u64, u64)) -> Vec<u8> {
     let body = Body::array(4).uints(&[term, last_term, last_index]);
-    body.flag(true).frame(kind::REQUEST_VOTE)
+    body.push_bool(true).to_frame(kind::REQUEST_VOTE)
 }
 
 fn append_accepted(term: u64, matched: u64) -> Vec<u8> {
     Body::array(2)
         .uints(&[term, matched])
-        .frame(kind::APPEND_ACCEPTED)
+        .to_frame(kind::APPEND_ACCEPTED)
 }
 
 fn append(term: u64, prev: (u64, u64), commit: u64, entries: &[(u64, u64, &[u8])]) -> Vec<u8> {
@@ -244,27 +255,27 @@ fn append(term: u64, prev: (u64, u64), commit: u64, entries: &[(u64, u64, &[u8])
         body.0.extend([0x93, *term as u8 & 0x7f]);
         match kind {
             0..0x80 => body.0.push(*kind as u8),
-            _ => body = body.uint(*kind),
+            _ => body = body.push_uint(*kind),
         }
         match data.len() {
             len @ 0..0x100 => body.0.extend([0xc4, len as u8]),
             _ => {
-                body = body.bin(data);
+                body = body.push_bytes(data);
                 continue;
             }
         }
         body.0.extend(*data);
     }
-    body.frame(kind::APPEND_ENTRIES)
+    body.to_frame(kind::APPEND_ENTRIES)
 }
 
-fn empty_entries(state: &LeaderState, count: usize) -> Vec<u8> {
+fn empty_entries_frame(state: &LeaderState, count: usize) -> Vec<u8> {
     let entries = vec![(state.term, 1, &b""[..]); count];
     append(state.term + 1, (state.term, state.commit), 1, &entries)
 }
 
 /// Encodes a configuration with the voters 1 to `voters`.
-fn configuration(voters: u64) -> Vec<u8> {
+fn encode_configuration(voters: u64) -> Vec<u8> {
     let mut bytes = vec![1, 0];
     bytes.extend((voters as u16).to_be_bytes());
     bytes.extend((1..=voters).flat_map(u64::to_be_bytes));
@@ -272,46 +283,50 @@ fn configuration(voters: u64) -> Vec<u8> {
     bytes
 }
 
-fn second_hello(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
-    let mut stream = impostor.handshake(node, kind::HELLO)?;
+fn send_second_hello(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
+    let mut stream = impostor.connect_and_handshake(node, kind::HELLO)?;
     let mut hello = impostor.build_handshake(node);
-    hello.from = state.leader;
-    send(&mut stream, &hello.frame(kind::HELLO));
-    wait_end(&mut stream).map(drop)
+    hello.from = state.leader_id;
+    send(&mut stream, &hello.to_frame(kind::HELLO));
+    read_to_eof(&mut stream).map(drop)
 }
 
 /// Sends a refusal that falsely claims that `node` has lost acknowledged entries. It quotes that node's own handshake.
-fn claim_lost_entries(impostor: &Impostor<'_>, state: &LeaderState, node: u64) -> Result<()> {
-    let mut stream = impostor.handshake(node, kind::HELLO)?;
-    let [term, last_term, last_index] = impostor.handshake_from(node).durable;
+fn send_false_data_loss_report(
+    impostor: &Impostor<'_>,
+    state: &LeaderState,
+    node: u64,
+) -> Result<()> {
+    let mut stream = impostor.connect_and_handshake(node, kind::HELLO)?;
+    let [term, last_term, last_index] = impostor.handshake_from(node).durable_position;
     let numbers = [node, state.term, state.commit, term, last_term, last_index];
     let details = Body::array(6).uints(&numbers);
     let refusal = Body::array(3)
-        .uint(13)
-        .text("your disk has lost")
-        .bin(&details.0);
-    send(&mut stream, &refusal.frame(kind::REFUSE));
-    wait_end(&mut stream).map(drop)
+        .push_uint(13)
+        .push_str("your disk has lost")
+        .push_bytes(&details.0);
+    send(&mut stream, &refusal.to_frame(kind::REFUSE));
+    read_to_eof(&mut stream).map(drop)
 }
 
 fn offer(term: u64, last: (u64, u64), bytes: u64, voters: u64) -> Vec<u8> {
     let body = Body::array(7)
         .uints(&[term, last.0, last.1])
-        .bin(&configuration(voters));
+        .push_bytes(&encode_configuration(voters));
     let body = body
-        .bin(&term.to_be_bytes().repeat(2))
+        .push_bytes(&term.to_be_bytes().repeat(2))
         .uints(&[bytes, 1 << 10]);
-    body.frame(kind::SNAPSHOT_OFFER)
+    body.to_frame(kind::SNAPSHOT_OFFER)
 }
 
 /// Sends a plausible snapshot offer and then a chunk of garbage. With `is_damaged`, the chunk's checksum is wrong too.
-fn bad_chunk(
+fn send_chunk(
     impostor: &Impostor<'_>,
     state: &LeaderState,
     node: u64,
     is_damaged: bool,
 ) -> Result<()> {
-    let mut stream = impostor.handshake(node, kind::SNAPSHOT_HELLO)?;
+    let mut stream = impostor.connect_and_handshake(node, kind::SNAPSHOT_HELLO)?;
     let last = (state.term, state.commit + (1 << 30));
     send(&mut stream, &offer(state.term + 1, last, 100, 3));
     let (answer, _) = read_frame(&mut stream)?;
@@ -320,13 +335,13 @@ fn bad_chunk(
         "an offer was answered with {answer}"
     );
     let mut bad_chunk = Body::array(2)
-        .uint(0)
-        .bin(&[1; 100])
-        .frame(kind::SNAPSHOT_CHUNK);
+        .push_uint(0)
+        .push_bytes(&[1; 100])
+        .to_frame(kind::SNAPSHOT_CHUNK);
     if is_damaged {
         let last = bad_chunk.len() - 1;
         bad_chunk[last] ^= 1;
     }
     send(&mut stream, &bad_chunk);
-    wait_end(&mut stream).map(drop)
+    read_to_eof(&mut stream).map(drop)
 }

@@ -1,31 +1,31 @@
-//! Input from peers that are not members or that claim a false identity.
+//! Test cases with invalid input from peers that are not members or that use a false identity.
 
 use super::cases::{Case, Input};
-use super::forge::{Body, Handshake, connect, frame, kind, send, wait_end};
+use super::forge::{Body, Handshake, connect, encode, kind, read_to_eof, send};
 use super::impostor::Impostor;
 
-/// The cases, in the order in which they are sent.
-pub(crate) const CASES: &[Case] = &[
-    malformed("garbage", garbage),
-    malformed("a false length", |_| {
-        frame(0, kind::HELLO, u32::MAX, &[0; 64])
+/// The invalid inputs that non-members send, in the order in which they are sent.
+pub(crate) const NON_MEMBER_CASES: &[Case] = &[
+    malformed_bytes_case("garbage", garbage_bytes),
+    malformed_bytes_case("a false length", |_| {
+        encode(0, kind::HELLO, u32::MAX, &[0; 64])
     }),
-    malformed("zero length", |_| frame(0, kind::HELLO, 0, &[])),
-    malformed("an unknown kind of frame", |_| {
-        Body::array(1).uint(1).frame(250)
+    malformed_bytes_case("zero length", |_| encode(0, kind::HELLO, 0, &[])),
+    malformed_bytes_case("an unknown kind of frame", |_| {
+        Body::array(1).push_uint(1).to_frame(250)
     }),
     hello("ten thousand members", "malformed", |hello| {
         hello.members = (1..=10_000).collect()
     }),
     hello("another cluster", "wrong_cluster", |hello| {
-        hello.cluster = vec![7; 16]
+        hello.cluster_id = vec![7; 16]
     }),
     hello(
         "an unlisted node without a cluster id",
         "unknown_node",
         |hello| {
             hello.from = 9;
-            hello.cluster.clear();
+            hello.cluster_id.clear();
         },
     ),
     // Ids start at 1 and are never reused, so an unlisted id below the highest counts as removed.
@@ -38,53 +38,55 @@ pub(crate) const CASES: &[Case] = &[
     hello(
         "the receiver's old incarnation",
         "wrong_incarnation",
-        |hello| hello.known = vec![7; 16],
+        |hello| hello.receiver_incarnation = vec![7; 16],
     ),
-    hello("an old start counter", "old_copy", |hello| hello.starts = 1),
+    hello("an old start counter", "old_copy", |hello| {
+        hello.start_count = 1
+    }),
     hello(
         "a copy of the folder with the same number of starts",
         "old_copy",
-        |hello| hello.run += 1,
+        |hello| hello.run_id += 1,
     ),
     hello("an address of another node", "not_me", |hello| {
         hello.to = 3 - hello.to
     }),
     hello("an old protocol version", "version", |hello| {
-        hello.versions = (0, 0)
+        hello.version_range = (0, 0)
     }),
     hello("a future protocol version", "version", |hello| {
-        hello.versions = (200, 201)
+        hello.version_range = (200, 201)
     }),
-    malformed("a visit with the wrong structure", |_| {
-        Body::array(1).uint(1).frame(kind::VISIT)
+    malformed_bytes_case("a visit with the wrong structure", |_| {
+        Body::array(1).push_uint(1).to_frame(kind::VISIT)
     }),
-    malformed("a visit that makes no sense", |_| {
-        Body::array(1).bin(&[0xc1; 64]).frame(kind::VISIT)
+    malformed_bytes_case("a visit that makes no sense", |_| {
+        Body::array(1).push_bytes(&[0xc1; 64]).to_frame(kind::VISIT)
     }),
-    malformed("a visit that is too long", |_| {
-        Body::array(1).bin(&[7; 4_040]).frame(kind::VISIT)
+    malformed_bytes_case("a visit that is too long", |_| {
+        Body::array(1).push_bytes(&[7; 4_040]).to_frame(kind::VISIT)
     }),
-    connection(
+    connection_case(
         "a recorded session",
         "replayed",
         Input::Custom(replay_handshake),
     ),
-    connection("TLS", "no_tls", Input::Custom(send_tls_hello)),
+    connection_case("TLS", "no_tls", Input::Custom(send_tls_hello)),
 ];
 
-const fn connection(name: &'static str, reason: &'static str, input: Input) -> Case {
+const fn connection_case(name: &'static str, reason: &'static str, input: Input) -> Case {
     Case::new(name, "connection", reason, input)
 }
 
-const fn malformed(name: &'static str, bytes: fn(u64) -> Vec<u8>) -> Case {
-    connection(name, "malformed", Input::Raw(bytes))
+const fn malformed_bytes_case(name: &'static str, bytes: fn(u64) -> Vec<u8>) -> Case {
+    connection_case(name, "malformed", Input::RawBytes(bytes))
 }
 
 const fn hello(name: &'static str, reason: &'static str, change: fn(&mut Handshake)) -> Case {
-    connection(name, reason, Input::Hello(change))
+    connection_case(name, reason, Input::ModifiedHello(change))
 }
 
-fn garbage(node: u64) -> Vec<u8> {
+fn garbage_bytes(node: u64) -> Vec<u8> {
     let mut state = node | 1;
     let mut byte = || {
         state = state
@@ -106,11 +108,11 @@ fn replay_handshake(
     bytes.extend(
         Body::array(2)
             .uints(&[state.term, 0])
-            .frame(kind::HEARTBEAT_RESPONSE),
+            .to_frame(kind::HEARTBEAT_RESPONSE),
     );
-    let mut stream = connect(impostor.replicas.slot(node).address)?;
+    let mut stream = connect(impostor.replicas.replica(node).address)?;
     send(&mut stream, &bytes);
-    wait_end(&mut stream).map(drop)
+    read_to_eof(&mut stream).map(drop)
 }
 
 fn send_tls_hello(
@@ -118,7 +120,7 @@ fn send_tls_hello(
     _: &super::cases::LeaderState,
     node: u64,
 ) -> anyhow::Result<()> {
-    let mut stream = connect(impostor.replicas.slot(node).address)?;
-    send(&mut stream, &super::tls::any_client_hello()?);
-    wait_end(&mut stream).map(drop)
+    let mut stream = connect(impostor.replicas.replica(node).address)?;
+    send(&mut stream, &super::tls::client_hello_for_new_ca()?);
+    read_to_eof(&mut stream).map(drop)
 }

@@ -20,10 +20,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::crowd::Flood;
-use super::forge::{Handshake, connect, kind, send, wait_end};
+use super::floods::ConnectionFlood;
+use super::forge::{Handshake, connect, kind, read_to_eof, send};
 use super::impostor::{refusal_metric, sum_metric, wait_for_metric};
-use super::{Leadership, REPEATS, WORKLOAD, timeout_args};
+use super::{ElectionBaseline, REPEATS, WORKLOAD, timeout_args};
 use crate::replicas::cluster::{Network, Replicas};
 use crate::replicas::load::with_load;
 use crate::report::Report;
@@ -31,7 +31,7 @@ use crate::report::Report;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A certificate authority: its own certificate as PEM, and its signing key.
-struct Authority {
+struct CertAuthority {
     cert: String,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -44,13 +44,13 @@ struct Credentials {
 
 /// The validity period of a certificate, relative to the current time.
 #[derive(Clone, Copy)]
-enum Validity {
+enum CertValidity {
     Current,
     Expired,
-    Future,
+    NotYetValid,
 }
 
-impl Authority {
+impl CertAuthority {
     fn new() -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new([])?;
@@ -62,13 +62,13 @@ impl Authority {
     }
 
     /// Issues a certificate for node `id`.
-    fn node(&self, id: u64, valid: Validity) -> Result<Credentials> {
+    fn issue_node_cert(&self, id: u64, valid: CertValidity) -> Result<Credentials> {
         let mut params = CertificateParams::new([format!("node-{id}")])?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
         let (from, to) = match valid {
-            Validity::Current => (now - DAY, now + DAY),
-            Validity::Expired => (now - 2 * DAY, now - DAY),
-            Validity::Future => (now + DAY, now + 2 * DAY),
+            CertValidity::Current => (now - DAY, now + DAY),
+            CertValidity::Expired => (now - 2 * DAY, now - DAY),
+            CertValidity::NotYetValid => (now + DAY, now + 2 * DAY),
         };
         params.not_before = date_time_ymd(1970, 1, 1) + from;
         params.not_after = date_time_ymd(1970, 1, 1) + to;
@@ -83,10 +83,10 @@ impl Authority {
     }
 
     /// Configures a client that trusts this CA and presents the given certificate, if any.
-    fn client(&self, credentials: Option<&Credentials>) -> Result<Arc<ClientConfig>> {
+    fn client_config(&self, credentials: Option<&Credentials>) -> Result<Arc<ClientConfig>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.cert.as_bytes())?)?;
-        let provider = cryptography();
+        let provider = crypto_provider();
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
@@ -102,11 +102,11 @@ impl Authority {
     }
 
     /// Writes the CA certificate, and a certificate and key for each of three nodes, into `folder`.
-    fn write_files(&self, folder: &Path) -> Result<()> {
+    fn write_pem_files(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)?;
         fs::write(folder.join("ca.pem"), &self.cert)?;
         for id in 1..=3 {
-            let credentials = self.node(id, Validity::Current)?;
+            let credentials = self.issue_node_cert(id, CertValidity::Current)?;
             fs::write(folder.join(format!("node-{id}.pem")), credentials.cert)?;
             let mut key = OpenOptions::new();
             let key = key.create_new(true).write(true).mode(0o600);
@@ -118,137 +118,143 @@ impl Authority {
 }
 
 /// An unauthorized connection attempt, and the reason under which its refusal must be counted.
-struct Case {
+struct TlsRefusalCase {
     name: &'static str,
-    reason: &'static str,
+    reason_label: &'static str,
     input: Input,
 }
 
 enum Input {
-    /// Raw bytes without a TLS client.
-    Bytes(Vec<u8>),
+    /// Sends these bytes directly over TCP, without a TLS client.
+    RawBytes(Vec<u8>),
     /// A TLS client that claims to be node 3.
-    Client(Arc<ClientConfig>),
+    TlsClient(Arc<ClientConfig>),
 }
 
-/// Runs the floods and all cases. The cluster without TLS must already be stopped.
-pub(super) fn run(report: &mut Report) -> Result<()> {
-    let ca = Authority::new()?;
+/// Runs the connection floods and all refusal cases against a cluster with TLS. The cluster without TLS must already be
+/// stopped.
+pub(super) fn run_tls_attacks(report: &mut Report) -> Result<()> {
+    let ca = CertAuthority::new()?;
     let dir = report.dir().join("tls");
     let (certs, cluster) = (dir.join("certs"), dir.join("cluster"));
-    ca.write_files(&certs)?;
+    ca.write_pem_files(&certs)?;
     let certs = certs.display().to_string();
     let args = [&["--tls", &certs], timeout_args(report)].concat();
     let replicas = Replicas::with_three_nodes(&cluster, &args, Network::Loopback)?;
     let leader = replicas.start_all()?;
 
-    let leadership = Leadership::of(&replicas)?;
+    let leadership = ElectionBaseline::capture(&replicas)?;
     let hello = client_hello(&ca)?;
-    let crowd = Flood {
-        name: "hostile_tls",
-        held: &hello,
-        attempts: &|_| &hello,
+    let crowd = ConnectionFlood {
+        measurement_prefix: "hostile_tls",
+        memory_test_bytes: &hello,
+        latency_test_bytes: &|_| &hello,
     };
-    crowd.memory(report, &replicas, leader)?;
-    crowd.flood(report, &replicas)?;
+    crowd.measure_memory(report, &replicas, leader)?;
+    crowd.measure_latency(report, &replicas)?;
 
-    let cases = cases(&ca)?;
+    let cases = build_refusal_cases(&ca)?;
     let nodes: Vec<u64> = replicas.ids().collect();
     let (tried, seen) = with_load(&replicas, &nodes, &WORKLOAD, || {
         let tried = cases.iter().map(|case| case.run(&replicas, report));
         tried.sum::<Result<u64>>()
     });
     let sent = REPEATS * cases.len() as u64;
-    let figures = &mut report.figures;
-    figures.add_exactly("hostile_tls_failed_proposals", seen.failed, "count", 0);
+    let figures = &mut report.metrics;
+    figures.add_exactly(
+        "hostile_tls_failed_proposals",
+        seen.failed_count,
+        "count",
+        0,
+    );
     figures.add_exactly("hostile_tls_refused", tried?, "count", sent);
     leadership.check(report, &replicas, "hostile_tls_elections")?;
     super::check_health(report, &replicas, &nodes, "hostile_tls_hurt")
 }
 
-fn cases(ca: &Authority) -> Result<[Case; 8]> {
-    let other_ca = Authority::new()?;
+fn build_refusal_cases(ca: &CertAuthority) -> Result<[TlsRefusalCase; 8]> {
+    let other_ca = CertAuthority::new()?;
     let client = |credentials: Result<Credentials>| -> Result<Input> {
-        let config = ca.client(Some(&credentials?))?;
-        Ok(Input::Client(config))
+        let config = ca.client_config(Some(&credentials?))?;
+        Ok(Input::TlsClient(config))
     };
-    let case = |name, reason, input| Case {
+    let case = |name, reason_label, input| TlsRefusalCase {
         name,
-        reason,
+        reason_label,
         input,
     };
-    let plaintext = Handshake::with_fake_identity(3).frame(kind::HELLO);
+    let plaintext = Handshake::with_fake_identity(3).to_frame(kind::HELLO);
     Ok([
-        case("plaintext", "tls_wanted", Input::Bytes(plaintext)),
+        case("plaintext", "tls_wanted", Input::RawBytes(plaintext)),
         case(
             "a certificate of another CA",
             "certificate_chain",
-            client(other_ca.node(3, Validity::Current))?,
+            client(other_ca.issue_node_cert(3, CertValidity::Current))?,
         ),
         case(
             "an expired certificate",
             "certificate_expired",
-            client(ca.node(3, Validity::Expired))?,
+            client(ca.issue_node_cert(3, CertValidity::Expired))?,
         ),
         case(
             "a not yet valid certificate",
             "certificate_not_yet_valid",
-            client(ca.node(3, Validity::Future))?,
+            client(ca.issue_node_cert(3, CertValidity::NotYetValid))?,
         ),
         case(
             "another node's certificate",
             "certificate_name",
-            client(ca.node(2, Validity::Current))?,
+            client(ca.issue_node_cert(2, CertValidity::Current))?,
         ),
         case(
             "no certificate",
             "certificate_missing",
-            Input::Client(ca.client(None)?),
+            Input::TlsClient(ca.client_config(None)?),
         ),
         case(
             "a recorded session",
             "malformed",
-            Input::Bytes(record_session(ca)?),
+            Input::RawBytes(record_session(ca)?),
         ),
         case(
             "garbage that starts like TLS",
             "malformed",
-            Input::Bytes([&[0x16, 3, 1, 0, 64][..], &[7; 64]].concat()),
+            Input::RawBytes([&[0x16, 3, 1, 0, 64][..], &[7; 64]].concat()),
         ),
     ])
 }
 
-impl Case {
+impl TlsRefusalCase {
     /// Connects [`REPEATS`] times. Returns the number of refusals that were counted with the expected reason.
     fn run(&self, replicas: &Replicas, report: &mut Report) -> Result<u64> {
-        let counter = refusal_metric("connection", self.reason);
+        let counter = refusal_metric("connection", self.reason_label);
         let before = sum_metric(replicas, &counter)?;
         for number in 0..REPEATS {
             let node = 1 + number % 3;
-            let mut socket = connect(replicas.slot(node).address)?;
+            let mut socket = connect(replicas.replica(node).address)?;
             match &self.input {
-                Input::Bytes(bytes) => send(&mut socket, bytes),
-                Input::Client(config) => {
-                    let mut client = client(config, node, &mut socket)?;
+                Input::RawBytes(bytes) => send(&mut socket, bytes),
+                Input::TlsClient(config) => {
+                    let mut client = new_tls_stream(config, node, &mut socket)?;
                     // A refusal appears either as a write error here, or as the end of the connection below.
-                    let hello = Handshake::with_fake_identity(node).frame(kind::HELLO);
+                    let hello = Handshake::with_fake_identity(node).to_frame(kind::HELLO);
                     let _ = client.write_all(&hello).and_then(|()| client.flush());
                 }
             }
-            wait_end(&mut socket)?;
+            read_to_eof(&mut socket)?;
         }
         let counted = wait_for_metric(replicas, &counter, before + REPEATS)? - before;
         if counted != REPEATS {
-            report.fault(&format!(
+            report.record_fault(&format!(
                 "TLS, {}: sent {REPEATS} times, {counted} counted as refused (reason {})",
-                self.name, self.reason
+                self.name, self.reason_label
             ));
         }
         Ok(counted.min(REPEATS))
     }
 }
 
-fn client<S: Read + Write>(
+fn new_tls_stream<S: Read + Write>(
     config: &Arc<ClientConfig>,
     node: u64,
     socket: S,
@@ -258,14 +264,14 @@ fn client<S: Read + Write>(
     Ok(StreamOwned::new(connection, socket))
 }
 
-/// The `ClientHello` of a client that trusts a new CA.
-pub(super) fn any_client_hello() -> Result<Vec<u8>> {
-    client_hello(&Authority::new()?)
+/// Returns the bytes of the TLS `ClientHello` of a client that trusts a newly generated CA.
+pub(super) fn client_hello_for_new_ca() -> Result<Vec<u8>> {
+    client_hello(&CertAuthority::new()?)
 }
 
-fn client_hello(ca: &Authority) -> Result<Vec<u8>> {
+fn client_hello(ca: &CertAuthority) -> Result<Vec<u8>> {
     let name = ServerName::try_from("node-1")?;
-    let mut connection = ClientConnection::new(ca.client(None)?, name)?;
+    let mut connection = ClientConnection::new(ca.client_config(None)?, name)?;
     let mut bytes = Vec::new();
     connection.write_tls(&mut bytes)?;
     Ok(bytes)
@@ -273,16 +279,16 @@ fn client_hello(ca: &Authority) -> Result<Vec<u8>> {
 
 /// The cryptography provider that the nodes also use.
 #[allow(deprecated)]
-fn cryptography() -> Arc<rustls::crypto::CryptoProvider> {
+fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Records the bytes that node 3 sends in a valid TLS session, up to and including its `Hello`.
-fn record_session(ca: &Authority) -> Result<Vec<u8>> {
-    let server = ca.node(1, Validity::Current)?;
+fn record_session(ca: &CertAuthority) -> Result<Vec<u8>> {
+    let server = ca.issue_node_cert(1, CertValidity::Current)?;
     let chain = vec![CertificateDer::from_pem_slice(server.cert.as_bytes())?];
     let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes())?;
-    let provider = cryptography();
+    let provider = crypto_provider();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.cert.as_bytes())?)?;
     let wants = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
@@ -291,21 +297,21 @@ fn record_session(ca: &Authority) -> Result<Vec<u8>> {
         .with_client_cert_verifier(wants.build()?)
         .with_single_cert(chain, key)?;
     let mut server = rustls::ServerConnection::new(Arc::new(config))?;
-    let credentials = ca.node(3, Validity::Current)?;
+    let credentials = ca.issue_node_cert(3, CertValidity::Current)?;
     let wire = RecordingStream {
         server: &mut server,
-        sent: Vec::new(),
+        sent_bytes: Vec::new(),
     };
-    let mut client = client(&ca.client(Some(&credentials))?, 1, wire)?;
-    client.write_all(&Handshake::with_fake_identity(1).frame(kind::HELLO))?;
+    let mut client = new_tls_stream(&ca.client_config(Some(&credentials))?, 1, wire)?;
+    client.write_all(&Handshake::with_fake_identity(1).to_frame(kind::HELLO))?;
     client.flush().context("a session to record")?;
-    Ok(client.sock.sent)
+    Ok(client.sock.sent_bytes)
 }
 
 /// An in-memory connection to a TLS server that records the bytes sent to it.
 struct RecordingStream<'a> {
     server: &'a mut rustls::ServerConnection,
-    sent: Vec<u8>,
+    sent_bytes: Vec<u8>,
 }
 
 impl Read for RecordingStream<'_> {
@@ -316,7 +322,7 @@ impl Read for RecordingStream<'_> {
 
 impl Write for RecordingStream<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<usize> {
-        self.sent.extend(bytes);
+        self.sent_bytes.extend(bytes);
         let len = bytes.len();
         while !bytes.is_empty() {
             self.server.read_tls(&mut bytes)?;

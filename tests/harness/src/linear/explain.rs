@@ -24,21 +24,21 @@ const MINIMIZE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Violation {
     /// The key of the register whose history is invalid.
     pub key: u64,
-    /// The operation whose response is impossible.
-    pub operation: Operation,
-    /// The values that the register could have had before that response.
-    pub values: Vec<u64>,
-    /// The smallest set of operations found that has no valid order, sorted by call time.
+    /// The operation whose response no valid order of the history can explain.
+    pub impossible_operation: Operation,
+    /// The values that the register could have had before the impossible response.
+    pub possible_values: Vec<u64>,
+    /// The smallest non-linearizable subset of the history that was found, sorted by call time.
     pub minimal_history: Vec<Operation>,
     /// How many operations the register's history has.
-    pub of: usize,
+    pub history_len: usize,
 }
 
 /// Minimizes the `operations` of register `key`, for which the search failed at `dead_end`.
 #[must_use]
 pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: usize) -> Violation {
     let deadline = Instant::now() + MINIMIZE_TIMEOUT;
-    let culprit = operations[dead_end.operation];
+    let culprit = operations[dead_end.operation_index];
     let end = culprit.answer.map_or(u64::MAX, |(at, _)| at);
     let mut minimal_history: Vec<_> = operations.to_vec();
     let is_later = |operation: &Operation| operation.answer.is_none_or(|(at, _)| at > end);
@@ -50,7 +50,7 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
     let mut rounds = 0;
     loop {
         let before = minimal_history.len();
-        minimal_history = minimize(minimal_history, limit, deadline);
+        minimal_history = minimize_history(minimal_history, limit, deadline);
         rounds += 1;
         // One round may remove the last read of a value, which lets the next round remove the write of that value.
         if minimal_history.len() == before || rounds == 20 {
@@ -59,15 +59,16 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
     }
     Violation {
         key,
-        operation: culprit,
-        values: dead_end.values.clone(),
+        impossible_operation: culprit,
+        possible_values: dead_end.possible_values.clone(),
         minimal_history,
-        of: operations.len(),
+        history_len: operations.len(),
     }
 }
 
-/// Removes ranges of operations, longest first, as long as the rest has no valid order.
-fn minimize(
+/// Shrinks a non-linearizable history by removing ranges of operations, longest first, as long as the rest is still not
+/// linearizable.
+fn minimize_history(
     mut minimal_history: Vec<Operation>,
     limit: usize,
     deadline: Instant,
@@ -80,9 +81,9 @@ fn minimize(
                 return minimal_history;
             }
             let run = from..(from + length).min(minimal_history.len());
-            let rest = without(&minimal_history, &run);
+            let rest = remove_ops(&minimal_history, &run);
             let less = rest.len() < minimal_history.len();
-            if less && matches!(search(&rest, limit, deadline), SearchResult::None(_)) {
+            if less && matches!(search(&rest, limit, deadline), SearchResult::NoOrder(_)) {
                 // Skip the operations of this range that could not be removed.
                 from += length - (minimal_history.len() - rest.len()).min(length);
                 minimal_history = rest;
@@ -96,7 +97,7 @@ fn minimize(
 }
 
 /// Returns `minimal_history` without those operations in `run` that can safely be removed.
-fn without(minimal_history: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
+fn remove_ops(minimal_history: &[Operation], run: &std::ops::Range<usize>) -> Vec<Operation> {
     let is_failure = |o: &Operation| matches!(o.answer, Some((_, Answer::Swapped(false))));
     let mut rest: Vec<_> = (0..)
         .zip(minimal_history)
@@ -107,31 +108,31 @@ fn without(minimal_history: &[Operation], run: &std::ops::Range<usize>) -> Vec<O
         seen.sort_unstable();
         rest.retain(|(position, operation)| {
             let unseen = |value: &u64| seen.binary_search(value).is_err();
-            !(run.contains(position) && operation.written().as_ref().is_some_and(unseen))
+            !(run.contains(position) && operation.written_value().as_ref().is_some_and(unseen))
         });
     }
     rest.into_iter().map(|(_, operation)| *operation).collect()
 }
 
 /// The maximum number of operations that are printed.
-const MAX_PRINTED: usize = 40;
+const MAX_PRINTED_OPERATIONS: usize = 40;
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             key,
-            operation,
-            values,
+            impossible_operation: operation,
+            possible_values,
             minimal_history,
-            of,
+            history_len: of,
         } = self;
-        let some: Vec<_> = values.iter().take(8).map(u64::to_string).collect();
+        let some: Vec<_> = possible_values.iter().take(8).map(u64::to_string).collect();
         writeln!(
             f,
             "register {key}: client {} observed \"{operation}\", but until then the register can only have held {}{}",
-            operation.client,
+            operation.client_id,
             some.join(" or "),
-            if values.len() > some.len() {
+            if possible_values.len() > some.len() {
                 " or others"
             } else {
                 ""
@@ -143,7 +144,7 @@ impl fmt::Display for Violation {
             minimal_history.len()
         )?;
         let zero = minimal_history.iter().map(|o| o.called).min().unwrap_or(0);
-        let skipped = minimal_history.len().saturating_sub(MAX_PRINTED);
+        let skipped = minimal_history.len().saturating_sub(MAX_PRINTED_OPERATIONS);
         for operation in minimal_history.iter().skip(skipped) {
             let micros = |at: u64| (at - zero) as f64 / 1000.0;
             let answered = operation.answer.map_or_else(
@@ -154,7 +155,7 @@ impl fmt::Display for Violation {
                 f,
                 "  {:12.1} to {answered}  client {:3}  {operation}",
                 micros(operation.called),
-                operation.client,
+                operation.client_id,
             )?;
         }
         Ok(())

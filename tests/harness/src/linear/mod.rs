@@ -3,7 +3,7 @@
 //!
 //! Read in this order:
 //!
-//! - this file defines histories and verdicts;
+//! - this file defines histories and the outcomes of a check;
 //! - [`search`] checks one register: Wing and Gong's search, with Lowe's just-in-time linearization and
 //!   memoized configurations;
 //! - [`explain`] finds the smallest part of a history that is still not linearizable.
@@ -14,7 +14,7 @@
 //!   takes effect at any moment after its call, or never;
 //! - an operation that certainly failed is not part of a history, and neither is a read without an answer;
 //! - calls and answers at the same nanosecond are concurrent: the checker never invents an order;
-//! - memory and time are limited; exceeding a limit yields [`Verdict::Undecided`], which is a failure.
+//! - memory and time are limited; exceeding a limit yields [`Outcome::Undecided`], which is a failure.
 //!
 //! Registers are independent of each other, and linearizability is local: a history is linearizable if and only if
 //! each register's own part of it is. So each register is checked separately.
@@ -32,14 +32,14 @@ pub use explain::Violation;
 use search::SearchResult;
 
 /// The value of a register before its first write.
-pub const INITIAL: u64 = 0;
+pub const INITIAL_VALUE: u64 = 0;
 
 /// An operation that a client requested on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    /// Reads the value.
+    /// Reads the register's value.
     Read,
-    /// Writes this value.
+    /// Writes this value to the register.
     Write(u64),
     /// Compare-and-swap, `Cas(from, to)`: writes `to` if the value is `from`.
     Cas(u64, u64),
@@ -56,11 +56,11 @@ pub enum Answer {
     Swapped(bool),
 }
 
-/// One operation of one client.
+/// One call that a client made on a register, with its response and the times of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The id of the calling client.
-    pub client: u64,
+    pub client_id: u64,
     /// The key of the register.
     pub key: u64,
     /// The requested operation.
@@ -74,7 +74,7 @@ pub struct Operation {
 impl Operation {
     /// The register's value after applying this operation to `value`, or `None` if the response rules out `value`.
     #[must_use]
-    pub fn effect(&self, value: u64) -> Option<u64> {
+    pub fn value_after(&self, value: u64) -> Option<u64> {
         let answer = self.answer.map(|(_, answer)| answer);
         match (self.call, answer) {
             (Call::Read, Some(Answer::Value(read))) => (read == value).then_some(value),
@@ -106,7 +106,7 @@ impl Operation {
     }
 
     /// The value that this operation writes, if it may write one.
-    fn written(&self) -> Option<u64> {
+    fn written_value(&self) -> Option<u64> {
         match self.call {
             Call::Write(value) | Call::Cas(_, value) if !self.is_read_only() => Some(value),
             _ => None,
@@ -132,53 +132,53 @@ impl fmt::Display for Operation {
 /// The limits on the memory and time for checking a history.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The maximum number of configurations kept at a time. Each takes less than 200 bytes.
-    pub configurations: usize,
+    /// The maximum number of search states (configurations) that are kept at a time. Each takes less than 200 bytes.
+    pub max_configurations: usize,
     /// The time limit for all keys together.
-    pub time: Duration,
+    pub timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            configurations: 200_000,
-            time: Duration::from_secs(120),
+            max_configurations: 200_000,
+            timeout: Duration::from_secs(120),
         }
     }
 }
 
 /// The result of checking a history.
 #[derive(Clone, Debug)]
-pub enum Verdict {
+pub enum Outcome {
     /// The history has a valid sequential order.
     Linearizable,
-    /// The history has no valid order, for this reason.
+    /// The history is not linearizable. The value explains why.
     Violated(Box<Violation>),
-    /// The check of the register with this key exceeded the named limit.
+    /// The check exceeded a time or memory limit. The fields are the register's key and a description of the limit.
     Undecided(u64, &'static str),
 }
 
 /// Checks the registers of a history in key order, and stops at the first that is not linearizable.
 #[must_use]
-pub fn check(history: &[Operation], limits: Limits) -> Verdict {
-    let deadline = Instant::now() + limits.time;
+pub fn check(history: &[Operation], limits: Limits) -> Outcome {
+    let deadline = Instant::now() + limits.timeout;
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
         keys.entry(operation.key).or_default().push(*operation);
     }
     let mut undecided = None;
     for (key, operations) in keys {
-        match search::search(&operations, limits.configurations, deadline) {
-            SearchResult::Order => {}
-            SearchResult::None(dead_end) => {
+        match search::search(&operations, limits.max_configurations, deadline) {
+            SearchResult::OrderFound => {}
+            SearchResult::NoOrder(dead_end) => {
                 let violation =
-                    explain::explain(key, &operations, &dead_end, limits.configurations);
-                return Verdict::Violated(Box::new(violation));
+                    explain::explain(key, &operations, &dead_end, limits.max_configurations);
+                return Outcome::Violated(Box::new(violation));
             }
-            SearchResult::Limit(why) => undecided = Some((key, why)),
+            SearchResult::LimitReached(why) => undecided = Some((key, why)),
         }
     }
-    undecided.map_or(Verdict::Linearizable, |(key, why)| {
-        Verdict::Undecided(key, why)
+    undecided.map_or(Outcome::Linearizable, |(key, why)| {
+        Outcome::Undecided(key, why)
     })
 }

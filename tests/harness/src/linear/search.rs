@@ -1,10 +1,10 @@
 //! The search for a valid order of one register's operations.
 //!
-//! The search processes calls and responses in time order, and keeps every possible **configuration** of the register:
-//! its value, and which in-flight operations have taken effect. Operations are applied only when a response arrives
-//! (Lowe's just-in-time linearization). Each configuration is then extended, one operation at a time, until that
-//! operation has taken effect. Configurations that cannot be extended are dropped. If none remains, there is no valid
-//! order.
+//! The search processes calls and responses in time order, and keeps every possible **configuration** ([`SearchState`])
+//! of the register: its value, and which in-flight operations have taken effect. Operations are applied only when a
+//! response arrives (Lowe's just-in-time linearization). Each configuration is then extended, one operation at a time,
+//! until that operation has taken effect. Configurations that cannot be extended are dropped. If none remains, there is
+//! no valid order.
 //!
 //! Two rules keep the number of configurations small without losing a valid order:
 //!
@@ -18,96 +18,102 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{INITIAL, Operation};
+use super::{INITIAL_VALUE, Operation};
 
-/// The result of a search.
+/// The result of searching for a valid sequential order of one register's operations.
 #[derive(Clone, Debug)]
 pub enum SearchResult {
     /// A valid order exists.
-    Order,
+    OrderFound,
     /// No valid order exists.
-    None(DeadEnd),
-    /// A limit was reached first.
-    Limit(&'static str),
+    NoOrder(DeadEnd),
+    /// The search reached a time or memory limit, which the text describes, before it had a result.
+    LimitReached(&'static str),
 }
 
-/// The point at which the search ran out of configurations.
+/// The point at which the search failed: no order of the earlier operations can explain one response.
 #[derive(Clone, Debug)]
 pub struct DeadEnd {
     /// The position in the history of the operation whose response is impossible.
-    pub operation: usize,
-    /// The values that the register could have had between the previous response and this one, sorted.
-    pub values: Vec<u64>,
+    pub operation_index: usize,
+    /// The values that the register could have had between the previous response and the impossible one, sorted.
+    pub possible_values: Vec<u64>,
 }
 
 /// The maximum number of operations in flight.
 const MAX_IN_FLIGHT: usize = 256;
 
-/// A bit set of operations in flight. Each operation has one slot from its call to its response.
+/// A bit set of operations in flight. Each operation is assigned one bit (its slot) from its call until its response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Slots([u64; MAX_IN_FLIGHT / 64]);
+struct OperationSet([u64; MAX_IN_FLIGHT / 64]);
 
-impl Slots {
-    fn with(mut self, slot: usize) -> Self {
+impl OperationSet {
+    fn with_bit(mut self, slot: usize) -> Self {
         self.0[slot / 64] |= 1 << (slot % 64);
         self
     }
 
-    fn without(mut self, slot: usize) -> Self {
+    fn without_bit(mut self, slot: usize) -> Self {
         self.0[slot / 64] &= !(1 << (slot % 64));
         self
     }
 
-    fn has(&self, slot: usize) -> bool {
+    fn contains(&self, slot: usize) -> bool {
         self.0[slot / 64] & (1 << (slot % 64)) != 0
     }
 
-    fn and(mut self, other: &Self) -> Self {
+    fn intersection(mut self, other: &Self) -> Self {
         self.0.iter_mut().zip(other.0).for_each(|(a, b)| *a &= b);
         self
     }
 
     fn is_subset(&self, other: &Self) -> bool {
-        self.and(other) == *self
+        self.intersection(other) == *self
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Configuration {
+struct SearchState {
     value: u64,
     /// The operations in flight that have already taken effect.
-    done: Slots,
+    applied: OperationSet,
 }
 
-/// A set of configurations in which none dominates another (see the module's second rule).
+/// A set of search states in which none dominates another. Among states with the same value and answered writes, one
+/// dominates if it has applied more reads and fewer operations of unknown outcome.
 #[derive(Default)]
-struct Configurations {
-    /// Maps (value, answered writes applied) to a list of (read-only operations applied, unknown operations applied).
-    map: HashMap<(u64, Slots), Vec<(Slots, Slots)>>,
-    count: usize,
+struct SearchStateSet {
+    /// The search states, grouped by the register's value and the answered writes that were applied. Each list item
+    /// holds the applied read-only operations and the applied operations of unknown outcome.
+    map: HashMap<(u64, OperationSet), Vec<(OperationSet, OperationSet)>>,
+    state_count: usize,
 }
 
 /// The operations that have been called and not yet answered.
 #[derive(Default)]
-struct InFlight<'h> {
+struct InFlightOperations<'h> {
     operations: Vec<(usize, &'h Operation)>,
-    free: Vec<usize>,
-    taken: usize,
+    free_bits: Vec<usize>,
+    allocated_bit_count: usize,
     /// The operations that never change the value.
-    read_only: Slots,
+    read_only: OperationSet,
     /// The operations whose outcome is unknown.
-    unknown: Slots,
+    unknown_outcome: OperationSet,
     /// The operations that change the value and will be answered.
-    writes: Slots,
+    writes: OperationSet,
 }
 
-impl Configurations {
-    /// Adds a configuration unless an existing one dominates it, and drops those that it dominates. Returns whether it
-    /// was added.
-    fn add(&mut self, new: Configuration, in_flight: &InFlight<'_>) -> bool {
-        let key = (new.value, new.done.and(&in_flight.writes));
-        let read_only = new.done.and(&in_flight.read_only);
-        let unknown = new.done.and(&in_flight.unknown);
+impl SearchStateSet {
+    /// Adds a search state unless an existing state dominates it (is at least as good), and drops the states that it
+    /// dominates. Returns whether the state was added.
+    fn add_unless_dominated(
+        &mut self,
+        new: SearchState,
+        in_flight: &InFlightOperations<'_>,
+    ) -> bool {
+        let key = (new.value, new.applied.intersection(&in_flight.writes));
+        let read_only = new.applied.intersection(&in_flight.read_only);
+        let unknown = new.applied.intersection(&in_flight.unknown_outcome);
         let alike = self.map.entry(key).or_default();
         if alike
             .iter()
@@ -117,86 +123,92 @@ impl Configurations {
         }
         let before = alike.len();
         alike.retain(|(p, u)| !(p.is_subset(&read_only) && unknown.is_subset(u)));
-        self.count -= before - alike.len();
+        self.state_count -= before - alike.len();
         alike.push((read_only, unknown));
-        self.count += 1;
+        self.state_count += 1;
         true
     }
 
-    fn list(&self) -> Vec<Configuration> {
-        let mut all = Vec::with_capacity(self.count);
+    fn to_vec(&self) -> Vec<SearchState> {
+        let mut all = Vec::with_capacity(self.state_count);
         for ((value, writes), others) in &self.map {
             for (read_only, unknown) in others {
-                let mut done = *writes;
+                let mut applied = *writes;
                 for part in [read_only, unknown] {
-                    done.0.iter_mut().zip(part.0).for_each(|(a, b)| *a |= b);
+                    applied.0.iter_mut().zip(part.0).for_each(|(a, b)| *a |= b);
                 }
                 let value = *value;
-                all.push(Configuration { value, done });
+                all.push(SearchState { value, applied });
             }
         }
         all
     }
 }
 
-impl<'h> InFlight<'h> {
-    fn begin(&mut self, operation: &'h Operation) -> Option<usize> {
-        let slot = self.free.pop().or_else(|| {
-            self.taken += 1;
-            (self.taken <= MAX_IN_FLIGHT).then(|| self.taken - 1)
+impl<'h> InFlightOperations<'h> {
+    fn start_operation(&mut self, operation: &'h Operation) -> Option<usize> {
+        let slot = self.free_bits.pop().or_else(|| {
+            self.allocated_bit_count += 1;
+            (self.allocated_bit_count <= MAX_IN_FLIGHT).then(|| self.allocated_bit_count - 1)
         })?;
         self.operations.push((slot, operation));
         let kind = match (operation.is_read_only(), operation.answer) {
             (true, _) => &mut self.read_only,
-            (false, None) => &mut self.unknown,
+            (false, None) => &mut self.unknown_outcome,
             (false, Some(_)) => &mut self.writes,
         };
-        *kind = kind.with(slot);
+        *kind = kind.with_bit(slot);
         Some(slot)
     }
 
-    fn end(&mut self, slot: usize) {
+    fn finish_operation(&mut self, slot: usize) {
         self.operations.retain(|(other, _)| *other != slot);
-        for kind in [&mut self.read_only, &mut self.unknown, &mut self.writes] {
-            *kind = kind.without(slot);
+        for kind in [
+            &mut self.read_only,
+            &mut self.unknown_outcome,
+            &mut self.writes,
+        ] {
+            *kind = kind.without_bit(slot);
         }
-        self.free.push(slot);
+        self.free_bits.push(slot);
     }
 
-    /// Applies every read-only operation that is consistent with the configuration's value.
-    fn apply_reads(&self, mut configuration: Configuration) -> Configuration {
+    /// Applies every read-only operation in flight that is consistent with the register's value in `configuration`.
+    fn apply_reads(&self, mut configuration: SearchState) -> SearchState {
         for (slot, operation) in &self.operations {
-            if self.read_only.has(*slot) && operation.effect(configuration.value).is_some() {
-                configuration.done = configuration.done.with(*slot);
+            if self.read_only.contains(*slot)
+                && operation.value_after(configuration.value).is_some()
+            {
+                configuration.applied = configuration.applied.with_bit(*slot);
             }
         }
         configuration
     }
 
-    /// The configurations that result from applying one more write.
-    fn successors(&self, from: Configuration) -> impl Iterator<Item = Configuration> + '_ {
+    /// The search states that result from applying one more write to `from`.
+    fn successors(&self, from: SearchState) -> impl Iterator<Item = SearchState> + '_ {
         self.operations.iter().filter_map(move |(slot, operation)| {
-            if from.done.has(*slot) || self.read_only.has(*slot) {
+            if from.applied.contains(*slot) || self.read_only.contains(*slot) {
                 return None;
             }
-            let value = operation.effect(from.value)?;
-            let done = from.done.with(*slot);
-            Some(self.apply_reads(Configuration { value, done }))
+            let value = operation.value_after(from.value)?;
+            let applied = from.applied.with_bit(*slot);
+            Some(self.apply_reads(SearchState { value, applied }))
         })
     }
 }
 
 /// A call or a response: its time, whether it is a response, and the operation's position in the history.
-type Event = (u64, bool, usize);
+type HistoryEvent = (u64, bool, usize);
 
 /// Searches for a valid order of one register's `operations`, which need not be sorted. Gives up at `deadline`, or when
-/// more than `limit` configurations are needed.
+/// more than `limit` search states are needed.
 #[must_use]
 pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> SearchResult {
-    let mut events: Vec<Event> = Vec::new();
+    let mut events: Vec<HistoryEvent> = Vec::new();
     for (position, operation) in operations.iter().enumerate() {
         match operation.answer {
-            // A read without a response constrains nothing.
+            // A read without a response does not restrict the order, so it is skipped.
             None if operation.is_read_only() => {}
             None => events.push((operation.called, false, position)),
             Some((at, _)) => {
@@ -208,22 +220,22 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Sear
     // At equal times, calls sort before responses, so the operations count as concurrent.
     events.sort_unstable();
 
-    let mut in_flight = InFlight::default();
+    let mut in_flight = InFlightOperations::default();
     let mut slots: HashMap<usize, usize> = HashMap::new();
-    let mut now = vec![Configuration {
-        value: INITIAL,
-        done: Slots::default(),
+    let mut now = vec![SearchState {
+        value: INITIAL_VALUE,
+        applied: OperationSet::default(),
     }];
     for (_, is_answer, position) in events {
         if Instant::now() > deadline {
-            return SearchResult::Limit("timed out");
+            return SearchResult::LimitReached("timed out");
         }
         if !is_answer {
-            let Some(slot) = in_flight.begin(&operations[position]) else {
-                return SearchResult::Limit("too many operations were in flight at once");
+            let Some(slot) = in_flight.start_operation(&operations[position]) else {
+                return SearchResult::LimitReached("too many operations were in flight at once");
             };
             slots.insert(position, slot);
-            if in_flight.read_only.has(slot) {
+            if in_flight.read_only.contains(slot) {
                 for configuration in &mut now {
                     *configuration = in_flight.apply_reads(*configuration);
                 }
@@ -234,46 +246,46 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Sear
             continue;
         };
         match extend_until_applied(&now, slot, &in_flight, limit, deadline) {
-            Err(why) => return SearchResult::Limit(why),
-            Ok(Err(values)) => {
-                return SearchResult::None(DeadEnd {
-                    operation: position,
-                    values,
+            Err(why) => return SearchResult::LimitReached(why),
+            Ok(Err(possible_values)) => {
+                return SearchResult::NoOrder(DeadEnd {
+                    operation_index: position,
+                    possible_values,
                 });
             }
             Ok(Ok(ready)) => {
-                in_flight.end(slot);
-                let mut next = Configurations::default();
+                in_flight.finish_operation(slot);
+                let mut next = SearchStateSet::default();
                 for configuration in ready {
-                    // Adding the configuration again clears the slot of the finished operation.
-                    next.add(configuration, &in_flight);
+                    // Adding the state to a new set clears the bit of the finished operation.
+                    next.add_unless_dominated(configuration, &in_flight);
                 }
-                now = next.list();
+                now = next.to_vec();
             }
         }
     }
-    SearchResult::Order
+    SearchResult::OrderFound
 }
 
-/// Returns all reachable configurations in which the operation in `slot` has taken effect. If there are none, the inner
+/// Returns all reachable search states in which the operation in `slot` has taken effect. If there are none, the inner
 /// error lists the values that the register could have had.
 fn extend_until_applied(
-    now: &[Configuration],
+    now: &[SearchState],
     slot: usize,
-    in_flight: &InFlight<'_>,
+    in_flight: &InFlightOperations<'_>,
     limit: usize,
     deadline: Instant,
-) -> Result<Result<Vec<Configuration>, Vec<u64>>, &'static str> {
-    let mut ready = Configurations::default();
-    let mut seen = Configurations::default();
+) -> Result<Result<Vec<SearchState>, Vec<u64>>, &'static str> {
+    let mut ready = SearchStateSet::default();
+    let mut seen = SearchStateSet::default();
     let mut pending = Vec::new();
-    let mut consider = |configuration: Configuration, pending: &mut Vec<_>| {
-        if configuration.done.has(slot) {
-            ready.add(configuration, in_flight);
-        } else if seen.add(configuration, in_flight) {
+    let mut consider = |configuration: SearchState, pending: &mut Vec<_>| {
+        if configuration.applied.contains(slot) {
+            ready.add_unless_dominated(configuration, in_flight);
+        } else if seen.add_unless_dominated(configuration, in_flight) {
             pending.push(configuration);
         }
-        ready.count + seen.count
+        ready.state_count + seen.state_count
     };
     for configuration in now {
         consider(*configuration, &mut pending);
@@ -290,8 +302,8 @@ fn extend_until_applied(
             }
         }
     }
-    if ready.count > 0 {
-        return Ok(Ok(ready.list()));
+    if ready.state_count > 0 {
+        return Ok(Ok(ready.to_vec()));
     }
     let mut values: Vec<_> = seen.map.into_keys().map(|(value, _)| value).collect();
     values.sort_unstable();

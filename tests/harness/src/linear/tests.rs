@@ -1,16 +1,17 @@
-//! Compares the checker with two others: one that tries every order, and the independently written porcupine-rs.
+//! Tests the linearizability checker, and compares it with two other checkers: one that tries every order, and the
+//! independently written porcupine-rs.
 
 use std::time::{Duration, Instant};
 
 use porcupine_rs::{Model, check_operations};
-use processes::{Figures, write_figures};
+use processes::{Metrics, write_measurements};
 
 use super::*;
 use crate::random::Random;
 
-fn op(client: u64, call: Call, called: u64, answered: u64, answer: Answer) -> Operation {
+fn op(client_id: u64, call: Call, called: u64, answered: u64, answer: Answer) -> Operation {
     Operation {
-        client,
+        client_id,
         key: 1,
         call,
         called,
@@ -36,18 +37,18 @@ fn without_answer(mut operation: Operation) -> Operation {
     operation
 }
 
-fn violation(history: &[Operation]) -> Violation {
+fn expect_violation(history: &[Operation]) -> Violation {
     match check(history, Limits::default()) {
-        Verdict::Violated(violation) => *violation,
+        Outcome::Violated(violation) => *violation,
         other => panic!("{other:?}"),
     }
 }
 
 fn is_linearizable(history: &[Operation]) -> bool {
     match check(history, Limits::default()) {
-        Verdict::Linearizable => true,
-        Verdict::Violated(_) => false,
-        Verdict::Undecided(key, why) => panic!("{key}: {why}"),
+        Outcome::Linearizable => true,
+        Outcome::Violated(_) => false,
+        Outcome::Undecided(key, why) => panic!("{key}: {why}"),
     }
 }
 
@@ -118,7 +119,7 @@ fn registers_are_independent() {
     other.key = 2;
     assert!(is_linearizable(&[write(1, 2, 5), other]));
     other.answer = Some((4, Answer::Value(5)));
-    assert_eq!(violation(&[write(1, 2, 5), other]).key, 2);
+    assert_eq!(expect_violation(&[write(1, 2, 5), other]).key, 2);
 }
 
 #[test]
@@ -135,8 +136,8 @@ fn a_stale_read_is_minimized_to_three_operations() {
         }
     }
     history.push(read(70_035, 70_045, 650));
-    let violation = violation(&history);
-    assert_eq!(violation.operation, read(70_035, 70_045, 650));
+    let violation = expect_violation(&history);
+    assert_eq!(violation.impossible_operation, read(70_035, 70_045, 650));
     assert_eq!(violation.minimal_history.len(), 3, "{violation}");
     assert!(!is_linearizable(&violation.minimal_history));
     assert!(violation.to_string().contains("read -> 650"), "{violation}");
@@ -158,19 +159,19 @@ fn a_history_that_exceeds_a_limit_is_undecided() {
     let mut history: Vec<_> = (1..=300).map(|n| without_answer(write(n, 0, n))).collect();
     history.push(read(400, 401, 1));
     let verdict = check(&history, Limits::default());
-    assert!(matches!(verdict, Verdict::Undecided(1, _)), "{verdict:?}");
+    assert!(matches!(verdict, Outcome::Undecided(1, _)), "{verdict:?}");
     let few = Limits {
-        configurations: 10,
+        max_configurations: 10,
         ..Limits::default()
     };
     let verdict = check(&history[100..], few);
-    assert!(matches!(verdict, Verdict::Undecided(1, _)), "{verdict:?}");
+    assert!(matches!(verdict, Outcome::Undecided(1, _)), "{verdict:?}");
     let no_time = Limits {
-        time: Duration::ZERO,
+        timeout: Duration::ZERO,
         ..Limits::default()
     };
     let verdict = check(&history[290..], no_time);
-    assert!(matches!(verdict, Verdict::Undecided(1, _)), "{verdict:?}");
+    assert!(matches!(verdict, Outcome::Undecided(1, _)), "{verdict:?}");
 }
 
 /// Generates a linearizable history. One response in `lost_one_in` is lost, and half of those operations never take
@@ -184,11 +185,11 @@ fn generate_history(
     let mut free_at = vec![0_u64; clients as usize];
     let mut plan = Vec::new();
     for n in 0..operations {
-        let client = random.below(clients);
-        let called = free_at[client as usize] + random.below(5);
+        let client_id = random.below(clients);
+        let called = free_at[client_id as usize] + random.below(5);
         let effect = called + random.below(8);
         let answered = effect + random.below(8);
-        free_at[client as usize] = answered + 1;
+        free_at[client_id as usize] = answered + 1;
         // Short histories repeat values, which makes them harder to check.
         let values = if operations > 100 { u64::MAX } else { 4 };
         let value = (n + 1) % values;
@@ -197,12 +198,12 @@ fn generate_history(
             1 => Call::Write(value),
             _ => Call::Cas(random.below(3), value),
         };
-        plan.push((effect, random.number(), client, call, called, answered));
+        plan.push((effect, random.next_u64(), client_id, call, called, answered));
     }
     plan.sort_unstable_by_key(|(effect, tie, ..)| (*effect, *tie));
-    let mut register = INITIAL;
+    let mut register = INITIAL_VALUE;
     let mut history = Vec::new();
-    for (_, _, client, mut call, called, answered) in plan {
+    for (_, _, client_id, mut call, called, answered) in plan {
         let is_lost = random.below(lost_one_in) == 0;
         let takes_effect = !is_lost || random.below(2) == 0;
         if let (Call::Cas(from, _), true) = (&mut call, random.below(2) == 0) {
@@ -226,7 +227,7 @@ fn generate_history(
         };
         let answer = (!is_lost).then_some((answered, answer));
         history.push(Operation {
-            client,
+            client_id,
             key: 1,
             call,
             called,
@@ -261,7 +262,7 @@ fn mutate(history: &mut [Operation], random: &mut Random) {
 }
 
 /// Checks linearizability by trying every order.
-fn brute_force(rest: &[Operation], value: u64) -> bool {
+fn is_linearizable_by_brute_force(rest: &[Operation], value: u64) -> bool {
     if rest.iter().all(|operation| operation.answer.is_none()) {
         return true;
     }
@@ -270,28 +271,29 @@ fn brute_force(rest: &[Operation], value: u64) -> bool {
         let operation = &rest[position];
         // An operation that was called after another's response cannot come before it.
         let may_be_next = first_answer.is_none_or(|answer| operation.called <= answer);
-        let Some(value) = operation.effect(value).filter(|_| may_be_next) else {
+        let Some(value) = operation.value_after(value).filter(|_| may_be_next) else {
             return false;
         };
         let mut rest = rest.to_vec();
         rest.remove(position);
-        brute_force(&rest, value)
+        is_linearizable_by_brute_force(&rest, value)
     })
 }
 
 #[derive(Clone, Debug)]
-struct Register;
+struct PorcupineRegister;
 
-impl Model for Register {
+impl Model for PorcupineRegister {
     type State = u64;
     type Op = (Call, Option<Answer>);
     type Metadata = ();
 
     fn init() -> u64 {
-        INITIAL
+        INITIAL_VALUE
     }
 
-    /// Deliberately does not use `Operation::effect`, so that the checker's model of a register is tested too.
+    /// Checks the history with porcupine-rs. Its register model deliberately avoids `Operation::value_after`, so that
+    /// the comparison tests that method too.
     fn step(state: &u64, (call, answer): &Self::Op) -> (bool, u64) {
         let (right, next) = match *call {
             Call::Read => (Answer::Value(*state), *state),
@@ -303,11 +305,11 @@ impl Model for Register {
     }
 }
 
-fn porcupine(history: &[Operation]) -> bool {
+fn is_linearizable_by_porcupine(history: &[Operation]) -> bool {
     let time = |at: u64| i64::try_from(at).unwrap();
     let history: Vec<_> = history
         .iter()
-        .map(|operation| porcupine_rs::Operation::<Register> {
+        .map(|operation| porcupine_rs::Operation::<PorcupineRegister> {
             client_id: None,
             call_time: time(operation.called),
             return_time: operation.answer.map_or(i64::MAX, |(at, _)| time(at)),
@@ -320,7 +322,7 @@ fn porcupine(history: &[Operation]) -> bool {
 
 /// The environment variable `HISTORIES` sets the number of histories. A full run of `make api` raises it.
 #[test]
-fn three_checkers_agree() {
+fn the_checker_agrees_with_brute_force_and_porcupine() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
     let seed = std::env::var("SEED").map_or(7, |n| n.parse().unwrap());
     let (mut agreed, mut impossible, mut explained) = (0, 0, 0);
@@ -333,25 +335,29 @@ fn three_checkers_agree() {
             mutate(&mut history, &mut random);
         }
         let verdict = check(&history, Limits::default());
-        let ours = matches!(verdict, Verdict::Linearizable);
-        let (every_order, theirs) = (brute_force(&history, INITIAL), porcupine(&history));
+        let ours = matches!(verdict, Outcome::Linearizable);
+        let (every_order, theirs) = (
+            is_linearizable_by_brute_force(&history, INITIAL_VALUE),
+            is_linearizable_by_porcupine(&history),
+        );
         assert!(
             ours == every_order && ours == theirs && (ours || is_mutated),
             "history {number}, seed {seed}: ours {ours}, every order {every_order}, porcupine {theirs}: {history:#?}"
         );
         agreed += 1;
-        if let Verdict::Violated(violation) = verdict {
+        if let Outcome::Violated(violation) = verdict {
             impossible += 1;
             // The other two checkers must reject the minimized history too.
             let minimal_history = &violation.minimal_history;
             assert!(
-                !brute_force(minimal_history, INITIAL) && !porcupine(minimal_history),
+                !is_linearizable_by_brute_force(minimal_history, INITIAL_VALUE)
+                    && !is_linearizable_by_porcupine(minimal_history),
                 "{violation}"
             );
             explained += 1;
         }
     }
-    // Longer histories, for which trying every order is too slow.
+    // Compare longer histories only with porcupine, because trying every order would be too slow.
     for number in 0..count / 20 {
         let mut random = Random::new(seed ^ (number << 40));
         let mut history = generate_history(&mut random, 60, 4, 15);
@@ -361,14 +367,14 @@ fn three_checkers_agree() {
         let ours = is_linearizable(&history);
         assert_eq!(
             ours,
-            porcupine(&history),
+            is_linearizable_by_porcupine(&history),
             "long {number}, seed {seed}: {history:#?}"
         );
         agreed += 1;
         impossible += u64::from(!ours);
     }
     assert!(explained > 0);
-    let mut figures = Figures::of("linear");
+    let mut figures = Metrics::new("linear");
     figures.add_exactly("checkers_agreed", agreed, "count", count + count / 20);
     figures.add_at_least(
         "checkers_agreed_on_violations",
@@ -378,7 +384,7 @@ fn three_checkers_agree() {
     );
     print!("{}", figures.text());
     if std::env::var_os("FIGURES_DIR").is_some() {
-        write_figures("linear.txt", figures.text(), "".as_ref()).unwrap();
-        assert_eq!(figures.verdict(), processes::Verdict::Ok);
+        write_measurements("linear.txt", figures.text(), "".as_ref()).unwrap();
+        assert_eq!(figures.overall_result(), processes::Outcome::Ok);
     }
 }

@@ -1,7 +1,8 @@
-//! Tests membership changes under load and with a kill at every step, and nodes that must not be admitted.
+//! Tests membership changes under load, membership changes with a process killed at each step, and the refusal of nodes
+//! that must not join.
 
 mod kills;
-mod life;
+mod lifecycle;
 mod refusals;
 
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use crate::replicas::protocol::Membership;
 use crate::replicas::slot::Slot;
 use crate::report::{self, Report, RunOptions};
 
-/// The parts of `harness cluster`, which can be run separately.
+/// The test scenarios of `harness cluster`, which can be run separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
+pub(crate) enum Scenario {
     /// Nodes join, leave, are removed and replaced, and all restart, under load.
     Run,
     /// A process is killed at each step of a join and of a leave.
@@ -25,13 +26,19 @@ pub(crate) enum Part {
     Refusals,
 }
 
-pub(crate) fn run(part: Option<Part>, runs: Option<u64>, options: RunOptions) -> Result<bool> {
+pub(crate) fn run_membership_tests(
+    part: Option<Scenario>,
+    runs: Option<u64>,
+    options: RunOptions,
+) -> Result<bool> {
     report::run("cluster", options, |report| {
-        let parts = part.map_or(Part::value_variants().to_vec(), |part| vec![part]);
-        report.parts(&parts, |part, report, _| match part {
-            Part::Run => life::run(report, runs.unwrap_or(report.full_or_quick(3, 1))),
-            Part::Kills => kills::run(report),
-            Part::Refusals => refusals::run(report),
+        let parts = part.map_or(Scenario::value_variants().to_vec(), |part| vec![part]);
+        report.run_scenarios(&parts, |part, report, _| match part {
+            Scenario::Run => {
+                lifecycle::test_life_cycles(report, runs.unwrap_or(report.full_or_quick(3, 1)))
+            }
+            Scenario::Kills => kills::test_kills_at_each_step(report),
+            Scenario::Refusals => refusals::test_refusals(report),
         })
     })
 }
@@ -53,10 +60,10 @@ fn join_two_voters(members: &Replicas) -> Result<[Arc<Slot>; 2]> {
 }
 
 /// Waits until the node in `slot` is a voter or learner that has caught up, and returns its id.
-fn wait_member(members: &Replicas, slot: &Slot) -> Result<u64> {
+fn wait_healthy_member(members: &Replicas, slot: &Slot) -> Result<u64> {
     let id = members.wait_running(slot)?;
     let is_healthy = |all: &Membership| all.members.iter().any(|m| m.id == id && m.healthy);
-    members.wait_settled(&format!("node {id} to be a member"), is_healthy)?;
+    members.wait_stable_membership(&format!("node {id} to be a member"), is_healthy)?;
     Ok(id)
 }
 

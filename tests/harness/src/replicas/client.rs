@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use processes::{lock, wait_for};
 
 use super::machine::{Command, Response};
-use super::protocol::{ProposalName, Refused, Reply, ReplyLine, Request, RequestLine, Status};
+use super::protocol::{ErrorReply, ProposalKey, Reply, ReplyLine, Request, RequestLine, Status};
 
 /// Why a request to a replica failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum RequestError {
     /// The replica did not answer within the timeout.
     TimedOut,
     /// The replica answered with an error.
-    Refused(Refused),
+    Refused(ErrorReply),
 }
 
 impl std::fmt::Display for RequestError {
@@ -38,14 +38,15 @@ impl std::fmt::Display for RequestError {
 
 impl std::error::Error for RequestError {}
 
-type PendingReplies = Arc<Mutex<HashMap<u64, SyncSender<Result<Reply, Refused>>>>>;
+type PendingReplies = Arc<Mutex<HashMap<u64, SyncSender<Result<Reply, ErrorReply>>>>>;
 
-/// The control connection to one replica. It reconnects after a restart, and many threads may use it at once.
+/// The connection over which the harness sends requests to one replica. It reconnects after the replica restarts, and
+/// many threads may use it at once.
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
-    open: Mutex<Option<Connection>>,
-    number: AtomicU64,
+    connection: Mutex<Option<Connection>>,
+    next_request_number: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -56,24 +57,24 @@ struct Connection {
 }
 
 impl Link {
-    /// Creates a link to the control port at `address`. The first request connects.
+    /// Creates a client for the replica's control port at `address`. The connection is opened by the first request.
     #[must_use]
     pub fn new(address: SocketAddr) -> Self {
         Self {
             address,
-            open: Mutex::new(None),
-            number: AtomicU64::new(1),
+            connection: Mutex::new(None),
+            next_request_number: AtomicU64::new(1),
         }
     }
 
     /// Sends a request, and waits up to `timeout` for the reply.
-    pub fn ask(&self, ask: Request, timeout: Duration) -> Result<Reply, RequestError> {
-        let number = self.number.fetch_add(1, Ordering::Relaxed);
+    pub fn call(&self, ask: Request, timeout: Duration) -> Result<Reply, RequestError> {
+        let number = self.next_request_number.fetch_add(1, Ordering::Relaxed);
         let line = serde_json::to_string(&RequestLine { number, ask })
             .map_err(|_| RequestError::Disconnected)?;
         let (answer, answered) = sync_channel(1);
         let pending_replies = {
-            let mut open = lock(&self.open);
+            let mut open = lock(&self.connection);
             if open
                 .as_ref()
                 .is_none_or(|o| o.is_closed.load(Ordering::Relaxed))
@@ -100,7 +101,7 @@ impl Link {
 
     /// Requests the node's status.
     pub fn status(&self) -> Result<Status, RequestError> {
-        match self.ask(Request::Status, Duration::from_secs(2))? {
+        match self.call(Request::Status, Duration::from_secs(2))? {
             Reply::Status(status) => Ok(status),
             _ => Err(RequestError::Disconnected),
         }
@@ -108,15 +109,15 @@ impl Link {
 
     /// Requests the node's metrics, keyed by name and labels.
     pub fn metrics(&self) -> Result<BTreeMap<String, u64>, RequestError> {
-        match self.ask(Request::Metrics, Duration::from_secs(2))? {
+        match self.call(Request::Metrics, Duration::from_secs(2))? {
             Reply::Metrics(metrics) => Ok(metrics),
             _ => Err(RequestError::Disconnected),
         }
     }
 
     /// Sends a request whose reply is a number.
-    pub fn value(&self, ask: Request, timeout: Duration) -> Result<u64, RequestError> {
-        match self.ask(ask, timeout)? {
+    pub fn call_u64(&self, ask: Request, timeout: Duration) -> Result<u64, RequestError> {
+        match self.call(ask, timeout)? {
             Reply::Value(value) => Ok(value),
             _ => Err(RequestError::Disconnected),
         }
@@ -131,7 +132,7 @@ impl Drop for Connection {
 
 fn connect(address: SocketAddr) -> Option<Connection> {
     let stream = TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok()?;
-    // A paused replica must not block its clients.
+    // Set a write timeout, so that a paused replica does not block its clients.
     let _ = stream.set_write_timeout(Some(Duration::from_millis(500)));
     let _ = stream.set_nodelay(true);
     let reader = BufReader::new(stream.try_clone().ok()?);
@@ -144,7 +145,7 @@ fn connect(address: SocketAddr) -> Option<Connection> {
                 break;
             };
             if let Some(answer) = lock(&answers).remove(&reply.number) {
-                // The caller may have timed out.
+                // Ignore a send error: the caller may have timed out and dropped its receiver.
                 let _ = answer.try_send(reply.result);
             }
         }
@@ -162,18 +163,18 @@ fn connect(address: SocketAddr) -> Option<Connection> {
 #[derive(Debug)]
 pub struct Session {
     id: u64,
-    sequences: Mutex<Sequences>,
+    sequences: Mutex<SequenceNumbers>,
 }
 
 #[derive(Debug)]
-struct Sequences {
-    next: u64,
+struct SequenceNumbers {
+    next_sequence: u64,
     outstanding: BTreeSet<u64>,
 }
 
 /// A sequence number that is reserved for one proposal. All attempts of that proposal use it.
 #[derive(Debug)]
-pub struct ReservedName<'s> {
+pub struct ReservedSequence<'s> {
     session: &'s Session,
     sequence: u64,
 }
@@ -189,11 +190,11 @@ impl Session {
 
     /// Opens a session at this replica, with a single attempt.
     pub fn open_at(link: &Link) -> Result<Self, RequestError> {
-        match link.ask(Request::OpenSession, Duration::from_secs(2))? {
+        match link.call(Request::OpenSession, Duration::from_secs(2))? {
             Reply::Session(id) => Ok(Self {
                 id,
-                sequences: Mutex::new(Sequences {
-                    next: 1,
+                sequences: Mutex::new(SequenceNumbers {
+                    next_sequence: 1,
                     outstanding: BTreeSet::new(),
                 }),
             }),
@@ -202,25 +203,26 @@ impl Session {
     }
 
     /// Reserves the next sequence number.
-    pub fn name(&self) -> ReservedName<'_> {
+    pub fn reserve(&self) -> ReservedSequence<'_> {
         let mut sequences = lock(&self.sequences);
-        let sequence = sequences.next;
-        sequences.next += 1;
+        let sequence = sequences.next_sequence;
+        sequences.next_sequence += 1;
         sequences.outstanding.insert(sequence);
-        ReservedName {
+        ReservedSequence {
             session: self,
             sequence,
         }
     }
 }
 
-impl ReservedName<'_> {
-    /// Returns the proposal id to send with an attempt, including the session's current `done_below`.
+impl ReservedSequence<'_> {
+    /// Returns the proposal id to send with an attempt. It includes `done_below`, the lowest sequence number that the
+    /// session still has reserved.
     #[must_use]
-    pub fn now(&self) -> ProposalName {
+    pub fn to_id(&self) -> ProposalKey {
         let sequences = lock(&self.session.sequences);
         let done_below = sequences.outstanding.first().copied();
-        ProposalName::Client {
+        ProposalKey::Client {
             session: self.session.id,
             sequence: self.sequence,
             done_below: done_below.unwrap_or(self.sequence),
@@ -229,7 +231,7 @@ impl ReservedName<'_> {
 }
 
 /// Releases the sequence number, which allows the cluster to forget the proposal's response.
-impl Drop for ReservedName<'_> {
+impl Drop for ReservedSequence<'_> {
     fn drop(&mut self) {
         lock(&self.session.sequences)
             .outstanding
@@ -237,11 +239,11 @@ impl Drop for ReservedName<'_> {
     }
 }
 
-/// Proposes `command` at `link` once, and returns its log index and response.
+/// Sends one proposal of `command` to the replica behind `link`, and returns the command's log index and response.
 pub fn propose(
     link: &Link,
     command: &Command,
-    name: ProposalName,
+    name: ProposalKey,
     timeout: Duration,
 ) -> Result<(u64, Response), RequestError> {
     let ask = Request::Propose {
@@ -250,7 +252,7 @@ pub fn propose(
         timeout_ms: timeout.as_millis() as u64,
     };
     // Wait a little longer than the node does, so that its own timeout error can arrive.
-    match link.ask(ask, timeout + Duration::from_millis(50))? {
+    match link.call(ask, timeout + Duration::from_millis(50))? {
         Reply::Applied { index, response } => Ok((index, response)),
         _ => Err(RequestError::Disconnected),
     }

@@ -1,4 +1,4 @@
-//! A cluster of replicas: either three that start together, or members that join and leave.
+//! A cluster of replica processes: either three that start together, or members that join and leave.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// An address on which nothing listens.
 const UNUSED_ADDRESS: &str = "127.0.0.1:1";
 
-/// How three replicas reach each other.
+/// The kind of network over which the replicas of a three-node cluster reach each other.
 #[derive(Clone, Copy, Debug)]
 pub enum Network<'a> {
     /// The replicas connect directly over loopback.
@@ -35,25 +35,25 @@ pub enum Network<'a> {
 /// A cluster of replica processes, which are all killed on drop.
 #[derive(Debug)]
 pub struct Replicas {
-    /// The cluster's folder: `nodeN` is the data of slot N, and `nodeN.log` is its log.
+    /// The cluster's folder. It contains the data folder `nodeN` and the log file `nodeN.log` of each replica N.
     pub folder: PathBuf,
-    args: Vec<String>,
-    slots: RwLock<Vec<Arc<Slot>>>,
+    common_args: Vec<String>,
+    replica_slots: RwLock<Vec<Arc<Slot>>>,
     /// The number of initial nodes in `--peers`, or 0 if the cluster grows by joins.
-    initial_nodes: usize,
+    initial_node_count: usize,
     /// The proxy for each ordered pair of nodes, as `(from, to, proxy)`. Empty unless the network has proxies.
     proxies: Vec<(u64, u64, Proxy)>,
 }
 
 impl Replicas {
-    /// Creates a cluster without slots, in an emptied `folder`. Each replica will be started with `args`.
+    /// Creates a cluster without replicas, and empties `folder` for it. Each replica will be started with `args`.
     pub fn new(folder: &Path, args: &[&str]) -> Result<Self> {
         create_empty_folder(folder)?;
         Ok(Self {
             folder: folder.to_path_buf(),
-            args: args.iter().map(|&arg| arg.to_owned()).collect(),
-            slots: RwLock::default(),
-            initial_nodes: 0,
+            common_args: args.iter().map(|&arg| arg.to_owned()).collect(),
+            replica_slots: RwLock::default(),
+            initial_node_count: 0,
             proxies: Vec::new(),
         })
     }
@@ -61,7 +61,7 @@ impl Replicas {
     /// Creates a cluster of nodes 1, 2 and 3, which know each other's addresses, without starting them.
     pub fn with_three_nodes(folder: &Path, args: &[&str], network: Network<'_>) -> Result<Self> {
         let mut replicas = Self::new(folder, args)?;
-        replicas.initial_nodes = 3;
+        replicas.initial_node_count = 3;
         let hosts = match network {
             Network::Hosts(hosts) => Some(hosts),
             _ => None,
@@ -98,42 +98,45 @@ impl Replicas {
             ];
             slot.cluster_args = line.map(str::to_owned).into();
         }
-        replicas.slots = RwLock::new(slots.into_iter().map(Arc::new).collect());
+        replicas.replica_slots = RwLock::new(slots.into_iter().map(Arc::new).collect());
         Ok(replicas)
     }
 
-    /// The numbers of all slots. In a cluster created by [`Self::with_three_nodes`], they are the node ids.
+    /// The numbers of all replicas, from 1. In a cluster created by [`Self::with_three_nodes`], they are the node ids.
     #[must_use]
     pub fn ids(&self) -> std::ops::RangeInclusive<u64> {
-        1..=self.slots().len() as u64
+        1..=self.all_replicas().len() as u64
     }
 
-    fn slots(&self) -> Vec<Arc<Slot>> {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+    fn all_replicas(&self) -> Vec<Arc<Slot>> {
+        let slots = self
+            .replica_slots
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
         slots.clone()
     }
 
-    /// The slot with number `id`.
+    /// Returns the replica with number `id`, counted from 1.
     #[must_use]
-    pub fn slot(&self, id: u64) -> Arc<Slot> {
-        Arc::clone(&self.slots()[id as usize - 1])
+    pub fn replica(&self, id: u64) -> Arc<Slot> {
+        Arc::clone(&self.all_replicas()[id as usize - 1])
     }
 
-    /// The control connection to node `id`.
+    /// The client that sends control requests to node `id`.
     #[must_use]
-    pub fn link(&self, id: u64) -> Arc<Link> {
-        Arc::clone(&self.slot(id).link)
+    pub fn client(&self, id: u64) -> Arc<Link> {
+        Arc::clone(&self.replica(id).link)
     }
 
-    /// The control connections to all nodes.
+    /// The clients that send control requests, one for each node.
     #[must_use]
-    pub fn links(&self) -> Vec<Arc<Link>> {
-        self.ids().map(|id| self.link(id)).collect()
+    pub fn clients(&self) -> Vec<Arc<Link>> {
+        self.ids().map(|id| self.client(id)).collect()
     }
 
     /// Starts all nodes, waits for a leader, and returns its id.
     pub fn start_all(&self) -> Result<u64> {
-        for slot in self.slots() {
+        for slot in self.all_replicas() {
             self.start(&slot, &[])?;
         }
         Ok(self.wait_leader()?.number)
@@ -141,23 +144,24 @@ impl Replicas {
 
     /// Starts node `id`.
     pub fn start_node(&self, id: u64) -> Result<()> {
-        self.start(&self.slot(id), &[])
+        self.start(&self.replica(id), &[])
     }
 
-    /// Starts a replica in `slot` with the slot's usual arguments, followed by `more`.
+    /// Starts the replica in `slot` with its own cluster arguments (`--peers`, `--lead` or `--join`), followed by
+    /// `more`.
     pub fn start(&self, slot: &Slot, more: &[&str]) -> Result<()> {
         let line: Vec<_> = slot.cluster_args.iter().map(String::as_str).collect();
-        self.start_with(slot, &[&line, more].concat())
+        self.start_with_args(slot, &[&line, more].concat())
     }
 
-    /// Starts a replica in `slot` with `cluster_args` instead of the slot's usual arguments.
-    pub fn start_with(&self, slot: &Slot, cluster_args: &[&str]) -> Result<()> {
+    /// Starts the replica in `slot` with `cluster_args` instead of its own cluster arguments.
+    pub fn start_with_args(&self, slot: &Slot, cluster_args: &[&str]) -> Result<()> {
         let address = slot.address.to_string();
         let at = match cluster_args.contains(&"--peers") {
             true => &[][..],
             false => &["--at", &address],
         };
-        let args: Vec<_> = self.args.iter().map(String::as_str).collect();
+        let args: Vec<_> = self.common_args.iter().map(String::as_str).collect();
         slot.start(&[cluster_args, at, &args].concat())
     }
 
@@ -168,20 +172,23 @@ impl Replicas {
     }
 
     /// Partitions node `id` from the others. Has no effect unless the network has proxies.
-    pub fn cut_off(&self, id: u64) {
+    pub fn isolate_node(&self, id: u64) {
         let involves_node = |(from, to, _): &&(u64, u64, Proxy)| *from == id || *to == id;
         let proxies = self.proxies.iter().filter(involves_node);
         proxies.for_each(|(.., proxy)| proxy.block());
     }
 
     /// Unblocks all proxies, which ends any partition.
-    pub fn reconnect(&self) {
+    pub fn heal_partition(&self) {
         self.proxies.iter().for_each(|(.., proxy)| proxy.restore());
     }
 
-    /// Adds a slot whose replica will be started with `cluster_args`, such as `--lead`. Does not start it.
+    /// Adds a replica that will be started with `cluster_args`, such as `--lead`. Does not start its process.
     pub fn add(&self, cluster_args: &[&str]) -> Result<Arc<Slot>> {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self
+            .replica_slots
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         let mut slot = Slot::new(&self.folder, slots.len() as u64 + 1, None)?;
         slot.cluster_args = cluster_args.iter().map(|&arg| arg.to_owned()).collect();
         let slot = Arc::new(slot);
@@ -190,7 +197,7 @@ impl Replicas {
     }
 
     /// Starts the node that creates the cluster, and waits until it is running.
-    pub fn lead(&self) -> Result<Arc<Slot>> {
+    pub fn start_first_node(&self) -> Result<Arc<Slot>> {
         let slot = self.add(&["--lead"])?;
         self.start_and_wait(&slot)?;
         Ok(slot)
@@ -198,23 +205,23 @@ impl Replicas {
 
     /// Starts a new node that joins through the running nodes. Does not wait until it is a member.
     pub fn join(&self, more: &[&str]) -> Result<Arc<Slot>> {
-        let slot = self.add(&["--join", &self.addresses()])?;
+        let slot = self.add(&["--join", &self.running_addresses()])?;
         self.start(&slot, more)?;
         Ok(slot)
     }
 
     /// The comma-separated addresses of the running nodes.
     #[must_use]
-    pub fn addresses(&self) -> String {
+    pub fn running_addresses(&self) -> String {
         let running = self.running();
         let addresses: Vec<_> = running.iter().map(|at| at.address.to_string()).collect();
         addresses.join(",")
     }
 
-    /// The slots that have a process, ordered by number.
+    /// The replicas whose process is running, ordered by number.
     #[must_use]
     pub fn running(&self) -> Vec<Arc<Slot>> {
-        let slots = self.slots().into_iter();
+        let slots = self.all_replicas().into_iter();
         slots.filter(|slot| slot.is_running()).collect()
     }
 
@@ -231,7 +238,7 @@ impl Replicas {
             |status: &&Status| (status.term, status.leader) == (leader.term, Some(leader.id));
         // Require a majority, because a deposed leader may still report itself as the leader. Nodes that are still
         // joining do not answer, and are not counted.
-        let all = known.clone().count().max(self.initial_nodes);
+        let all = known.clone().count().max(self.initial_node_count);
         if known.filter(same).count() * 2 <= all {
             return None;
         }
@@ -240,13 +247,13 @@ impl Replicas {
         Some(Arc::clone(&running[statuses.iter().position(is_leader)?]))
     }
 
-    /// Waits until a majority agrees on a leader, and returns its slot.
+    /// Waits until a majority agrees on a leader, and returns that replica.
     pub fn wait_leader(&self) -> Result<Arc<Slot>> {
-        self.wait("a leader with a majority", || self.leader(None))
+        self.wait_until("a leader with a majority", || self.leader(None))
     }
 
     /// Waits for a leader, and returns another running node.
-    pub fn follower(&self) -> Result<Arc<Slot>> {
+    pub fn find_follower(&self) -> Result<Arc<Slot>> {
         let leader = self.wait_leader()?;
         let mut others = self.running().into_iter();
         let other = others.find(|at| at.number != leader.number);
@@ -266,7 +273,7 @@ impl Replicas {
         what: &str,
         is_ready: impl Fn(&Status) -> bool,
     ) -> Result<Status> {
-        self.wait(&format!("{slot} {what}"), || {
+        self.wait_until(&format!("{slot} {what}"), || {
             slot.link.status().ok().filter(&is_ready)
         })
     }
@@ -275,37 +282,37 @@ impl Replicas {
     pub fn wait_voter(&self, slot: &Slot) -> Result<u64> {
         let id = self.wait_running(slot)?;
         let votes = |all: &Membership| all.members.iter().any(|m| m.id == id && m.votes);
-        self.wait_settled(&format!("node {id} to vote"), votes)?;
+        self.wait_stable_membership(&format!("node {id} to vote"), votes)?;
         Ok(id)
     }
 
     /// Requests the list of members from the leader.
     pub fn membership(&self) -> Result<Membership, RequestError> {
         let leader = self.leader(None).ok_or(RequestError::Disconnected)?;
-        match leader.link.ask(Request::Members, REQUEST_TIMEOUT)? {
+        match leader.link.call(Request::Members, REQUEST_TIMEOUT)? {
             Reply::Members(members) => Ok(members),
             _ => Err(RequestError::Disconnected),
         }
     }
 
     /// Waits until no membership change is in progress and the members satisfy `is_ready`.
-    pub fn wait_settled(
+    pub fn wait_stable_membership(
         &self,
         what: &str,
         is_ready: impl Fn(&Membership) -> bool,
     ) -> Result<Membership> {
         let is_ready = |all: &Membership| all.settled && is_ready(all);
-        self.wait(what, || self.membership().ok().filter(is_ready))
+        self.wait_until(what, || self.membership().ok().filter(is_ready))
     }
 
     /// Asks the node in `slot` to leave the cluster, and expects its process to exit successfully.
-    pub fn leave(&self, slot: &Slot) -> Result<()> {
+    pub fn make_node_leave(&self, slot: &Slot) -> Result<()> {
         self.retry_request(slot, &Request::Leave)?;
         slot.expect_exit(0, "")
     }
 
     /// Asks the node in slot `via` to remove member `id` from the cluster.
-    pub fn remove(&self, via: &Slot, id: u64) -> Result<()> {
+    pub fn remove_member(&self, via: &Slot, id: u64) -> Result<()> {
         let (remove, forced) = (vec![id], false);
         self.retry_request(via, &Request::Change { remove, forced })
             .map(drop)
@@ -315,14 +322,14 @@ impl Replicas {
     pub fn retry_request(&self, slot: &Slot, ask: &Request) -> Result<Reply> {
         let mut last = None;
         let reply = wait_for(WAIT_TIMEOUT, || {
-            let reply = slot.link.ask(ask.clone(), REQUEST_TIMEOUT);
+            let reply = slot.link.call(ask.clone(), REQUEST_TIMEOUT);
             reply.map_err(|error| last = Some(error)).ok()
         });
         reply.with_context(|| format!("{slot}: {ask:?}: {last:?}\n{}", self.diagnostics()))
     }
 
     /// Waits until all running nodes have applied the highest commit index among them, and returns that index.
-    pub fn converge(&self, timeout: Duration) -> Result<u64> {
+    pub fn wait_all_applied(&self, timeout: Duration) -> Result<u64> {
         self.wait_within(timeout, "equal applied indexes", || {
             let statuses = self.running().into_iter().map(|at| at.link.status().ok());
             let statuses = statuses.collect::<Option<Vec<_>>>()?;
@@ -333,11 +340,11 @@ impl Replicas {
     }
 
     /// Calls `poll` until it returns a value. `what` names the condition in the timeout error.
-    pub fn wait<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> Result<T> {
+    pub fn wait_until<T>(&self, what: &str, poll: impl FnMut() -> Option<T>) -> Result<T> {
         self.wait_within(WAIT_TIMEOUT, what, poll)
     }
 
-    /// Like [`wait`](Self::wait), with a custom timeout.
+    /// Like [`wait_until`](Self::wait_until), with a custom timeout.
     pub fn wait_within<T>(
         &self,
         timeout: Duration,
@@ -354,7 +361,7 @@ impl Replicas {
     fn diagnostics(&self) -> String {
         let mut diagnostics = format!("  {:?}\n", self.membership());
         for at in self.running() {
-            diagnostics += &format!("  {at}: {:?}\n{}", at.link.status(), at.tail());
+            diagnostics += &format!("  {at}: {:?}\n{}", at.link.status(), at.log_tail());
         }
         diagnostics
     }
@@ -363,7 +370,7 @@ impl Replicas {
 impl Drop for Replicas {
     fn drop(&mut self) {
         for slot in self.running() {
-            // The process may already have exited.
+            // Ignore the error, because the process may already have exited.
             let _ = slot.kill();
         }
     }

@@ -11,40 +11,40 @@ use crate::random::Random;
 
 /// A way to make a node fail, and to repair it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum NodeFault {
     /// Kills the node with SIGKILL, and restarts it once another node is the leader.
     Kill,
     /// Pauses the node with SIGSTOP, and resumes it once another node is the leader.
     Pause,
     /// Blocks the node's traffic in both directions until another node is the leader.
-    CutOff,
+    Partition,
 }
 
-impl Fault {
+impl NodeFault {
     /// The fault for round `n`. Consecutive rounds cycle through all faults.
     #[must_use]
-    pub fn number(n: u64) -> Self {
+    pub fn for_round(n: u64) -> Self {
         match n % 3 {
             0 => Self::Kill,
             1 => Self::Pause,
-            _ => Self::CutOff,
+            _ => Self::Partition,
         }
     }
 }
 
 /// Injects a fault into the leader, waits until another node leads, and repairs the fault. Returns how long the cluster
 /// had no leader.
-pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Result<Duration> {
+pub fn fail_leader(replicas: &Replicas, fault: NodeFault, random: &mut Random) -> Result<Duration> {
     let leader = replicas.wait_leader()?;
     // Vary the time between the election and the fault.
     thread::sleep(Duration::from_millis(random.below(150)));
     let failed = Instant::now();
     match fault {
-        Fault::Kill => leader.kill()?,
-        Fault::Pause => leader.signal(Signal::STOP)?,
-        Fault::CutOff => replicas.cut_off(leader.number),
+        NodeFault::Kill => leader.kill()?,
+        NodeFault::Pause => leader.signal(Signal::STOP)?,
+        NodeFault::Partition => replicas.isolate_node(leader.number),
     }
-    let next = replicas.wait("another leader", || {
+    let next = replicas.wait_until("another leader", || {
         let next = replicas.leader(Some(leader.number))?;
         (next.number != leader.number).then_some(())
     });
@@ -52,9 +52,9 @@ pub fn fail_leader(replicas: &Replicas, fault: Fault, random: &mut Random) -> Re
     // Let clients use the new leader for a while, so that the old one returns with outdated state.
     thread::sleep(Duration::from_millis(random.below(300)));
     match fault {
-        Fault::Kill => replicas.start(&leader, &[])?,
-        Fault::Pause => leader.signal(Signal::CONT)?,
-        Fault::CutOff => replicas.reconnect(),
+        NodeFault::Kill => replicas.start(&leader, &[])?,
+        NodeFault::Pause => leader.signal(Signal::CONT)?,
+        NodeFault::Partition => replicas.heal_partition(),
     }
     next.map(|()| leaderless)
 }

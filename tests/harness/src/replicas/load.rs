@@ -10,14 +10,14 @@ use processes::lock;
 use super::client::{Link, Session, propose};
 use super::cluster::Replicas;
 use super::machine::Command;
-use super::protocol::ProposalName;
-use crate::workers::Workers;
+use super::protocol::ProposalKey;
+use crate::workers::WorkerThreads;
 
 /// How long a client waits for the outcome of one proposal.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that a cluster may go without a commit.
-const MAX_GAP: Duration = Duration::from_secs(10);
-/// The timeout of a duplicate attempt, whose outcome is ignored.
+const MAX_COMMIT_GAP: Duration = Duration::from_secs(10);
+/// The timeout of the duplicate proposal that a client deliberately sends to a second node. Its outcome is ignored.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_millis(2);
 /// The pause after a failed proposal.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -26,11 +26,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// The number of concurrent clients.
-    pub clients: usize,
+    pub client_count: usize,
     /// The pause between a response and the client's next proposal.
     pub pause: Duration,
     /// The payload size of each command in bytes. If it is 0, each command increments the counter instead.
-    pub bytes: usize,
+    pub payload_bytes: usize,
     /// If set, each command is proposed in this session at two nodes, so that most commands are in the log twice.
     pub duplicate_session: Option<Arc<Session>>,
 }
@@ -40,28 +40,28 @@ impl Workload {
     #[must_use]
     pub const fn new(clients: usize, pause: Duration) -> Self {
         Self {
-            clients,
+            client_count: clients,
             pause,
-            bytes: 0,
+            payload_bytes: 0,
             duplicate_session: None,
         }
     }
 
     /// Sets the payload size of each command.
     #[must_use]
-    pub const fn bytes(mut self, bytes: usize) -> Self {
-        self.bytes = bytes;
+    pub const fn with_payload(mut self, bytes: usize) -> Self {
+        self.payload_bytes = bytes;
         self
     }
 }
 
 /// A proposal that was committed.
 #[derive(Clone, Copy, Debug)]
-pub struct Committed {
+pub struct CommittedProposal {
     /// When the client sent the proposal.
-    pub begun: Instant,
+    pub sent_at: Instant,
     /// When the client received the response.
-    pub answered: Instant,
+    pub answered_at: Instant,
     /// The log index of the command.
     pub index: u64,
 }
@@ -70,68 +70,72 @@ pub struct Committed {
 #[derive(Debug, Default)]
 pub struct LoadStats {
     /// All proposals that were committed.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedProposal>,
     /// The number of proposals that were refused or not answered.
-    pub failed: u64,
+    pub failed_count: u64,
 }
 
 impl LoadStats {
-    /// The latency quantile, such as 990 for p99. Failed proposals count as infinitely slow.
+    /// Returns the latency at the quantile `permille`, such as 990 for p99. Failed proposals count as infinitely slow.
     #[must_use]
-    pub fn latency(&self, permille: usize) -> Duration {
-        let took = self.committed.iter().map(|one| one.answered - one.begun);
+    pub fn latency_quantile(&self, permille: usize) -> Duration {
+        let took = self
+            .committed
+            .iter()
+            .map(|one| one.answered_at - one.sent_at);
         let mut took: Vec<_> = took.collect();
         took.sort_unstable();
-        took.resize(took.len() + self.failed as usize, Duration::MAX);
+        took.resize(took.len() + self.failed_count as usize, Duration::MAX);
         percentile(&took, permille)
     }
 
     /// The median latency, in microseconds.
     #[must_use]
     pub fn median_micros(&self) -> u64 {
-        u64::try_from(self.latency(500).as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.latency_quantile(500).as_micros()).unwrap_or(u64::MAX)
     }
 
     /// The longest time in which no client received a response.
     #[must_use]
-    pub fn longest_gap(&self) -> Duration {
-        let mut at: Vec<_> = self.committed.iter().map(|one| one.answered).collect();
+    pub fn longest_response_gap(&self) -> Duration {
+        let mut at: Vec<_> = self.committed.iter().map(|one| one.answered_at).collect();
         at.sort_unstable();
         let gaps = at.windows(2).map(|pair| pair[1] - pair[0]);
         gaps.max().unwrap_or(Duration::MAX)
     }
 
-    /// Adds the results of another period.
+    /// Adds the committed and failed proposals of `other` to these statistics.
     pub fn extend(&mut self, other: Self) {
         self.committed.extend(other.committed);
-        self.failed += other.failed;
+        self.failed_count += other.failed_count;
     }
 }
 
-/// The quantile of `sorted`, such as 990 for p99, or `Duration::MAX` if it is empty.
+/// Returns the value of `sorted` at the quantile `permille`, such as 990 for p99, or `Duration::MAX` if `sorted` is
+/// empty.
 #[must_use]
 pub fn percentile(sorted: &[Duration], permille: usize) -> Duration {
     let position = (sorted.len() * permille / 1000).min(sorted.len().saturating_sub(1));
     sorted.get(position).copied().unwrap_or(Duration::MAX)
 }
 
-/// Running clients, which stop on drop.
+/// Clients that propose in background threads. They stop when this value is dropped.
 #[derive(Debug)]
-pub struct Load {
+pub struct BackgroundLoad {
     stats: Arc<Mutex<LoadStats>>,
-    clients: Workers,
+    clients: WorkerThreads,
 }
 
-impl Load {
+impl BackgroundLoad {
     /// Starts clients that are spread over `nodes`. After a failure, a client moves to the next node.
     #[must_use]
     pub fn start(replicas: &Replicas, nodes: &[u64], workload: &Workload) -> Self {
         let stats = Arc::<Mutex<LoadStats>>::default();
-        let mut clients = Workers::default();
-        let links: Vec<_> = nodes.iter().map(|id| replicas.link(*id)).collect();
-        for mut target in 0..workload.clients {
+        let mut clients = WorkerThreads::default();
+        let links: Vec<_> = nodes.iter().map(|id| replicas.client(*id)).collect();
+        for mut target in 0..workload.client_count {
             let (links, workload, stats) = (links.clone(), workload.clone(), Arc::clone(&stats));
-            clients.repeat(move || {
+            clients.spawn_loop(move || {
                 let link = |target: usize| &*links[target % links.len()];
                 if propose_once([link(target), link(target + 1)], &workload, &stats) {
                     thread::sleep(workload.pause);
@@ -155,28 +159,28 @@ impl Load {
     ) -> Result<Instant> {
         for wait in [0, 10, 20] {
             for node in nodes {
-                let (link, stats) = (replicas.link(*node), Arc::clone(&self.stats));
+                let (link, stats) = (replicas.client(*node), Arc::clone(&self.stats));
                 thread::spawn(move || {
                     thread::sleep(Duration::from_millis(wait));
                     propose_once([&link, &link], &Workload::new(1, Duration::ZERO), &stats);
                 });
             }
         }
-        while since.elapsed() < MAX_GAP {
+        while since.elapsed() < MAX_COMMIT_GAP {
             let stats = lock(&self.stats);
-            let later = stats.committed.iter().filter(|one| one.begun >= since);
-            if let Some(first) = later.map(|one| one.answered).min() {
+            let later = stats.committed.iter().filter(|one| one.sent_at >= since);
+            if let Some(first) = later.map(|one| one.answered_at).min() {
                 return Ok(first);
             }
             drop(stats);
             thread::sleep(Duration::from_millis(1));
         }
-        bail!("nothing was committed within {MAX_GAP:?}")
+        bail!("nothing was committed within {MAX_COMMIT_GAP:?}")
     }
 
     /// Takes the results that were recorded since the last call.
     #[must_use]
-    pub fn take(&self) -> LoadStats {
+    pub fn take_stats(&self) -> LoadStats {
         std::mem::take(&mut lock(&self.stats))
     }
 }
@@ -188,39 +192,39 @@ pub fn with_load<T>(
     workload: &Workload,
     work: impl FnOnce() -> T,
 ) -> (T, LoadStats) {
-    let Load { stats, clients } = Load::start(replicas, nodes, workload);
+    let BackgroundLoad { stats, clients } = BackgroundLoad::start(replicas, nodes, workload);
     let done = work();
     drop(clients);
     (done, std::mem::take(&mut lock(&stats)))
 }
 
-/// Proposes one command at `link`, and returns whether it was committed. With [`Workload::duplicate_session`], a
-/// duplicate goes to `other` first.
+/// Proposes one command through `link`, and returns whether it was committed. If [`Workload::duplicate_session`] is
+/// set, the same proposal is first sent through `other`.
 fn propose_once([link, other]: [&Link; 2], workload: &Workload, stats: &Mutex<LoadStats>) -> bool {
-    let command = match workload.bytes {
+    let command = match workload.payload_bytes {
         0 => Command::Add(1),
         bytes => Command::Note("x".repeat(bytes)),
     };
-    let begun = Instant::now();
+    let sent_at = Instant::now();
     let name = workload
         .duplicate_session
         .as_ref()
-        .map(|session| session.name());
-    let name = || name.as_ref().map_or(ProposalName::Node, |name| name.now());
+        .map(|session| session.reserve());
+    let name = || name.as_ref().map_or(ProposalKey::Node, |name| name.to_id());
     if workload.duplicate_session.is_some() {
         // The duplicate's outcome does not matter.
         let _ = propose(other, &command, name(), DUPLICATE_TIMEOUT);
     }
     let proposed = propose(link, &command, name(), PROPOSAL_TIMEOUT);
-    let answered = Instant::now();
+    let answered_at = Instant::now();
     let mut stats = lock(stats);
     match &proposed {
-        Ok((index, _)) => stats.committed.push(Committed {
-            begun,
-            answered,
+        Ok((index, _)) => stats.committed.push(CommittedProposal {
+            sent_at,
+            answered_at,
             index: *index,
         }),
-        Err(_) => stats.failed += 1,
+        Err(_) => stats.failed_count += 1,
     }
     proposed.is_ok()
 }

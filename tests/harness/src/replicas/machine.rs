@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft_actor::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::linear::INITIAL;
+use crate::linear::INITIAL_VALUE;
 use crate::random::Random;
 
 /// The size in bytes of one chunk of the bulk data.
@@ -47,7 +47,8 @@ pub enum Command {
     },
     /// Leaves the state unchanged. The text only serves to make the log larger.
     Note(String),
-    /// Records this number as marked. The state machine counts how often each number was marked.
+    /// Marks this number as seen. The state machine counts how often each number was marked, which reveals lost and
+    /// duplicated commands.
     Mark(u64),
 }
 
@@ -62,15 +63,15 @@ pub enum Response {
     Sum(u64),
 }
 
-/// The replicated state.
+/// The state machine that the test replicas run.
 #[derive(Debug, Default)]
 pub struct Machine {
     registers: BTreeMap<u64, u64>,
     counter: u64,
-    bulk: Vec<Arc<[u8]>>,
-    marks: BTreeMap<u64, u64>,
+    bulk_chunks: Vec<Arc<[u8]>>,
+    count_by_number: BTreeMap<u64, u64>,
     /// If set, the next response is deliberately wrong, to simulate divergence.
-    corrupt_next: Arc<AtomicBool>,
+    corrupt_next_response: Arc<AtomicBool>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,14 +82,14 @@ struct SnapshotHeader {
     marks: BTreeMap<u64, u64>,
 }
 
-/// The result of checking that each number below a bound was marked exactly once.
+/// The result of checking that [`Command::Mark`] was applied exactly once for each number below a bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marks {
-    /// The numbers below the bound that were never marked.
+pub struct ExactlyOnceCheck {
+    /// The numbers below the checked bound for which no [`Command::Mark`] was applied.
     pub missing: Vec<u64>,
-    /// The numbers that were marked more than once.
+    /// The numbers for which [`Command::Mark`] was applied more than once.
     pub twice: Vec<u64>,
-    /// How many different numbers were marked, including those above the bound.
+    /// How many different numbers [`Command::Mark`] was applied for, including those above the checked bound.
     pub all: u64,
 }
 
@@ -97,15 +98,15 @@ impl Machine {
     #[must_use]
     pub fn new(corrupt_next: Arc<AtomicBool>) -> Self {
         Self {
-            corrupt_next,
+            corrupt_next_response: corrupt_next,
             ..Self::default()
         }
     }
 
     /// The value of register `key`.
     #[must_use]
-    pub fn register(&self, key: u64) -> u64 {
-        self.registers.get(&key).copied().unwrap_or(INITIAL)
+    pub fn register_value(&self, key: u64) -> u64 {
+        self.registers.get(&key).copied().unwrap_or(INITIAL_VALUE)
     }
 
     /// The sum of all [`Command::Add`] amounts.
@@ -114,23 +115,23 @@ impl Machine {
         self.counter
     }
 
-    /// Checks that each number below `bound` was marked, and that no number was marked twice.
+    /// Checks that [`Command::Mark`] was applied for each number below `bound`, and never twice for the same number.
     #[must_use]
-    pub fn marks(&self, bound: u64) -> Marks {
-        let is_missing = |number: &u64| !self.marks.contains_key(number);
-        let twice = self.marks.iter().filter(|(_, times)| **times > 1);
-        Marks {
+    pub fn check_exactly_once(&self, bound: u64) -> ExactlyOnceCheck {
+        let is_missing = |number: &u64| !self.count_by_number.contains_key(number);
+        let twice = self.count_by_number.iter().filter(|(_, times)| **times > 1);
+        ExactlyOnceCheck {
             missing: (0..bound).filter(is_missing).collect(),
             twice: twice.map(|(number, _)| *number).collect(),
-            all: self.marks.len() as u64,
+            all: self.count_by_number.len() as u64,
         }
     }
 
     /// A hash of the bulk data, for comparing nodes.
     #[must_use]
     pub fn bulk_hash(&self) -> u64 {
-        let mut hash = Hash::default();
-        self.bulk.iter().for_each(|chunk| hash.add(chunk));
+        let mut hash = FnvHasher::default();
+        self.bulk_chunks.iter().for_each(|chunk| hash.update(chunk));
         hash.0
     }
 }
@@ -146,7 +147,7 @@ impl StateMachine for Machine {
                 Response::Done
             }
             Command::Cas { key, from, to } => {
-                let swapped = self.register(key) == from;
+                let swapped = self.register_value(key) == from;
                 if swapped {
                     self.registers.insert(key, to);
                 }
@@ -158,17 +159,18 @@ impl StateMachine for Machine {
                 Response::Sum(self.counter)
             }
             Command::Fill { chunks, seed } => {
-                self.bulk.clear();
-                self.bulk.extend((0..chunks).map(|n| chunk(seed, n)));
+                self.bulk_chunks.clear();
+                self.bulk_chunks
+                    .extend((0..chunks).map(|n| generate_chunk(seed, n)));
                 Response::Done
             }
             Command::Note(_) => Response::Done,
             Command::Mark(number) => {
-                *self.marks.entry(number).or_default() += 1;
+                *self.count_by_number.entry(number).or_default() += 1;
                 Response::Done
             }
         };
-        if self.corrupt_next.swap(false, Ordering::Relaxed) {
+        if self.corrupt_next_response.swap(false, Ordering::Relaxed) {
             return Ok(match response {
                 Response::Done => Response::Swapped(false),
                 Response::Swapped(swapped) => Response::Swapped(!swapped),
@@ -182,10 +184,10 @@ impl StateMachine for Machine {
         let header = SnapshotHeader {
             registers: self.registers.clone(),
             counter: self.counter,
-            chunks: self.bulk.len(),
-            marks: self.marks.clone(),
+            chunks: self.bulk_chunks.len(),
+            marks: self.count_by_number.clone(),
         };
-        let bulk = self.bulk.clone();
+        let bulk = self.bulk_chunks.clone();
         Box::new(move |to: &mut dyn Write| {
             let header = serde_json::to_vec(&header)?;
             to.write_all(&(header.len() as u64).to_be_bytes())?;
@@ -195,16 +197,16 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.bulk = Vec::new();
+        self.bulk_chunks = Vec::new();
         let header = read_header(from)?;
         for _ in 0..header.chunks {
             let mut chunk = vec![0; CHUNK_BYTES];
             from.read_exact(&mut chunk)?;
-            self.bulk.push(chunk.into());
+            self.bulk_chunks.push(chunk.into());
         }
         self.registers = header.registers;
         self.counter = header.counter;
-        self.marks = header.marks;
+        self.count_by_number = header.marks;
         Ok(())
     }
 }
@@ -227,11 +229,11 @@ fn read_header(from: &mut dyn Read) -> io::Result<SnapshotHeader> {
 /// Reads a snapshot in constant memory, and returns its number of chunks, their hash, and the counter.
 pub fn summarize_snapshot(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> {
     let header = read_header(from)?;
-    let mut hash = Hash::default();
+    let mut hash = FnvHasher::default();
     let mut piece = vec![0; CHUNK_BYTES];
     for _ in 0..header.chunks {
         from.read_exact(&mut piece)?;
-        hash.add(&piece);
+        hash.update(&piece);
     }
     match from.read(&mut piece)? {
         0 => Ok((header.chunks, hash.0, header.counter)),
@@ -240,28 +242,29 @@ pub fn summarize_snapshot(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> 
 }
 
 /// Generates chunk `n` of the bulk data for `seed`.
-fn chunk(seed: u64, n: u32) -> Arc<[u8]> {
+fn generate_chunk(seed: u64, n: u32) -> Arc<[u8]> {
     let mut random = Random::new(seed ^ u64::from(n) << 32);
     let mut bytes = Vec::with_capacity(CHUNK_BYTES);
     while bytes.len() < CHUNK_BYTES {
-        bytes.extend_from_slice(&random.number().to_le_bytes());
+        bytes.extend_from_slice(&random.next_u64().to_le_bytes());
     }
     bytes.into()
 }
 
 /// A fast, non-cryptographic hash, based on FNV-1a with eight bytes at a time.
 #[derive(Debug)]
-pub struct Hash(pub u64);
+pub struct FnvHasher(pub u64);
 
-impl Default for Hash {
+impl Default for FnvHasher {
     fn default() -> Self {
         Self(0xcbf2_9ce4_8422_2325)
     }
 }
 
-impl Hash {
-    /// Adds bytes. The hash depends on how the input is split, unless all pieces but the last are multiples of 8 bytes.
-    pub fn add(&mut self, bytes: &[u8]) {
+impl FnvHasher {
+    /// Feeds `bytes` into the hash. The result depends on how the input is split, unless all pieces but the last are
+    /// multiples of 8 bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
         for piece in bytes.chunks(8) {
             let mut word = [0; 8];
             word[..piece.len()].copy_from_slice(piece);
@@ -273,9 +276,9 @@ impl Hash {
 
     /// Hashes `bytes` in one call.
     #[must_use]
-    pub fn of(bytes: &[u8]) -> u64 {
+    pub fn hash_bytes(bytes: &[u8]) -> u64 {
         let mut hash = Self::default();
-        hash.add(bytes);
+        hash.update(bytes);
         hash.0
     }
 }
@@ -286,7 +289,7 @@ mod tests {
 
     use super::*;
 
-    const AT: EntryContext = EntryContext {
+    const ENTRY_CONTEXT: EntryContext = EntryContext {
         index: LogIndex(1),
         term: Term(1),
         log_time_ms: 0,
@@ -295,7 +298,8 @@ mod tests {
     #[test]
     fn restoring_a_snapshot_yields_the_state_at_its_capture() {
         let mut machine = Machine::default();
-        let mut apply = |command| StateMachine::apply(&mut machine, AT, command).unwrap();
+        let mut apply =
+            |command| StateMachine::apply(&mut machine, ENTRY_CONTEXT, command).unwrap();
         assert_eq!(apply(Command::Add(3)), Response::Sum(3));
         apply(Command::Write { key: 1, value: 7 });
         let cas = |from| Command::Cas {
@@ -312,7 +316,7 @@ mod tests {
         let captured = StateMachine::snapshot(&machine);
         let hash = machine.bulk_hash();
         // A command applied after the capture must not appear in the snapshot.
-        StateMachine::apply(&mut machine, AT, Command::Add(1)).unwrap();
+        StateMachine::apply(&mut machine, ENTRY_CONTEXT, Command::Add(1)).unwrap();
         let mut written = Vec::new();
         captured(&mut written).unwrap();
         assert_eq!(
@@ -321,14 +325,14 @@ mod tests {
         );
         let mut other = Machine::default();
         StateMachine::restore(&mut other, &mut written.as_slice()).unwrap();
-        assert_eq!((other.register(1), other.counter()), (9, 3));
+        assert_eq!((other.register_value(1), other.counter()), (9, 3));
         assert_eq!(other.bulk_hash(), hash);
-        let marks = Marks {
+        let marks = ExactlyOnceCheck {
             missing: vec![0, 2],
             twice: vec![1],
             all: 2,
         };
-        assert_eq!(other.marks(3), marks);
+        assert_eq!(other.check_exactly_once(3), marks);
         assert!(StateMachine::restore(&mut other, &mut &written[..CHUNK_BYTES]).is_err());
     }
 
@@ -336,7 +340,7 @@ mod tests {
     fn exactly_one_response_is_corrupted() {
         let corrupt_next = Arc::new(AtomicBool::new(true));
         let mut machine = Machine::new(Arc::clone(&corrupt_next));
-        let mut add = || StateMachine::apply(&mut machine, AT, Command::Add(2)).unwrap();
+        let mut add = || StateMachine::apply(&mut machine, ENTRY_CONTEXT, Command::Add(2)).unwrap();
         assert_eq!([add(), add()], [Response::Sum(3), Response::Sum(4)]);
     }
 }

@@ -14,46 +14,46 @@ use processes::lock;
 
 use super::client::{RequestError, Session, propose};
 use super::cluster::{Replicas, WAIT_TIMEOUT};
-use super::machine::{Command, Marks};
+use super::machine::{Command, ExactlyOnceCheck};
 use super::protocol::{Reply, Request};
 use crate::random::Random;
 
-const CLIENTS: usize = 8;
-/// The pause between a response and the client's next mark.
-const PAUSE: Duration = Duration::from_millis(10);
+const CLIENT_COUNT: usize = 8;
+/// The pause between a response and the client's next proposal.
+const PROPOSAL_PAUSE: Duration = Duration::from_millis(10);
 /// The timeout of one attempt, after which the client picks a node again. A failover may take several attempts.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The times of the clients' responses and of the test's phases.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    next: AtomicU64,
-    stop: AtomicBool,
-    answers: Mutex<Vec<Instant>>,
-    phases: Mutex<Vec<(Instant, String)>>,
+    next_number: AtomicU64,
+    should_stop: AtomicBool,
+    response_times: Mutex<Vec<Instant>>,
+    phase_starts: Mutex<Vec<(Instant, String)>>,
     /// The times at which all nodes were killed.
-    outages: Mutex<Vec<Instant>>,
+    outage_times: Mutex<Vec<Instant>>,
 }
 
 impl Timeline {
-    /// Starts a new phase, named `what`.
-    pub fn phase(&self, what: &str) {
-        lock(&self.phases).push((Instant::now(), what.to_owned()));
+    /// Records that the test enters a new phase, named `what`.
+    pub fn start_phase(&self, what: &str) {
+        lock(&self.phase_starts).push((Instant::now(), what.to_owned()));
     }
 
     /// Records that all nodes are being killed. The gap until the next response is not counted.
-    pub fn outage(&self) {
-        lock(&self.outages).push(Instant::now());
+    pub fn record_outage(&self) {
+        lock(&self.outage_times).push(Instant::now());
     }
 
     /// Returns the longest gap between two responses for each phase. A gap belongs to the phase in which it began.
-    fn gaps(&self) -> Vec<(String, Duration)> {
-        let (phases, outages) = (lock(&self.phases), lock(&self.outages));
+    fn longest_gap_per_phase(&self) -> Vec<(String, Duration)> {
+        let (phases, outages) = (lock(&self.phase_starts), lock(&self.outage_times));
         let mut gaps: Vec<_> = phases
             .iter()
             .map(|(_, what)| (what.clone(), Duration::ZERO))
             .collect();
-        let mut answers = lock(&self.answers).clone();
+        let mut answers = lock(&self.response_times).clone();
         answers.sort_unstable();
         for pair in answers.windows(2) {
             if outages.iter().any(|at| pair[0] <= *at && *at <= pair[1]) {
@@ -68,33 +68,33 @@ impl Timeline {
     }
 }
 
-/// The result of comparing the proposed marks with the nodes' states.
+/// The result of comparing the unique numbers that the clients proposed with those that the nodes applied.
 #[derive(Debug)]
-pub struct MarkStats {
-    /// The number of marks that were proposed.
-    pub marks: u64,
-    /// The highest number of marks that any node is missing.
-    pub lost: u64,
-    /// The highest number of marks that any node applied more than once.
+pub struct ExactlyOnceStats {
+    /// How many unique numbers the clients proposed.
+    pub proposed_count: u64,
+    /// How many proposed numbers are missing on the node that misses the most.
+    pub lost_count: u64,
+    /// How many numbers were applied more than once on the node that has the most duplicates.
     pub twice: u64,
     /// The longest gap between two responses, by phase.
-    pub gaps: Vec<(String, Duration)>,
+    pub longest_gap_per_phase: Vec<(String, Duration)>,
 }
 
-impl MarkStats {
+impl ExactlyOnceStats {
     /// The longest gap between two responses in any phase.
     #[must_use]
-    pub fn longest_gap(&self) -> Duration {
-        let gaps = self.gaps.iter().map(|(_, gap)| *gap);
+    pub fn longest_response_gap(&self) -> Duration {
+        let gaps = self.longest_gap_per_phase.iter().map(|(_, gap)| *gap);
         gaps.max().unwrap_or(Duration::MAX)
     }
 }
 
-impl std::fmt::Display for MarkStats {
+impl std::fmt::Display for ExactlyOnceStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (marks, lost, twice) = (self.marks, self.lost, self.twice);
+        let (marks, lost, twice) = (self.proposed_count, self.lost_count, self.twice);
         let describe = |(phase, gap): &(_, Duration)| format!("{phase} {} ms", gap.as_millis());
-        let gaps = Vec::from_iter(self.gaps.iter().map(describe)).join(", ");
+        let gaps = Vec::from_iter(self.longest_gap_per_phase.iter().map(describe)).join(", ");
         write!(
             f,
             "{marks} marks, {lost} lost, {twice} duplicated; longest wait for a response: {gaps}"
@@ -102,42 +102,47 @@ impl std::fmt::Display for MarkStats {
     }
 }
 
-/// Runs `work` while the clients mark numbers, and then compares the marks of all nodes.
-pub fn under_load(
+/// Runs `work` while clients propose unique numbers, and then counts the lost and duplicated numbers on all nodes.
+pub fn with_exactly_once_load(
     replicas: &Replicas,
     random: &mut Random,
     work: impl FnOnce(&Timeline, &mut Random) -> Result<()>,
-) -> Result<MarkStats> {
+) -> Result<ExactlyOnceStats> {
     let timeline = Timeline::default();
-    timeline.phase("start");
+    timeline.start_phase("start");
     let leader = replicas.wait_leader()?;
-    let opened = (0..CLIENTS).map(|_| Session::open_at(&leader.link));
+    let opened = (0..CLIENT_COUNT).map(|_| Session::open_at(&leader.link));
     let sessions = opened
         .collect::<Result<Vec<_>, _>>()
         .context("open a session")?;
     thread::scope(|scope| {
         let mut clients = Vec::new();
         for session in &sessions {
-            let (timeline, random) = (&timeline, Random::new(random.number()));
+            let (timeline, random) = (&timeline, Random::new(random.next_u64()));
             clients.push(scope.spawn(move || run_client(replicas, timeline, session, random)));
         }
         // The clients must stop even if `work` panics, or the scope would never end.
         let result = catch_unwind(AssertUnwindSafe(|| work(&timeline, random)));
-        timeline.stop.store(true, Ordering::Relaxed);
+        timeline.should_stop.store(true, Ordering::Relaxed);
         let results = [result].into_iter();
         let mut results = results.chain(clients.into_iter().map(|client| client.join()));
         results.try_for_each(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
     })?;
-    let marks = timeline.next.load(Ordering::Relaxed);
-    replicas.converge(WAIT_TIMEOUT)?;
-    let (mut lost, mut twice) = (0, 0);
-    let mut first: Option<Marks> = None;
+    let proposed_count = timeline.next_number.load(Ordering::Relaxed);
+    replicas.wait_all_applied(WAIT_TIMEOUT)?;
+    let (mut lost_count, mut twice) = (0, 0);
+    let mut first: Option<ExactlyOnceCheck> = None;
     for slot in replicas.running() {
-        let found = match slot.link.ask(Request::Marks { below: marks }, WAIT_TIMEOUT) {
+        let found = match slot.link.call(
+            Request::Marks {
+                below: proposed_count,
+            },
+            WAIT_TIMEOUT,
+        ) {
             Ok(Reply::Marks(found)) => found,
             other => bail!("{slot}: {other:?}"),
         };
-        lost = lost.max(found.missing.len() as u64);
+        lost_count = lost_count.max(found.missing.len() as u64);
         twice = twice.max(found.twice.len() as u64);
         ensure!(
             first.as_ref().is_none_or(|first| *first == found),
@@ -145,24 +150,24 @@ pub fn under_load(
         );
         first.get_or_insert(found);
     }
-    Ok(MarkStats {
-        marks,
-        lost,
+    Ok(ExactlyOnceStats {
+        proposed_count,
+        lost_count,
         twice,
-        gaps: timeline.gaps(),
+        longest_gap_per_phase: timeline.longest_gap_per_phase(),
     })
 }
 
-/// The loop of one client: marks new numbers until the timeline is stopped.
+/// Runs one client, which proposes one new number after another until `timeline.should_stop` is set.
 fn run_client(
     replicas: &Replicas,
     timeline: &Timeline,
     session: &Session,
     mut random: Random,
 ) -> Result<()> {
-    while !timeline.stop.load(Ordering::Relaxed) {
-        let number = timeline.next.fetch_add(1, Ordering::Relaxed);
-        let named = session.name();
+    while !timeline.should_stop.load(Ordering::Relaxed) {
+        let number = timeline.next_number.fetch_add(1, Ordering::Relaxed);
+        let named = session.reserve();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let running = replicas.running();
@@ -173,7 +178,7 @@ fn run_client(
                     match propose(
                         &slot.link,
                         &Command::Mark(number),
-                        named.now(),
+                        named.to_id(),
                         ATTEMPT_TIMEOUT,
                     ) {
                         Ok(_) => break,
@@ -190,8 +195,8 @@ fn run_client(
             );
             thread::sleep(Duration::from_millis(5));
         }
-        lock(&timeline.answers).push(Instant::now());
-        thread::sleep(PAUSE);
+        lock(&timeline.response_times).push(Instant::now());
+        thread::sleep(PROPOSAL_PAUSE);
     }
     Ok(())
 }
@@ -205,14 +210,14 @@ mod test {
         let timeline = Timeline::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        *lock(&timeline.answers) = [0, 10, 300, 2000, 2010, 2500].map(at).into();
-        *lock(&timeline.phases) = vec![
+        *lock(&timeline.response_times) = [0, 10, 300, 2000, 2010, 2500].map(at).into();
+        *lock(&timeline.phase_starts) = vec![
             (at(0), "a".into()),
             (at(200), "b".into()),
             (at(2005), "c".into()),
         ];
-        *lock(&timeline.outages) = vec![at(1000)];
-        let gaps = timeline.gaps();
+        *lock(&timeline.outage_times) = vec![at(1000)];
+        let gaps = timeline.longest_gap_per_phase();
         let gaps: Vec<_> = gaps
             .iter()
             .map(|(what, gap)| (what.as_str(), gap.as_millis()))

@@ -6,7 +6,7 @@
 //! - [`protocol`] the requests and responses on a replica's control connection;
 //! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
-//! - [`slot`] the slot in which one replica runs, and [`cluster`] several of them;
+//! - [`slot`] the addresses, folder and process of one replica, and [`cluster`] a cluster of replicas;
 //! - [`faults`] kills, pauses or partitions a leader;
 //! - [`load`] clients that propose in the background, and [`marks`] clients whose proposals are counted at the end;
 //! - [`memory`] the memory usage of a process.

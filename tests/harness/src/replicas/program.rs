@@ -30,13 +30,13 @@ use tokio::sync::{mpsc, watch};
 
 use super::machine::{Command, Machine};
 use super::protocol::{
-    Member, Membership, ProposalName, Refused, Reply, ReplyLine, Request, RequestLine, Status,
+    ErrorReply, Member, Membership, ProposalKey, Reply, ReplyLine, Request, RequestLine, Status,
 };
-use super::sink::Sink;
+use super::sink::EventRecorder;
 
 /// The command line of a replica.
 #[derive(Clone, Debug, clap::Parser)]
-pub struct Arguments {
+pub struct ReplicaArgs {
     /// The node's id, if it is configured rather than assigned by the cluster.
     #[arg(long, requires = "peers")]
     pub id: Option<u64>,
@@ -102,10 +102,10 @@ pub struct Arguments {
     pub tls: Option<PathBuf>,
 }
 
-/// Exit code: the node did not start.
-pub const NOT_STARTED: i32 = 2;
-/// Exit code: the node did not start because it has left the cluster or was removed.
-pub const DEPARTED: i32 = 3;
+/// The exit code of the replica if the node could not start.
+pub const EXIT_NOT_STARTED: i32 = 2;
+/// The exit code of the replica if the node did not start because it has left the cluster or was removed.
+pub const EXIT_REMOVED: i32 = 3;
 
 /// The maximum number of requests in flight on one connection. At the limit, the replica stops reading.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -115,35 +115,35 @@ const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 struct Replica {
     raft: Addr<RaftActor>,
-    corrupt_next: Arc<AtomicBool>,
-    subscriptions: RefCell<HashMap<String, Subscription>>,
+    corrupt_next_response: Arc<AtomicBool>,
+    subscriptions: RefCell<HashMap<String, ActiveSubscription>>,
 }
 
-struct Subscription {
-    subscribed: raft_actor::Subscription,
-    resume: watch::Sender<bool>,
+struct ActiveSubscription {
+    subscription_handle: raft_actor::Subscription,
+    resume_sender: watch::Sender<bool>,
     arbiter: Arbiter,
 }
 
 /// Runs a replica until it is shut down. Returns the exit code of its process.
-pub fn run(arguments: &Arguments) -> i32 {
+pub fn run_replica(arguments: &ReplicaArgs) -> i32 {
     let system = System::new();
-    let code = match system.block_on(serve(arguments)) {
+    let code = match system.block_on(start_node_and_serve(arguments)) {
         Ok(()) => 0,
         Err(error) => {
             eprintln!("replica: {error:#}");
             match error.downcast_ref() {
-                Some(StartError::Departed { .. }) => DEPARTED,
-                _ => NOT_STARTED,
+                Some(StartError::Departed { .. }) => EXIT_REMOVED,
+                _ => EXIT_NOT_STARTED,
             }
         }
     };
-    // Dropping the system would wait for tasks that are still blocked.
+    // Leak the actix system, because dropping it would wait for tasks that are still blocked.
     std::mem::forget(system);
     code
 }
 
-fn config(arguments: &Arguments) -> Result<Config> {
+fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
     let config = match (arguments.id, &arguments.peers, &arguments.at) {
         (Some(id), Some(list), None) => {
             let mut peers = Vec::new();
@@ -165,7 +165,7 @@ fn config(arguments: &Arguments) -> Result<Config> {
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
         .automatic_upgrade(!arguments.no_automatic_upgrade)
-        .at_step(die_at)
+        .at_step(kill_self_if_at_step)
         .data_dir(&arguments.data)
         .snapshots(snapshots)
         .early_campaign(!arguments.no_early_campaign)
@@ -197,31 +197,31 @@ fn config(arguments: &Arguments) -> Result<Config> {
 }
 
 /// The step of a join or a leave at which the process kills itself.
-static DIES_AT: Mutex<Option<String>> = Mutex::new(None);
+static KILL_STEP: Mutex<Option<String>> = Mutex::new(None);
 
-fn set_die_at(step: &str) -> Result<()> {
+fn set_kill_step(step: &str) -> Result<()> {
     let is_known = Step::ALL.iter().any(|known| known.name() == step);
     ensure!(is_known, "unknown step {step}");
-    *lock(&DIES_AT) = Some(step.to_owned());
+    *lock(&KILL_STEP) = Some(step.to_owned());
     Ok(())
 }
 
 /// Kills this process with SIGKILL if `step` is the configured one.
-fn die_at(step: Step) {
-    if *lock(&DIES_AT) == Some(step.name()) {
+fn kill_self_if_at_step(step: Step) {
+    if *lock(&KILL_STEP) == Some(step.name()) {
         eprintln!("replica: dies at {step:?}");
         // A process may always signal itself, so this cannot fail.
         let _ = kill_process(getpid(), Signal::KILL);
     }
 }
 
-async fn serve(arguments: &Arguments) -> Result<()> {
+async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
     if let Some(step) = &arguments.die_at {
-        set_die_at(step)?;
+        set_kill_step(step)?;
     }
-    let corrupt_next = Arc::new(AtomicBool::new(false));
-    let machine = Machine::new(Arc::clone(&corrupt_next));
-    let config = config(arguments)?;
+    let corrupt_next_response = Arc::new(AtomicBool::new(false));
+    let machine = Machine::new(Arc::clone(&corrupt_next_response));
+    let config = build_config(arguments)?;
     let raft = match &arguments.join {
         Some(members) => RaftActor::join_with(config, members.clone(), machine).await?,
         None if arguments.lead => RaftActor::lead_with(config, machine).await?,
@@ -229,7 +229,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     };
     let replica = Rc::new(Replica {
         raft: raft.clone(),
-        corrupt_next,
+        corrupt_next_response,
         subscriptions: RefCell::default(),
     });
     let listener = TcpListener::bind(arguments.control).await;
@@ -294,7 +294,7 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
         let (replica, replies, end) = (Rc::clone(&replica), replies.clone(), end.clone());
         actix::spawn(async move {
             let ends = matches!(ask, Request::Shutdown | Request::Leave);
-            let result = replica.answer(ask).await;
+            let result = replica.handle_request(ask).await;
             let is_done = result.is_ok();
             if let Ok(line) = serde_json::to_string(&ReplyLine { number, result }) {
                 let _ = replies.send(line + "\n").await;
@@ -308,10 +308,10 @@ async fn serve_connection(replica: Rc<Replica>, stream: TcpStream, end: mpsc::Se
     }
 }
 
-type ReplyResult = Result<Reply, Refused>;
+type ReplyResult = Result<Reply, ErrorReply>;
 
 impl Replica {
-    async fn answer(&self, ask: Request) -> ReplyResult {
+    async fn handle_request(&self, ask: Request) -> ReplyResult {
         match ask {
             Request::OpenSession => {
                 let session = self.raft.send(OpenSession::new()).await??;
@@ -327,67 +327,73 @@ impl Replica {
                 stale,
                 timeout_ms,
             } => {
-                let read = Read::new(move |machine: &Machine| machine.register(key));
+                let read = Read::new(move |machine: &Machine| machine.register_value(key));
                 let timeout = Duration::from_millis(timeout_ms);
-                self.read(read.timeout(timeout), stale).await
+                self.handle_read(read.timeout(timeout), stale).await
             }
-            Request::Counter { stale } => self.read(Read::new(Machine::counter), stale).await,
-            Request::BulkHash => self.read(Read::new(Machine::bulk_hash), true).await,
-            Request::Status => self.status().await,
+            Request::Counter { stale } => {
+                self.handle_read(Read::new(Machine::counter), stale).await
+            }
+            Request::BulkHash => self.handle_read(Read::new(Machine::bulk_hash), true).await,
+            Request::Status => self.handle_get_status().await,
             Request::Subscribe {
                 cursor,
                 file,
                 stalled,
-            } => self.subscribe(cursor, file, stalled).await.map_err(failed),
+            } => self.subscribe(cursor, file, stalled).await.map_err(refusal),
             Request::GoOn { cursor } => match self.subscriptions.borrow().get(&cursor) {
                 Some(subscription) => {
-                    subscription.resume.send_replace(true);
+                    subscription.resume_sender.send_replace(true);
                     Ok(Reply::Done)
                 }
-                None => Err(failed("no such subscription")),
+                None => Err(refusal("no such subscription")),
             },
             Request::Unsubscribe { cursor } => {
                 let subscription = self.subscriptions.borrow_mut().remove(&cursor);
-                let subscription = subscription.ok_or_else(|| failed("no such subscription"))?;
+                let subscription = subscription.ok_or_else(|| refusal("no such subscription"))?;
                 // Stop abruptly, so that the subscriber may be interrupted in the middle of a batch.
                 subscription.arbiter.stop();
-                subscription.subscribed.cancel();
-                subscription.subscribed.ended().await;
+                subscription.subscription_handle.cancel();
+                subscription.subscription_handle.ended().await;
                 Ok(Reply::Done)
             }
             Request::Snapshot => {
                 let taken = self.raft.send(TakeSnapshot).await?;
-                taken.map(|last| Reply::Value(last.index.0)).map_err(failed)
+                taken
+                    .map(|last| Reply::Value(last.index.0))
+                    .map_err(refusal)
             }
             Request::Metrics => Ok(Reply::Metrics(parse_metrics(
                 &self.raft.send(GetMetrics).await?,
             ))),
             Request::Flip => {
-                self.corrupt_next.store(true, Ordering::Relaxed);
+                self.corrupt_next_response.store(true, Ordering::Relaxed);
                 Ok(Reply::Done)
             }
             Request::Marks { below } => {
-                let read = Read::new(move |machine: &Machine| machine.marks(below));
+                let read = Read::new(move |machine: &Machine| machine.check_exactly_once(below));
                 let read = self.raft.send(read.consistency(Consistency::Stale)).await?;
-                Ok(Reply::Marks(read.map_err(failed)?.value))
+                Ok(Reply::Marks(read.map_err(refusal)?.value))
             }
-            Request::Members => self.members().await,
+            Request::Members => self.handle_get_members().await,
             Request::Change { remove, forced } => {
                 let nothing = ChangeMembership::new();
                 let remove = remove.into_iter().map(NodeId);
                 let change = remove.fold(nothing, ChangeMembership::remove);
                 let change = if forced { change.forced() } else { change };
                 let changed = self.raft.send(change).await?;
-                changed.map(|_| Reply::Done).map_err(failed)
+                changed.map(|_| Reply::Done).map_err(refusal)
             }
             Request::Transfer { to } => {
                 let to = to.map(NodeId);
                 let transferred = self.raft.send(TransferLeadership { to }).await?;
-                transferred.map(|node| Reply::Value(node.0)).map_err(failed)
+                transferred
+                    .map(|node| Reply::Value(node.0))
+                    .map_err(refusal)
             }
             Request::Leave => {
                 let left = self.raft.send(Leave::default()).await?;
-                left.map(|()| Reply::Done).map_err(failed)
+                left.map(|()| Reply::Done).map_err(refusal)
             }
             Request::LibraryVersion => {
                 let versions = self.raft.send(GetVersions).await?;
@@ -397,21 +403,21 @@ impl Replica {
                 self.raft.send(AllowUpgrade).await?;
                 Ok(Reply::Done)
             }
-            Request::DieAt { step } => set_die_at(&step).map(|()| Reply::Done).map_err(failed),
+            Request::DieAt { step } => set_kill_step(&step).map(|()| Reply::Done).map_err(refusal),
             Request::Shutdown => {
                 let ended = self.raft.send(Shutdown).await?;
-                ended.map(|()| Reply::Done).map_err(failed)
+                ended.map(|()| Reply::Done).map_err(refusal)
             }
         }
     }
 
-    async fn propose(&self, command: &Command, name: ProposalName, timeout_ms: u64) -> ReplyResult {
-        let propose = Propose::of(command).map_err(failed)?;
+    async fn propose(&self, command: &Command, name: ProposalKey, timeout_ms: u64) -> ReplyResult {
+        let propose = Propose::of(command).map_err(refusal)?;
         let propose = propose.timeout(Duration::from_millis(timeout_ms));
         let propose = match name {
-            ProposalName::Node => propose,
-            ProposalName::Nothing => propose.without_session(),
-            ProposalName::Client {
+            ProposalKey::Node => propose,
+            ProposalKey::Nothing => propose.without_session(),
+            ProposalKey::Client {
                 session,
                 sequence,
                 done_below,
@@ -424,19 +430,19 @@ impl Replica {
         let committed = self.raft.send(propose).await??;
         Ok(Reply::Applied {
             index: committed.index.0,
-            response: committed.response_as().map_err(failed)?,
+            response: committed.response_as().map_err(refusal)?,
         })
     }
 
-    async fn read(&self, read: Read<Machine, u64>, stale: bool) -> ReplyResult {
+    async fn handle_read(&self, read: Read<Machine, u64>, stale: bool) -> ReplyResult {
         let consistency = match stale {
             true => Consistency::Stale,
             false => Consistency::Linearizable,
         };
         match self.raft.send(read.consistency(consistency)).await? {
             Ok(read) => Ok(Reply::Value(read.value)),
-            Err(error @ ReadError::Panicked(_)) => Err(failed(error)),
-            Err(error) => Err(Refused {
+            Err(error @ ReadError::Panicked(_)) => Err(refusal(error)),
+            Err(error) => Err(ErrorReply {
                 for_certain: true,
                 for_good: false,
                 why: error.to_string(),
@@ -444,8 +450,8 @@ impl Replica {
         }
     }
 
-    async fn members(&self) -> ReplyResult {
-        let all = self.raft.send(GetMembers).await?.map_err(failed)?;
+    async fn handle_get_members(&self) -> ReplyResult {
+        let all = self.raft.send(GetMembers).await?.map_err(refusal)?;
         let member = |member: &MemberStatus| Member {
             id: member.id.0,
             votes: member.role == Some(MemberRole::Voter),
@@ -463,7 +469,7 @@ impl Replica {
         }))
     }
 
-    async fn status(&self) -> ReplyResult {
+    async fn handle_get_status(&self) -> ReplyResult {
         let status = self.raft.send(GetStatus).await?;
         let failure = match &status.phase {
             Phase::Failed(failure) => Some(failure),
@@ -489,17 +495,17 @@ impl Replica {
     async fn subscribe(&self, cursor: String, file: PathBuf, stalled: bool) -> Result<Reply> {
         let opened = File::options().create(true).append(true).open(&file);
         let file = opened.with_context(|| format!("open {}", file.display()))?;
-        let (resume, resumed) = watch::channel(!stalled);
-        let sink = Sink::new(file, resumed)?;
+        let (resume_sender, resumed) = watch::channel(!stalled);
+        let sink = EventRecorder::new(file, resumed)?;
         let arbiter = Arbiter::new();
-        let sink = Sink::start_in_arbiter(&arbiter.handle(), |_| sink);
+        let sink = EventRecorder::start_in_arbiter(&arbiter.handle(), |_| sink);
         let subscribe = Subscribe::from_cursor(&cursor, sink.clone().recipient::<DeliveredBatch>())
             .or_compacted(sink.recipient());
-        let subscribed = self.raft.send(subscribe).await??;
-        let next = subscribed.next.0;
-        let subscription = Subscription {
-            subscribed,
-            resume,
+        let subscription_handle = self.raft.send(subscribe).await??;
+        let next = subscription_handle.next.0;
+        let subscription = ActiveSubscription {
+            subscription_handle,
+            resume_sender,
             arbiter,
         };
         let previous = self.subscriptions.borrow_mut().insert(cursor, subscription);
@@ -508,21 +514,21 @@ impl Replica {
     }
 }
 
-fn failed(why: impl ToString) -> Refused {
-    Refused {
+fn refusal(why: impl ToString) -> ErrorReply {
+    ErrorReply {
         for_certain: false,
         for_good: false,
         why: why.to_string(),
     }
 }
 
-impl From<MailboxError> for Refused {
+impl From<MailboxError> for ErrorReply {
     fn from(error: MailboxError) -> Self {
-        failed(error)
+        refusal(error)
     }
 }
 
-impl From<ProposeError> for Refused {
+impl From<ProposeError> for ErrorReply {
     fn from(error: ProposeError) -> Self {
         Self {
             for_certain: error.is_certainly_not_applied(),
@@ -538,8 +544,8 @@ impl From<ProposeError> for Refused {
     }
 }
 
-/// Parses Prometheus text into values without their fractions. The keys have the form that released replicas use:
-/// `name{label="value",…}`, with sorted labels and without the label `node`.
+/// Parses metrics in the Prometheus text format, and truncates the values to integers. The keys have the form that
+/// replicas of released versions use: `name{label="value",…}`, with sorted labels and without the label `node`.
 fn parse_metrics(text: &str) -> BTreeMap<String, u64> {
     let parse = |line: &str| {
         let (name, rest) = line.split_once('{')?;

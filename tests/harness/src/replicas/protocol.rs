@@ -2,15 +2,15 @@
 //!
 //! Several requests may be in flight on a connection; a response carries the number of its request.
 //!
-//! `harness upgrade` uses this protocol with the replica of a released commit. You may add requests, but do not change
-//! or remove any. A new field in a response needs `#[serde(default)]`.
+//! `harness upgrade` uses this protocol with replicas that were built from a released version. You may add requests,
+//! but do not change or remove any. A new field in a response needs `#[serde(default)]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::machine::{Command, Marks, Response};
+use super::machine::{Command, ExactlyOnceCheck, Response};
 
 /// A request with its number, as it is sent to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,11 +24,11 @@ pub struct RequestLine {
 /// A reply with the number of its request, as a replica sends it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplyLine {
-    /// The number of the request that this answers.
+    /// The number of the request to which this reply belongs.
     pub number: u64,
     /// The reply, or the reason why the request failed.
     #[serde(rename = "told")]
-    pub result: Result<Reply, Refused>,
+    pub result: Result<Reply, ErrorReply>,
 }
 
 /// A request to a replica.
@@ -41,7 +41,7 @@ pub enum Request {
         /// The command for the state machine.
         command: Command,
         /// The id by which retries of this proposal are recognized.
-        name: ProposalName,
+        name: ProposalKey,
         /// The node's timeout for the proposal.
         timeout_ms: u64,
     },
@@ -86,16 +86,16 @@ pub enum Request {
     BulkHash,
     /// Returns the node's metrics.
     Metrics,
-    /// Makes the next response of this node's state machine wrong.
+    /// Makes this node's state machine return a wrong response to the next command, to simulate divergence.
     Flip,
-    /// Returns the missing and duplicate marks in this node's state.
+    /// Returns the numbers for which this node has applied [`Command::Mark`] never or more than once.
     Marks {
-        /// All numbers below this bound should be marked.
+        /// The node should have applied [`Command::Mark`] for every number below this bound.
         below: u64,
     },
     /// Returns the members of the cluster.
     Members,
-    /// Changes the membership.
+    /// Removes members from the cluster.
     Change {
         /// The ids of the members to remove.
         remove: Vec<u64>,
@@ -111,7 +111,7 @@ pub enum Request {
     Leave,
     /// Makes the process kill itself at a step of a join or a leave.
     DieAt {
-        /// The name of the step.
+        /// The name of the join or leave step at which the process kills itself.
         step: String,
     },
     /// Shuts the node down cleanly, after which its process exits.
@@ -124,7 +124,7 @@ pub enum Request {
 
 /// How a proposal is identified, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ProposalName {
+pub enum ProposalKey {
     /// The proposal has a sequence number in the client's own session.
     Client {
         /// The id of the client's session.
@@ -134,7 +134,7 @@ pub enum ProposalName {
         /// The client knows the outcomes of all sequence numbers below this one.
         done_below: u64,
     },
-    /// The node assigns an id in its own session.
+    /// The receiving node gives the proposal an id from the node's own session.
     Node,
     /// The proposal has no session, so duplicates are not detected.
     Nothing,
@@ -158,8 +158,8 @@ pub enum Reply {
     Status(Status),
     /// The node's metrics, keyed by name and labels.
     Metrics(BTreeMap<String, u64>),
-    /// The missing and duplicate marks.
-    Marks(Marks),
+    /// The numbers for which the node has applied [`Command::Mark`] never or more than once.
+    Marks(ExactlyOnceCheck),
     /// The members of the cluster.
     Members(Membership),
     /// The subscription has started. No entry before this index is delivered.
@@ -177,7 +177,7 @@ pub struct Membership {
     pub term: u64,
     /// The log index of the entry that defines this membership.
     pub index: u64,
-    /// Whether no membership change is in progress.
+    /// True unless a membership change is in progress.
     pub settled: bool,
     /// All voters and learners.
     pub members: Vec<Member>,
@@ -237,7 +237,7 @@ pub struct Status {
 
 /// The reply to a request that failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct ErrorReply {
     /// Whether the request certainly had no effect, and will have none.
     pub for_certain: bool,
     /// Whether a retry is useless, because the session or the sequence number is no longer valid.

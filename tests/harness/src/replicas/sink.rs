@@ -2,7 +2,7 @@
 //!
 //! Each event is written to a file as one line before it counts as handled:
 //!
-//! - `life`: a subscription began;
+//! - `life` (this literal word): a subscription began;
 //! - `INDEX TERM R|L HASH`: a command, replayed or live;
 //! - `snapshot INDEX CHUNKS HASH COUNTER`: a snapshot that replaces compacted commands;
 //! - `broken WHY`: a snapshot that could not be read.
@@ -18,23 +18,23 @@ use anyhow::{Context as _, Result, bail, ensure};
 use raft_actor::{Compacted, DeliveredBatch};
 use tokio::sync::watch;
 
-use super::machine::{Hash, summarize_snapshot};
+use super::machine::{FnvHasher, summarize_snapshot};
 
 /// A subscriber that writes its events to a file. It is an actor with its own thread.
-pub struct Sink {
+pub struct EventRecorder {
     file: File,
     resume: watch::Receiver<bool>,
 }
 
-impl Sink {
-    /// Creates a sink that appends to `file`. It handles no commands until `resume` is true.
+impl EventRecorder {
+    /// Creates a subscriber that appends its events to `file`. It handles no commands until `resume` is true.
     pub fn new(mut file: File, resume: watch::Receiver<bool>) -> std::io::Result<Self> {
         file.write_all(b"life\n")?;
         Ok(Self { file, resume })
     }
 
     /// Appends `lines` with a single write, so that a kill can truncate only the last line.
-    fn write(&mut self, lines: &str) {
+    fn append_lines(&mut self, lines: &str) {
         if let Err(error) = self.file.write_all(lines.as_bytes()) {
             eprintln!("replica: a sink cannot write: {error}");
             std::process::exit(1);
@@ -42,11 +42,11 @@ impl Sink {
     }
 }
 
-impl Actor for Sink {
+impl Actor for EventRecorder {
     type Context = Context<Self>;
 }
 
-impl Handler<DeliveredBatch> for Sink {
+impl Handler<DeliveredBatch> for EventRecorder {
     type Result = AtomicResponse<Self, ()>;
 
     fn handle(&mut self, batch: DeliveredBatch, _: &mut Self::Context) -> Self::Result {
@@ -59,19 +59,19 @@ impl Handler<DeliveredBatch> for Sink {
             let mut lines = String::new();
             for event in batch.0.iter() {
                 let kind = if event.replay { 'R' } else { 'L' };
-                let hash = Hash::of(&event.command);
+                let hash = FnvHasher::hash_bytes(&event.command);
                 lines.push_str(&format!(
                     "{} {} {kind} {hash:016x}\n",
                     event.index, event.term
                 ));
             }
-            sink.write(&lines);
+            sink.append_lines(&lines);
         });
         AtomicResponse::new(Box::pin(waiting))
     }
 }
 
-impl Handler<Compacted> for Sink {
+impl Handler<Compacted> for EventRecorder {
     type Result = ();
 
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) {
@@ -85,11 +85,11 @@ impl Handler<Compacted> for Sink {
                 Err(error) => format!("broken {error}\n"),
             },
         };
-        self.write(&line);
+        self.append_lines(&line);
     }
 }
 
-/// An event that a sink has recorded.
+/// An event that a subscriber has recorded in its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A subscription began.
@@ -101,7 +101,7 @@ pub enum Event {
         /// The term of its log entry.
         term: u64,
         /// Whether the command may have been delivered before.
-        replay: bool,
+        is_replay: bool,
         /// The hash of the command's bytes.
         hash: String,
     },
@@ -110,38 +110,39 @@ pub enum Event {
         /// The last index that the snapshot covers.
         index: u64,
         /// The number of chunks of bulk data.
-        chunks: usize,
+        chunk_count: usize,
         /// The hash of the bulk data.
-        hash: String,
-        /// The value of the counter in the snapshot.
+        bulk_hash: String,
+        /// The value of the state machine's counter in the snapshot.
         counter: u64,
     },
 }
 
-/// Reads the events that a sink wrote to `file`.
-pub fn read(file: &Path) -> Result<Vec<Event>> {
+/// Reads the events that a subscriber wrote to `file`.
+pub fn read_events(file: &Path) -> Result<Vec<Event>> {
     let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    // A line truncated by a kill is either the last one, or is directly followed by the next `life`.
+    // A line that was truncated by a kill is either the last in the file, or runs into the word `life`, which the next
+    // subscription writes when it starts.
     let mut events = Vec::new();
     for line in whole.lines() {
         let line = match line.strip_suffix("life") {
             Some(_) => "life",
             None => line,
         };
-        events.push(parse(line).with_context(|| format!("{}: {line:?}", file.display()))?);
+        events.push(parse_event(line).with_context(|| format!("{}: {line:?}", file.display()))?);
     }
     Ok(events)
 }
 
-fn parse(line: &str) -> Result<Event> {
+fn parse_event(line: &str) -> Result<Event> {
     let words: Vec<_> = line.split(' ').collect();
     Ok(match words[..] {
         ["life"] => Event::Started,
         ["snapshot", index, chunks, hash, counter] => Event::Snapshot {
             index: index.parse()?,
-            chunks: chunks.parse()?,
-            hash: hash.to_owned(),
+            chunk_count: chunks.parse()?,
+            bulk_hash: hash.to_owned(),
             counter: counter.parse()?,
         },
         [index, term, kind @ ("R" | "L"), hash] => {
@@ -149,7 +150,7 @@ fn parse(line: &str) -> Result<Event> {
             Event::Command {
                 index: index.parse()?,
                 term: term.parse()?,
-                replay: kind == "R",
+                is_replay: kind == "R",
                 hash: hash.to_owned(),
             }
         }

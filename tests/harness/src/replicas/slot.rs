@@ -1,4 +1,5 @@
-//! A slot for one replica: its addresses, its folder, its process (if running) and a connection to that process.
+//! The harness's handle to one replica: its addresses, its folder, its process (if running) and a connection to that
+//! process.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,80 +16,86 @@ use super::protocol::Status;
 use crate::programs;
 
 /// The Raft port and the control port of a replica that has its own network namespace, where ports cannot collide.
-const PORTS: [u16; 2] = [7001, 7002];
+const NAMESPACE_PORTS: [u16; 2] = [7001, 7002];
 
 /// The addresses and the folder of one replica, which stay the same when its process restarts.
 #[derive(Debug)]
 pub struct Slot {
-    /// The slot's number, starting at 1. If the cluster starts with a fixed list of nodes, this is also the node's id.
+    /// The replica's number, starting at 1. If the cluster starts with a fixed list of nodes, this is also the node's
+    /// id.
     pub number: u64,
     /// The address on which the replica listens for other nodes.
     pub address: SocketAddr,
-    /// The control connection to the replica.
+    /// The client that sends control requests to the replica.
     pub link: Arc<Link>,
     /// The replica's data folder.
-    pub data: PathBuf,
-    control: SocketAddr,
-    log: PathBuf,
+    pub data_dir: PathBuf,
+    control_address: SocketAddr,
+    log_file: PathBuf,
     /// The number of the replica's network namespace, if it has one.
-    host: Option<u8>,
+    namespace_number: Option<u8>,
     /// The arguments that select the replica's cluster: `--peers`, `--lead` or `--join`.
     pub(super) cluster_args: Vec<String>,
-    /// The binary of a released version, or `None` for the current version.
-    program: Mutex<Option<PathBuf>>,
+    /// The binary to run if the replica uses a released version, or `None` if it uses the current version.
+    released_binary: Mutex<Option<PathBuf>>,
     process: Mutex<Option<Process>>,
 }
 
 impl Slot {
-    /// Creates a slot in `folder`, on loopback or in its own network namespace.
+    /// Assigns addresses and paths in `folder` to replica `number`, without starting it. The replica uses loopback, or
+    /// its own network namespace if `hosts` is given.
     pub(super) fn new(folder: &Path, number: u64, hosts: Option<&Hosts>) -> Result<Self> {
         let host = hosts.map(|hosts| (number as u8, hosts.address(number as u8)));
         let (ip, ports) = match host {
-            Some((_, ip)) => (ip, PORTS.to_vec()),
+            Some((_, ip)) => (ip, NAMESPACE_PORTS.to_vec()),
             None => (Ipv4Addr::LOCALHOST, free_ports(2)?),
         };
-        let control = SocketAddr::from((ip, ports[1]));
+        let control_address = SocketAddr::from((ip, ports[1]));
         Ok(Self {
             number,
             address: SocketAddr::from((ip, ports[0])),
-            link: Arc::new(Link::new(control)),
-            data: folder.join(format!("node{number}")),
-            control,
-            log: folder.join(format!("node{number}.log")),
-            host: host.map(|(host, _)| host),
+            link: Arc::new(Link::new(control_address)),
+            data_dir: folder.join(format!("node{number}")),
+            control_address,
+            log_file: folder.join(format!("node{number}.log")),
+            namespace_number: host.map(|(host, _)| host),
             cluster_args: Vec::new(),
-            program: Mutex::default(),
+            released_binary: Mutex::default(),
             process: Mutex::default(),
         })
     }
 
     /// Starts the replica's process. Fails if one is already running.
     pub(super) fn start<A: AsRef<str>>(&self, args: &[A]) -> Result<()> {
-        let mut process = self.process();
+        let mut process = self.lock_process();
         ensure!(process.is_none(), "{self} is already running");
-        let mut command = self.command()?;
+        let mut command = self.build_command()?;
         command
             .args(args.iter().map(AsRef::as_ref))
             .arg("--data")
-            .arg(&self.data)
-            .args(["--control", &self.control.to_string()])
+            .arg(&self.data_dir)
+            .args(["--control", &self.control_address.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null());
-        *process = Some(Process::logging_to(&self.log, &self.to_string(), command)?);
+        *process = Some(Process::logging_to(
+            &self.log_file,
+            &self.to_string(),
+            command,
+        )?);
         Ok(())
     }
 
-    fn command(&self) -> Result<Command> {
-        let installed = lock(&self.program).clone();
+    fn build_command(&self) -> Result<Command> {
+        let installed = lock(&self.released_binary).clone();
         let (program, subcommand) = match installed {
             Some(program) => (program, None),
-            None => (programs::harness()?, Some("replica")),
+            None => (programs::harness_path()?, Some("replica")),
         };
-        let mut command = match self.host {
+        let mut command = match self.namespace_number {
             None => command(program),
             Some(host) => {
                 let mut command = command("ip");
-                command.args(Hosts::enter(host)).arg(program);
+                command.args(Hosts::netns_exec_args(host)).arg(program);
                 command
             }
         };
@@ -97,25 +104,25 @@ impl Slot {
     }
 
     /// Selects the binary for the next start, to upgrade or roll back the node. `None` selects the current version.
-    pub fn install(&self, program: Option<PathBuf>) {
-        *lock(&self.program) = program;
+    pub fn set_binary(&self, program: Option<PathBuf>) {
+        *lock(&self.released_binary) = program;
     }
 
     /// Whether a process was started and its exit has not been observed yet.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        self.process().is_some()
+        self.lock_process().is_some()
     }
 
     /// The process id, or an error if the replica is not running.
     pub fn pid(&self) -> Result<u32> {
-        let pid = self.process().as_ref().map(Process::pid);
+        let pid = self.lock_process().as_ref().map(Process::pid);
         pid.with_context(|| format!("{self} is not running"))
     }
 
     /// Sends a signal to the replica's process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let process = self.process();
+        let process = self.lock_process();
         let process = process.as_ref();
         process
             .with_context(|| format!("{self} is not running"))?
@@ -125,7 +132,7 @@ impl Slot {
 
     /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&self) -> Result<()> {
-        let process = self.process().take();
+        let process = self.lock_process().take();
         process
             .map(drop)
             .with_context(|| format!("{self} is not running"))
@@ -134,17 +141,17 @@ impl Slot {
     /// Waits until the process exits by itself.
     pub fn wait_exit(&self) -> Result<ExitStatus> {
         ensure!(self.is_running(), "{self} is not running");
-        wait_for(WAIT_TIMEOUT, || self.ended()).with_context(|| {
+        wait_for(WAIT_TIMEOUT, || self.poll_exit()).with_context(|| {
             format!(
                 "{self} did not exit within {WAIT_TIMEOUT:?}:\n{}",
-                self.tail()
+                self.log_tail()
             )
         })
     }
 
     /// Waits until the process exits, and checks its exit code and that the end of its log contains `text`.
     pub fn expect_exit(&self, code: i32, text: &str) -> Result<()> {
-        let (status, tail) = (self.wait_exit()?, self.tail());
+        let (status, tail) = (self.wait_exit()?, self.log_tail());
         ensure!(
             status.code() == Some(code) && tail.contains(text),
             "{self} exited with {status}; expected code {code} and {text:?} in:\n{tail}"
@@ -152,40 +159,41 @@ impl Slot {
         Ok(())
     }
 
-    /// The exit status, if the process has exited. The slot can then be started again.
-    pub fn ended(&self) -> Option<ExitStatus> {
-        let mut process = self.process();
-        let status = process.as_ref()?.ended();
+    /// Returns the exit status if the process has exited. The replica can then be started again.
+    pub fn poll_exit(&self) -> Option<ExitStatus> {
+        let mut process = self.lock_process();
+        let status = process.as_ref()?.exit_status();
         process.take_if(|_| status.is_some());
         status
     }
 
-    /// Requests the node's status. An error names this slot.
+    /// Requests the node's status. An error includes the replica's number.
     pub fn status(&self) -> Result<Status> {
         let status = self.link.status();
         status.with_context(|| format!("the status of {self}"))
     }
 
     /// Removes the data folder. The replica must not be running.
-    pub fn wipe(&self) -> Result<()> {
+    pub fn delete_data_dir(&self) -> Result<()> {
         ensure!(!self.is_running(), "{self} is running");
-        fs::remove_dir_all(&self.data).with_context(|| format!("remove {}", self.data.display()))
+        fs::remove_dir_all(&self.data_dir)
+            .with_context(|| format!("remove {}", self.data_dir.display()))
     }
 
-    /// The standard error of all processes that have run in this slot.
+    /// Returns the standard error output of all runs of this replica.
     #[must_use]
-    pub fn log(&self) -> String {
-        let log = Capture::in_file(&self.log);
+    pub fn read_log(&self) -> String {
+        let log = Capture::in_file(&self.log_file);
         log.map(|log| log.text()).unwrap_or_default()
     }
 
     /// The last lines of the log, indented for an error message.
     #[must_use]
-    pub fn tail(&self) -> String {
-        tail(self.log().lines(), 5)
+    pub fn log_tail(&self) -> String {
+        tail(self.read_log().lines(), 5)
     }
 
-    fn process(&self) -> MutexGuard<'_, Option<Process>> {
+    fn lock_process(&self) -> MutexGuard<'_, Option<Process>> {
         lock(&self.process)
     }
 }

@@ -12,64 +12,64 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use processes::{command, free_ports};
 
-use super::{Run, Version};
-use crate::chat::audit::Findings;
+use super::{Setup, Version};
+use crate::chat::audit::AuditResult;
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
-use crate::chat::under_load::{UnderLoad, replay};
+use crate::chat::under_load::{LoadedCluster, check_replay};
 use crate::random::Random;
 use crate::replicas::cluster::WAIT_TIMEOUT;
 use crate::report::Report;
 
 /// How long a node leads a mixed-version cluster before it is killed.
-const LEAD_TIME: Duration = Duration::from_secs(3);
-const QUICK_LEAD_TIME: Duration = Duration::from_millis(500);
+const LEADERSHIP_DURATION: Duration = Duration::from_secs(3);
+const QUICK_LEADERSHIP_DURATION: Duration = Duration::from_millis(500);
 
-pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
-    let released = run.demo_chat(Version::Released);
+pub(super) fn test_chat_upgrade(run: &Setup, report: &mut Report) -> Result<()> {
+    let released = run.demo_chat_path(Version::Released);
     let mut cluster = Cluster::new(&released, &run.dir.join("chat"), &free_ports(3)?)?;
-    let found = rolling_upgrade(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
-    found.report(report);
-    // Without enough acknowledged messages, the audit would prove nothing.
+    let found = run_rolling_upgrade(run, &mut cluster).inspect_err(|_| cluster.write_statuses())?;
+    found.add_to_report(report);
+    // Require a minimum number of acknowledged messages, because otherwise the delivery checks would prove nothing.
     report
-        .figures
+        .metrics
         .add_at_least("acks", found.acks, "count", 1000);
     Ok(())
 }
 
-fn rolling_upgrade(run: &Run, cluster: &mut Cluster) -> Result<Findings> {
+fn run_rolling_upgrade(settings: &Setup, cluster: &mut Cluster) -> Result<AuditResult> {
     let ids = cluster.ids();
-    make_certificates(run, &cluster.folder, &ids)?;
+    make_certificates(settings, &cluster.folder, &ids)?;
     for id in &ids {
         let args = tls_args(&cluster.folder, *id);
-        cluster.spec(*id)?.args = args;
+        cluster.node_args_mut(*id)?.extra_args = args;
     }
     cluster.start_all()?;
     let mut rolling = RollingUpgrade {
-        run,
+        settings,
         versions: ids.iter().map(|id| (*id, Version::Released)).collect(),
-        load: UnderLoad::start(cluster, Random::new(run.seed))?,
-        started: Instant::now(),
+        load: LoadedCluster::start(cluster, Random::new(settings.seed))?,
+        started_at: Instant::now(),
     };
     rolling.load.wait_recovered()?;
     let targets = [Version::Current, Version::Released, Version::Current];
-    for to in &targets[..run.full_or_quick(3, 2)] {
-        rolling.change_all(*to)?;
+    for to in &targets[..settings.full_or_quick(3, 2)] {
+        rolling.change_all_versions(*to)?;
     }
-    let mut audit = rolling.load.end()?;
+    let mut audit = rolling.load.finish()?;
     for id in ids {
         // Start without `--automatic-upgrade off`, so that the cluster switches to the new version.
         let args = tls_args(&cluster.folder, id);
-        let spec = cluster.spec(id)?;
-        (spec.demo_chat, spec.args) = (run.demo_chat(Version::Current), args);
+        let spec = cluster.node_args_mut(id)?;
+        (spec.program_path, spec.extra_args) = (settings.demo_chat_path(Version::Current), args);
     }
-    replay(cluster, &mut audit)?;
+    check_replay(cluster, &mut audit)?;
     Ok(audit.finish())
 }
 
-fn make_certificates(run: &Run, folder: &Path, ids: &[u64]) -> Result<()> {
+fn make_certificates(run: &Setup, folder: &Path, ids: &[u64]) -> Result<()> {
     let certs = folder.join("certs");
     let cert = |args: &[&str]| -> Result<()> {
-        let mut raftctl = command(run.released.join("raftctl"));
+        let mut raftctl = command(run.released_programs_dir.join("raftctl"));
         raftctl.arg("cert").args(args).arg("--out").arg(&certs);
         let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
         ensure!(ended.status.success(), "raftctl cert {args:?}: {ended:?}");
@@ -94,28 +94,28 @@ fn tls_args(folder: &Path, id: u64) -> Vec<String> {
 }
 
 struct RollingUpgrade<'a> {
-    run: &'a Run,
-    load: UnderLoad<'a>,
+    settings: &'a Setup,
+    load: LoadedCluster<'a>,
     /// The version that each node runs.
     versions: BTreeMap<u64, Version>,
-    started: Instant,
+    started_at: Instant,
 }
 
 impl RollingUpgrade<'_> {
     /// Changes all nodes to version `to`, one at a time and the leader last.
-    fn change_all(&mut self, to: Version) -> Result<()> {
+    fn change_all_versions(&mut self, to: Version) -> Result<()> {
         for changed in 1..=self.versions.len() {
             let leader = self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
             let mut left = self.versions.iter().filter(|(_, version)| **version != to);
             let next = left.clone().find(|(id, _)| **id != leader);
             let (&id, _) = next.or_else(|| left.next()).context("a node")?;
-            self.change(id, to)?;
+            self.change_node_version(id, to)?;
             // While the versions are mixed, make a node of each version the leader. `--quick` does this only once.
             if changed < self.versions.len()
-                && (!self.run.quick || changed == 1 && to == Version::Current)
+                && (!self.settings.is_quick || changed == 1 && to == Version::Current)
             {
-                for version in [to, to.other()] {
-                    self.kill_leader_of(version)?;
+                for version in [to, to.opposite_version()] {
+                    self.kill_leader_with_version(version)?;
                 }
             }
         }
@@ -123,7 +123,7 @@ impl RollingUpgrade<'_> {
     }
 
     /// Kills or stops node `id`, and restarts it on the same folder with version `to`.
-    fn change(&mut self, id: u64, to: Version) -> Result<()> {
+    fn change_node_version(&mut self, id: u64, to: Version) -> Result<()> {
         let how = match self.load.random.below(3) {
             0 => {
                 self.load.kill(&[id])?;
@@ -139,24 +139,27 @@ impl RollingUpgrade<'_> {
             // Disable the automatic version switch, so that a rollback stays possible.
             args.extend(["--automatic-upgrade", "off"].map(str::to_owned));
         }
-        let spec = self.load.cluster.spec(id)?;
-        (spec.demo_chat, spec.args) = (self.run.demo_chat(to), args);
+        let spec = self.load.cluster.node_args_mut(id)?;
+        (spec.program_path, spec.extra_args) = (self.settings.demo_chat_path(to), args);
         self.versions.insert(id, to);
         self.load.restart(id)?;
         self.load.wait_recovered()?;
-        self.print(&format!("node {id} {how}, started with the {to} version"));
+        self.print_progress(&format!("node {id} {how}, started with the {to} version"));
         Ok(())
     }
 
     /// Makes a node of this version the leader for a while, and then kills it with SIGKILL.
-    fn kill_leader_of(&mut self, version: Version) -> Result<()> {
+    fn kill_leader_with_version(&mut self, version: Version) -> Result<()> {
         let leader = self.transfer_to_version(version)?;
-        thread::sleep(self.run.full_or_quick(LEAD_TIME, QUICK_LEAD_TIME));
+        thread::sleep(
+            self.settings
+                .full_or_quick(LEADERSHIP_DURATION, QUICK_LEADERSHIP_DURATION),
+        );
         self.load.kill(&[leader])?;
         self.load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
         self.load.restart(leader)?;
         self.load.wait_recovered()?;
-        self.print(&format!("leader {leader} ({version} version) was killed"));
+        self.print_progress(&format!("leader {leader} ({version} version) was killed"));
         Ok(())
     }
 
@@ -172,20 +175,20 @@ impl RollingUpgrade<'_> {
             ensure!(
                 Instant::now() < deadline,
                 "timed out after {RECOVERY_TIMEOUT:?} waiting for a leader of the {version} version\n{}",
-                node.tail(15)
+                node.log_tail(15)
             );
             let target = self.versions.iter().find(|(_, of)| **of == version);
             // A transfer may fail under load; the loop then retries it.
-            node.command(&format!("/transfer {}", target.context("a node")?.0));
+            node.send_command(&format!("/transfer {}", target.context("a node")?.0));
             thread::sleep(Duration::from_millis(200));
         }
     }
 
-    fn print(&self, what: &str) {
+    fn print_progress(&self, what: &str) {
         println!(
             "upgrade: {:>5.1} s: {what}; {} sent",
-            self.started.elapsed().as_secs_f64(),
-            self.load.sent()
+            self.started_at.elapsed().as_secs_f64(),
+            self.load.sent_count()
         );
     }
 }

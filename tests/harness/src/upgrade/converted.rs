@@ -1,5 +1,5 @@
 //! Converts the folder of a stopped node to the other store. The released programs support only RocksDB. They must
-//! refuse both a segment folder and the source folder of a conversion, without changing either.
+//! refuse both a folder of the segment store and the folder that a conversion has left behind, without changing either.
 
 use std::fs;
 use std::path::Path;
@@ -8,15 +8,15 @@ use anyhow::{Result, ensure};
 use processes::command;
 use raft_storage::{StoreKind, offline, open_folder};
 
-use super::{Run, Version};
-use crate::crash::harm::fingerprint;
+use super::{Setup, Version};
+use crate::crash::corruption::file_checksums;
 use crate::programs;
 use crate::replicas::cluster::WAIT_TIMEOUT;
 
 /// Replaces the folder `dir` with a copy that is converted to the store `to`.
-pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
+pub(super) fn convert_folder(run: &Setup, dir: &Path, to: StoreKind) -> Result<()> {
     let (new, old) = (dir.with_extension("new"), dir.with_extension("old"));
-    let mut raftctl = command(programs::folder()?.join("raftctl"));
+    let mut raftctl = command(programs::programs_dir()?.join("raftctl"));
     raftctl.arg("convert").args([dir, &new]).arg("--yes");
     let ended = processes::run("raftctl", raftctl, WAIT_TIMEOUT)?;
     ensure!(ended.status.success(), "convert to {to}: {ended:?}");
@@ -26,7 +26,7 @@ pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
     fs::remove_dir_all(&old)?;
     if to == StoreKind::Segments {
         expect_old_version_refuses(run, &new)?;
-        // A folder that was created with segments, and has no entries yet.
+        // The released version must also refuse a folder that was created by the segment store and has no entries yet.
         open_folder(&old, None, to)?.store.close()?;
         expect_old_version_refuses(run, &old)?;
         fs::remove_dir_all(&old)?;
@@ -34,10 +34,10 @@ pub(super) fn convert(run: &Run, dir: &Path, to: StoreKind) -> Result<()> {
     Ok(fs::rename(&new, dir)?)
 }
 
-fn expect_old_version_refuses(run: &Run, dir: &Path) -> Result<()> {
-    let before = fingerprint(dir)?;
-    let chat = run.demo_chat(Version::Released);
-    let raftctl = run.released.join("raftctl");
+fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
+    let before = file_checksums(dir)?;
+    let chat = run.demo_chat_path(Version::Released);
+    let raftctl = run.released_programs_dir.join("raftctl");
     let at = format!("127.0.0.1:{}", processes::free_ports(1)?[0]);
     for (program, line) in [
         (&chat, format!("lead --at {at} --name a --plain --data")),
@@ -51,10 +51,10 @@ fn expect_old_version_refuses(run: &Run, dir: &Path) -> Result<()> {
         let mut released = command(program);
         released.args(line.split(' ')).arg(dir);
         let ended = processes::run("a released program", released, WAIT_TIMEOUT)?;
-        let names_format = (ended.output.clone() + &ended.errors).contains("format version 3");
+        let names_format = (ended.stdout.clone() + &ended.stderr).contains("format version 3");
         let what = format!("{} {line} {}", program.display(), dir.display());
         ensure!(!ended.status.success() && names_format, "{what}: {ended:?}");
-        ensure!(fingerprint(dir)? == before, "{what} changed the folder");
+        ensure!(file_checksums(dir)? == before, "{what} changed the folder");
     }
     Ok(())
 }

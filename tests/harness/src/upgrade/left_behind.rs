@@ -6,32 +6,32 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use processes::Signal;
 
-use super::state::start_three;
-use super::{Run, Version, switch};
+use super::state::start_three_voters;
+use super::{Setup, Version, switch};
 use crate::replicas::client::{Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::Command;
 
-/// The number of times that one of the two other nodes is killed and restarted, alternating between them.
-const KILLS: usize = 4;
+/// How many times one of the two upgraded nodes is killed and restarted. The kills alternate between the two.
+const KILL_COUNT: usize = 4;
 
-pub(super) fn run(run: &Run) -> Result<()> {
+pub(super) fn test_rollback_before_switch(run: &Setup) -> Result<()> {
     let members = Replicas::new(&run.dir.join("left-behind"), &[])?;
-    let mut slots = start_three(run, &members, Version::Current)?;
-    let before = members.converge(WAIT_TIMEOUT)?;
-    let behind = members.follower()?;
+    let mut slots = start_three_voters(run, &members, Version::Current)?;
+    let before = members.wait_all_applied(WAIT_TIMEOUT)?;
+    let behind = members.find_follower()?;
     behind.signal(Signal::STOP)?;
     slots.retain(|slot| slot.number != behind.number);
     switch(run, &members, &slots)?;
     behind.kill()?;
     run.start(&members, &behind, Version::Released)?;
-    for kill in 0..KILLS {
+    for kill in 0..KILL_COUNT {
         let other = &slots[kill % slots.len()];
         other.kill()?;
         run.start(&members, other, Version::Current)?;
         let session = Session::open(&[Arc::clone(&other.link)], WAIT_TIMEOUT)?;
-        let name = session.name();
-        propose(&other.link, &Command::Add(1), name.now(), WAIT_TIMEOUT)?;
+        let name = session.reserve();
+        propose(&other.link, &Command::Add(1), name.to_id(), WAIT_TIMEOUT)?;
     }
     let applied = behind.link.status()?.applied;
     ensure!(
@@ -39,7 +39,7 @@ pub(super) fn run(run: &Run) -> Result<()> {
         "{behind} (released version) applied entry {applied}, but the switch came after entry {before}"
     );
     println!(
-        "upgrade: a node rolled back after the switch received nothing during {KILLS} restarts of the others"
+        "upgrade: a node rolled back after the switch received nothing during {KILL_COUNT} restarts of the others"
     );
     Ok(())
 }

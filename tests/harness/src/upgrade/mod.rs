@@ -24,12 +24,12 @@ use anyhow::{Result, ensure};
 
 use crate::programs;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
-use crate::replicas::program::NOT_STARTED;
+use crate::replicas::program::EXIT_NOT_STARTED;
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::{self, Report, RunOptions};
 
-/// A released commit.
+/// An earlier release from which the upgrade is tested, identified by its commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Release {
     /// This release does not support version switches, and refuses a folder that contains one.
@@ -60,7 +60,7 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    fn other(self) -> Self {
+    fn opposite_version(self) -> Self {
         match self {
             Self::Released => Self::Current,
             Self::Current => Self::Released,
@@ -77,37 +77,37 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// The settings that all parts of the upgrade test share.
-pub(crate) struct Run {
+/// The settings that all scenarios of the upgrade test share.
+pub(crate) struct Setup {
     /// The path of the current version's demo-chat.
-    demo_chat: PathBuf,
+    current_demo_chat: PathBuf,
     /// The folder with the released programs.
-    released: PathBuf,
+    released_programs_dir: PathBuf,
     release: Release,
-    /// The folder for the data and logs of all parts.
+    /// The folder for the data and logs of all upgrade scenarios.
     dir: PathBuf,
-    quick: bool,
+    is_quick: bool,
     seed: u64,
 }
 
-impl Run {
+impl Setup {
     /// The path of demo-chat for `version`.
-    fn demo_chat(&self, version: Version) -> PathBuf {
+    fn demo_chat_path(&self, version: Version) -> PathBuf {
         match version {
-            Version::Released => self.released.join("demo-chat"),
-            Version::Current => self.demo_chat.clone(),
+            Version::Released => self.released_programs_dir.join("demo-chat"),
+            Version::Current => self.current_demo_chat.clone(),
         }
     }
 
     /// The path of the replica program for `version`, or `None` if that is the harness itself.
-    fn replica(&self, version: Version) -> Option<PathBuf> {
-        (version == Version::Released).then(|| self.released.join("replica"))
+    fn replica_path(&self, version: Version) -> Option<PathBuf> {
+        (version == Version::Released).then(|| self.released_programs_dir.join("replica"))
     }
 
     /// Starts the replica of `version` in `slot`, and waits until it is running. The replica does not switch the
     /// cluster's version, so a rollback stays possible.
     fn start(&self, members: &Replicas, slot: &Slot, version: Version) -> Result<()> {
-        slot.install(self.replica(version));
+        slot.set_binary(self.replica_path(version));
         match version {
             Version::Released => members.start(slot, &[])?,
             Version::Current => members.start(slot, &["--no-automatic-upgrade"])?,
@@ -117,7 +117,7 @@ impl Run {
 
     /// Returns `short` with `--quick`, and `long` otherwise.
     fn full_or_quick<T>(&self, long: T, short: T) -> T {
-        if self.quick { short } else { long }
+        if self.is_quick { short } else { long }
     }
 }
 
@@ -126,16 +126,18 @@ pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Res
         Release::First => "upgrade",
         Release::Second => "upgrade_fcc1f02",
     };
-    report::run(name, options, |report| upgrade(report, released, release))
+    report::run(name, options, |report| {
+        run_upgrade_scenarios(report, released, release)
+    })
 }
 
-fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()> {
-    let run = Run {
-        demo_chat: programs::demo_chat()?,
-        released: released.to_path_buf(),
+fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release) -> Result<()> {
+    let run = Setup {
+        current_demo_chat: programs::demo_chat_path()?,
+        released_programs_dir: released.to_path_buf(),
         release,
         dir: report.dir(),
-        quick: report.quick,
+        is_quick: report.is_quick,
         seed: report.seed,
     };
     for program in ["demo-chat", "replica"] {
@@ -146,42 +148,43 @@ fn upgrade(report: &mut Report, released: &Path, release: Release) -> Result<()>
             program.display()
         );
     }
-    // The single-node test mostly waits for elections, so it runs in parallel with the other parts.
+    // The single-node test mostly waits for elections, so it runs in parallel with the other scenarios.
     let opened = thread::scope(|scope| {
-        let folder = scope.spawn(|| folder::run(&run));
-        chat::run(&run, report)?;
-        state::run(&run, report)?;
+        let folder = scope.spawn(|| folder::test_folder_upgrade(&run));
+        chat::test_chat_upgrade(&run, report)?;
+        state::test_state_machine_upgrade(&run, report)?;
         match release {
-            Release::First => left_behind::run(&run)?,
-            Release::Second => rolled_back::run(&run)?,
+            Release::First => left_behind::test_rollback_before_switch(&run)?,
+            Release::Second => rolled_back::test_rollback_after_switch(&run)?,
         }
         match folder.join() {
             Ok(opened) => opened,
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })?;
-    let wanted = folder::OPENINGS.len() as u64;
+    let wanted = folder::FOLDER_OPEN_SEQUENCE.len() as u64;
     report
-        .figures
+        .metrics
         .add_exactly("folder_opened", opened, "count", wanted);
     Ok(())
 }
 
-/// Allows these nodes to switch the cluster to a newer library version, and waits until the switch is complete.
-fn switch(run: &Run, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
+/// Allows the nodes in `slots` to switch the cluster to a newer library version, and waits until the switch is
+/// complete.
+fn switch(run: &Setup, members: &Replicas, slots: &[Arc<Slot>]) -> Result<()> {
     for slot in slots {
         members.retry_request(slot, &Request::AllowUpgrade)?;
     }
     wait_for_version(members, slots, run.release.library_version() + 1)
 }
 
-/// Waits until these nodes use at least this library version.
+/// Waits until each node in `slots` uses library version `wanted` or newer.
 fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Result<()> {
     for slot in slots {
-        members.wait(&format!("{slot} to switch to version {wanted}"), || {
+        members.wait_until(&format!("{slot} to switch to version {wanted}"), || {
             let version = slot
                 .link
-                .value(Request::LibraryVersion, WAIT_TIMEOUT)
+                .call_u64(Request::LibraryVersion, WAIT_TIMEOUT)
                 .ok()?;
             (version >= wanted).then_some(())
         })?;
@@ -189,8 +192,9 @@ fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Res
     Ok(())
 }
 
-/// Starts the second release on the folder in `slot`, and waits until it stops applying at the version switch.
-fn roll_back_after_switch(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
+/// Restarts the node in `slot` with the second release, and waits until it stops applying entries at the one that
+/// switches the library version.
+fn roll_back_after_switch(run: &Setup, members: &Replicas, slot: &Slot) -> Result<()> {
     let before = slot.status()?.applied;
     slot.kill()?;
     run.start(members, slot, Version::Released)?;
@@ -201,15 +205,15 @@ fn roll_back_after_switch(run: &Run, members: &Replicas, slot: &Slot) -> Result<
 }
 
 /// Checks that the released version in `slot` applies nothing after the version switch, then upgrades the node again.
-fn expect_old_version_refuses(run: &Run, members: &Replicas, slot: &Slot) -> Result<()> {
+fn expect_old_version_refuses(run: &Setup, members: &Replicas, slot: &Slot) -> Result<()> {
     if run.release == Release::Second {
         roll_back_after_switch(run, members, slot)?;
         slot.kill()?;
         return run.start(members, slot, Version::Current);
     }
     slot.kill()?;
-    slot.install(run.replica(Version::Released));
+    slot.set_binary(run.replica_path(Version::Released));
     members.start(slot, &[])?;
-    slot.expect_exit(NOT_STARTED, "newer")?;
+    slot.expect_exit(EXIT_NOT_STARTED, "newer")?;
     run.start(members, slot, Version::Current)
 }

@@ -11,60 +11,60 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Run, Version, expect_old_version_refuses, switch};
+use super::{Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
-use crate::replicas::client::{ReservedName, Session, propose};
+use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::{Command, Response};
-use crate::replicas::marks::{Timeline, under_load};
+use crate::replicas::marks::{Timeline, with_exactly_once_load};
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
 /// Arguments for frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
-const ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
+const FREQUENT_SNAPSHOT_ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
 /// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
 
-pub(super) fn run(run: &Run, report: &mut Report) -> Result<()> {
-    let members = Replicas::new(&run.dir.join("state"), &ARGS)?;
-    let slots = start_three(run, &members, Version::Released)?;
-    let session = Session::open(&members.links(), WAIT_TIMEOUT)?;
-    let mut random = Random::new(run.seed);
+pub(super) fn test_state_machine_upgrade(settings: &Setup, report: &mut Report) -> Result<()> {
+    let members = Replicas::new(&settings.dir.join("state"), &FREQUENT_SNAPSHOT_ARGS)?;
+    let slots = start_three_voters(settings, &members, Version::Released)?;
+    let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
+    let mut random = Random::new(settings.seed);
     let mut joined = 0;
-    let stats = under_load(&members, &mut random, |timeline, random| {
+    let stats = with_exactly_once_load(&members, &mut random, |timeline, random| {
         let mut state = RollingUpgrade {
-            run,
-            members: &members,
+            settings,
+            replicas: &members,
             timeline,
-            slots: slots
+            nodes: slots
                 .into_iter()
                 .map(|at| (at, Version::Released))
                 .collect(),
-            recorded: Vec::new(),
+            first_proposals: Vec::new(),
         };
         state.make_first_proposals(&session)?;
         let targets = [Version::Current, Version::Released, Version::Current];
-        for to in &targets[..run.full_or_quick(3, 2)] {
-            joined += state.change_all(*to, random)?;
+        for to in &targets[..settings.full_or_quick(3, 2)] {
+            joined += state.change_all_versions(*to, random)?;
         }
-        if !run.quick {
+        if !settings.is_quick {
             state.switch_version()?;
         }
         Ok(())
     })?;
-    report.print(&format!("state: {joined} joined and left, {stats}"));
-    let figures = &mut report.figures;
-    figures.add_exactly("state_lost", stats.lost, "count", 0);
+    report.print_progress(&format!("state: {joined} joined and left, {stats}"));
+    let figures = &mut report.metrics;
+    figures.add_exactly("state_lost", stats.lost_count, "count", 0);
     figures.add_exactly("state_twice", stats.twice, "count", 0);
-    figures.add_at_least("state_marks", stats.marks, "count", 500);
-    figures.add_at_least("joined", joined, "count", run.full_or_quick(12, 2));
+    figures.add_at_least("state_marks", stats.proposed_count, "count", 500);
+    figures.add_at_least("joined", joined, "count", settings.full_or_quick(12, 2));
     Ok(())
 }
 
 /// Starts a cluster of three voters.
-pub(super) fn start_three(
-    run: &Run,
+pub(super) fn start_three_voters(
+    run: &Setup,
     members: &Replicas,
     version: Version,
 ) -> Result<Vec<Arc<Slot>>> {
@@ -77,8 +77,8 @@ pub(super) fn start_three(
 }
 
 /// Starts one more node. The first node creates the cluster, and later ones join it.
-fn add_node(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Slot>> {
-    let addresses = members.addresses();
+fn add_node(run: &Setup, members: &Replicas, version: Version) -> Result<Arc<Slot>> {
+    let addresses = members.running_addresses();
     let slot = match addresses.is_empty() {
         true => members.add(&["--lead"])?,
         false => members.add(&["--join", &addresses])?,
@@ -88,28 +88,33 @@ fn add_node(run: &Run, members: &Replicas, version: Version) -> Result<Arc<Slot>
 }
 
 /// A committed proposal whose id stays in use, so that the cluster must keep its response.
-pub(super) struct Recorded<'a> {
-    name: ReservedName<'a>,
+pub(super) struct RecordedProposal<'a> {
+    reserved_sequence: ReservedSequence<'a>,
     command: Command,
-    response: (u64, Response),
+    index_and_response: (u64, Response),
 }
 
-impl<'a> Recorded<'a> {
+impl<'a> RecordedProposal<'a> {
     pub(super) fn propose(slot: &Slot, session: &'a Session, command: Command) -> Result<Self> {
-        let name = session.name();
-        let response = propose(&slot.link, &command, name.now(), WAIT_TIMEOUT)?;
+        let name = session.reserve();
+        let response = propose(&slot.link, &command, name.to_id(), WAIT_TIMEOUT)?;
         Ok(Self {
-            name,
+            reserved_sequence: name,
             command,
-            response,
+            index_and_response: response,
         })
     }
 
     /// Repeats the proposal with the same id, and expects the same index and response.
-    pub(super) fn retry(&self, slot: &Slot) -> Result<()> {
-        let (command, first) = (&self.command, self.response);
-        let again = propose(&slot.link, command, self.name.now(), WAIT_TIMEOUT)
-            .with_context(|| format!("ask {slot} again for {command:?}"))?;
+    pub(super) fn retry_and_compare(&self, slot: &Slot) -> Result<()> {
+        let (command, first) = (&self.command, self.index_and_response);
+        let again = propose(
+            &slot.link,
+            command,
+            self.reserved_sequence.to_id(),
+            WAIT_TIMEOUT,
+        )
+        .with_context(|| format!("ask {slot} again for {command:?}"))?;
         ensure!(
             again == first,
             "{slot} answers {command:?} with {again:?}, but the first answer was {first:?}"
@@ -119,49 +124,51 @@ impl<'a> Recorded<'a> {
 }
 
 struct RollingUpgrade<'a> {
-    run: &'a Run,
-    members: &'a Replicas,
+    settings: &'a Setup,
+    replicas: &'a Replicas,
     timeline: &'a Timeline,
-    slots: Vec<(Arc<Slot>, Version)>,
+    nodes: Vec<(Arc<Slot>, Version)>,
     /// The proposals made before the first version change, with their responses.
-    recorded: Vec<Recorded<'a>>,
+    first_proposals: Vec<RecordedProposal<'a>>,
 }
 
 impl<'a> RollingUpgrade<'a> {
     /// Makes the proposals that are retried after each version change.
     fn make_first_proposals(&mut self, session: &'a Session) -> Result<()> {
-        let leader = self.members.wait_leader()?;
+        let leader = self.replicas.wait_leader()?;
         for command in [FILL_COMMAND, Command::Add(3), Command::Add(4)] {
-            self.recorded
-                .push(Recorded::propose(&leader, session, command)?);
+            self.first_proposals
+                .push(RecordedProposal::propose(&leader, session, command)?);
         }
         Ok(())
     }
 
     /// Retries the first proposals at `slot`. Equal responses show that none was applied twice.
     fn retry_first_proposals(&self, slot: &Slot) -> Result<()> {
-        self.recorded.iter().try_for_each(|first| first.retry(slot))
+        self.first_proposals
+            .iter()
+            .try_for_each(|first| first.retry_and_compare(slot))
     }
 
     /// Changes all nodes to version `to`, one at a time. Returns how many extra nodes joined and left meanwhile.
-    fn change_all(&mut self, to: Version, random: &mut Random) -> Result<u64> {
+    fn change_all_versions(&mut self, to: Version, random: &mut Random) -> Result<u64> {
         let mut joined = 0;
-        for changed in 0..self.slots.len() {
-            self.timeline.phase(&format!("{to} {}", changed + 1));
-            let leader = self.members.wait_leader()?;
-            let mut left = (0..self.slots.len()).filter(|at| self.slots[*at].1 != to);
+        for changed in 0..self.nodes.len() {
+            self.timeline.start_phase(&format!("{to} {}", changed + 1));
+            let leader = self.replicas.wait_leader()?;
+            let mut left = (0..self.nodes.len()).filter(|at| self.nodes[*at].1 != to);
             let next = left
                 .clone()
-                .find(|at| self.slots[*at].0.number != leader.number);
+                .find(|at| self.nodes[*at].0.number != leader.number);
             let at = next.or_else(|| left.next()).context("a node")?;
-            self.change(at, to, changed == 0, random)?;
-            let is_mixed = changed + 1 < self.slots.len();
+            self.change_node_version(at, to, changed == 0, random)?;
+            let is_mixed = changed + 1 < self.nodes.len();
             // With `--quick`, only one node joins during an upgrade and one during a rollback.
-            if is_mixed && (!self.run.quick || changed == 0) {
-                for version in [to, to.other()] {
+            if is_mixed && (!self.settings.is_quick || changed == 0) {
+                for version in [to, to.opposite_version()] {
                     self.join_and_leave(version)?;
                     joined += 1;
-                    if self.run.quick {
+                    if self.settings.is_quick {
                         break;
                     }
                 }
@@ -172,11 +179,11 @@ impl<'a> RollingUpgrade<'a> {
 
     /// Switches the cluster to the new library version once all nodes are upgraded. After that, a rollback must fail.
     fn switch_version(&self) -> Result<()> {
-        self.timeline.phase("switch");
-        switch(self.run, self.members, &self.members.running())?;
-        let leader = self.members.wait_leader()?;
-        expect_old_version_refuses(self.run, self.members, &leader)?;
-        for (slot, _) in &self.slots {
+        self.timeline.start_phase("switch");
+        switch(self.settings, self.replicas, &self.replicas.running())?;
+        let leader = self.replicas.wait_leader()?;
+        expect_old_version_refuses(self.settings, self.replicas, &leader)?;
+        for (slot, _) in &self.nodes {
             self.wait_caught_up(slot)?;
             self.retry_first_proposals(slot)?;
         }
@@ -184,40 +191,41 @@ impl<'a> RollingUpgrade<'a> {
     }
 
     /// Kills or stops a node, and restarts it on the same folder with version `to`.
-    fn change(
+    fn change_node_version(
         &mut self,
         at: usize,
         to: Version,
         by_snapshot: bool,
         random: &mut Random,
     ) -> Result<()> {
-        let slot = Arc::clone(&self.slots[at].0);
+        let slot = Arc::clone(&self.nodes[at].0);
         if random.below(2) == 0 {
             slot.kill()?;
         } else {
-            self.members.retry_request(&slot, &Request::Shutdown)?;
+            self.replicas.retry_request(&slot, &Request::Shutdown)?;
             slot.expect_exit(0, "")?;
         }
-        self.slots[at].1 = to;
+        self.nodes[at].1 = to;
         if by_snapshot {
-            // An upper bound on the stopped node's last index: each client has at most one uncommitted entry.
-            let last_index = self.members.wait_leader()?.link.status()?.commit + 20;
-            self.members
-                .wait("the missed entries to be compacted", || {
-                    let metrics = self.members.leader(None)?.link.metrics().ok()?;
+            // `last_index` is an upper bound on the stopped node's last log index, because each client has at most one
+            // uncommitted entry.
+            let last_index = self.replicas.wait_leader()?.link.status()?.commit + 20;
+            self.replicas
+                .wait_until("the missed entries to be compacted", || {
+                    let metrics = self.replicas.leader(None)?.link.metrics().ok()?;
                     (*metrics.get("raft_log_start_index")? > last_index).then_some(())
                 })?;
         }
-        self.run.start(self.members, &slot, to)?;
+        self.settings.start(self.replicas, &slot, to)?;
         self.wait_caught_up(&slot)?;
         if by_snapshot {
             let received = slot
                 .link
                 .metrics()?
-                .get(SNAPSHOTS_RECEIVED)
+                .get(SNAPSHOTS_RECEIVED_METRIC)
                 .copied()
                 .unwrap_or(0);
-            let tail = slot.tail();
+            let tail = slot.log_tail();
             ensure!(received > 0, "{slot} received no snapshot: {tail}");
         }
         self.retry_first_proposals(&slot)
@@ -225,41 +233,41 @@ impl<'a> RollingUpgrade<'a> {
 
     /// Waits until the node has applied what is committed now.
     fn wait_caught_up(&self, slot: &Slot) -> Result<()> {
-        let commit = self.members.wait_leader()?.link.status()?.commit;
-        let members = self.members;
+        let commit = self.replicas.wait_leader()?.link.status()?.commit;
+        let members = self.replicas;
         members.wait_status(slot, &format!("to apply {commit}"), |status| {
             status.is_running && status.applied >= commit
         })?;
         Ok(())
     }
 
-    /// A node of `version` joins through a leader of the other version, and leaves again.
+    /// Makes a new node of `version` join through a leader of the other version, and then leave again.
     fn join_and_leave(&self, version: Version) -> Result<()> {
-        self.transfer_to_version(version.other())?;
-        let slot = add_node(self.run, self.members, version)?;
+        self.transfer_to_version(version.opposite_version())?;
+        let slot = add_node(self.settings, self.replicas, version)?;
         self.wait_caught_up(&slot)?;
         self.retry_first_proposals(&slot)?;
-        self.members.leave(&slot)
+        self.replicas.make_node_leave(&slot)
     }
 
     /// Transfers the leadership to a node of this version.
     fn transfer_to_version(&self, version: Version) -> Result<()> {
-        let of = |slot: &Slot| self.slots.iter().find(|(at, _)| at.number == slot.number);
-        let target = self.slots.iter().find(|(_, of)| *of == version);
-        let id = self.members.wait_running(&target.context("a node")?.0)?;
-        self.members
-            .wait(&format!("a leader of the {version} version"), || {
-                let leader = self.members.leader(None)?;
+        let of = |slot: &Slot| self.nodes.iter().find(|(at, _)| at.number == slot.number);
+        let target = self.nodes.iter().find(|(_, of)| *of == version);
+        let id = self.replicas.wait_running(&target.context("a node")?.0)?;
+        self.replicas
+            .wait_until(&format!("a leader of the {version} version"), || {
+                let leader = self.replicas.leader(None)?;
                 if of(&leader)?.1 == version {
                     return Some(());
                 }
                 // A transfer may fail under load; the next poll then retries it.
                 let transfer = Request::Transfer { to: Some(id) };
-                let _ = leader.link.ask(transfer, Duration::from_secs(5));
+                let _ = leader.link.call(transfer, Duration::from_secs(5));
                 thread::sleep(Duration::from_millis(100));
                 None
             })
     }
 }
 
-const SNAPSHOTS_RECEIVED: &str = "raft_snapshots_total{event=\"received\"}";
+const SNAPSHOTS_RECEIVED_METRIC: &str = "raft_snapshots_total{event=\"received\"}";

@@ -1,4 +1,5 @@
-//! Tests the chat's screen on a pseudo-terminal. `script` provides the terminal, and passes its input on as keystrokes.
+//! Tests the chat's screen on a pseudo-terminal. The `script` utility provides the terminal, and forwards its own
+//! standard input as keystrokes.
 
 use std::io::Write as _;
 use std::process::{ChildStdin, Stdio};
@@ -6,26 +7,26 @@ use std::process::{ChildStdin, Stdio};
 use harness::programs;
 use processes::{Capture, Process, command, free_ports, wait_for};
 
-use crate::{WAIT, demo_chat};
+use crate::{TIMEOUT, demo_chat_path};
 
 /// The byte that a terminal sends for ctrl-\.
 const CTRL_BACKSLASH: &[u8] = b"\x1c";
 
-/// A chat on its own terminal. Both are killed on drop.
-struct Screen {
+/// A `demo-chat` process that runs in its own pseudo-terminal. The chat and the terminal are killed on drop.
+struct ChatTerminal {
     terminal: Process,
-    keyboard: ChildStdin,
+    terminal_stdin: ChildStdin,
     output: Capture,
 }
 
-impl Screen {
-    fn open(name: &str) -> Self {
-        let folder = programs::target().unwrap().join("harness");
+impl ChatTerminal {
+    fn start(name: &str) -> Self {
+        let folder = programs::cargo_target_dir().unwrap().join("harness");
         let data = folder.join(format!("{name}-{}", std::process::id()));
         let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let chat = format!(
             "stty rows 24 cols 80; exec '{}' lead --at {address} --data '{}'",
-            demo_chat().display(),
+            demo_chat_path().display(),
             data.display()
         );
         let output = Capture::in_memory().unwrap();
@@ -43,40 +44,40 @@ impl Screen {
             .stdin(Stdio::piped())
             .stdout(output.stdio().unwrap());
         let terminal = Process::start("a terminal", command, None).unwrap();
-        let keyboard = terminal.stdin().unwrap();
+        let terminal_stdin = terminal.stdin().unwrap();
         Self {
             terminal,
-            keyboard,
+            terminal_stdin,
             output,
         }
     }
 
     /// Waits until `text` has been drawn.
-    fn wait_text(&self, text: &str) {
-        let shown = wait_for(WAIT, || self.output.text().contains(text).then_some(()));
+    fn wait_for_text(&self, text: &str) {
+        let shown = wait_for(TIMEOUT, || self.output.text().contains(text).then_some(()));
         shown.unwrap_or_else(|| panic!("no {text:?} in {:?}", self.output.text()));
     }
 
-    fn press(&mut self, keyboard: &[u8]) {
-        self.keyboard.write_all(keyboard).unwrap();
-        self.keyboard.flush().unwrap();
+    fn send_keys(&mut self, keyboard: &[u8]) {
+        self.terminal_stdin.write_all(keyboard).unwrap();
+        self.terminal_stdin.flush().unwrap();
     }
 
     /// Waits for the chat to exit, and returns its exit code.
     fn wait_exit(&self) -> Option<i32> {
-        self.terminal.wait(WAIT).unwrap().code()
+        self.terminal.wait(TIMEOUT).unwrap().code()
     }
 }
 
 #[test]
 fn ctrl_backslash_quits_immediately_and_ctrl_c_shuts_down_cleanly() {
-    let mut screen = Screen::open("ctrl-backslash");
-    screen.wait_text("leader");
-    screen.press(CTRL_BACKSLASH);
+    let mut screen = ChatTerminal::start("ctrl-backslash");
+    screen.wait_for_text("leader");
+    screen.send_keys(CTRL_BACKSLASH);
     assert_eq!(screen.wait_exit(), Some(131));
-    let mut screen = Screen::open("ctrl-c");
-    screen.wait_text("leader");
+    let mut screen = ChatTerminal::start("ctrl-c");
+    screen.wait_for_text("leader");
     // Simulate the auto-repeat of a held key.
-    screen.press(b"\x03\x03\x03");
+    screen.send_keys(b"\x03\x03\x03");
     assert_eq!(screen.wait_exit(), Some(0));
 }

@@ -1,4 +1,4 @@
-//! Generates the messages of the other members.
+//! Generates the arbitrary messages that faulty members send to the node under test.
 
 use std::sync::Arc;
 
@@ -18,69 +18,69 @@ use crate::log::Log;
 pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<Message> {
     use DurableMessage as D;
     use OpenMessage as O;
-    let (what, term) = (choices.below(14)?, choices.term(raft.term())?);
+    let (what, term) = (choices.below(14)?, choices.term_near(raft.term())?);
     Some(match what {
-        0..3 => O::AppendEntries(append_entries(term, raft, log, choices)?).into(),
+        0..3 => O::AppendEntries(generate_append_entries(term, raft, log, choices)?).into(),
         3 => O::Heartbeat(Heartbeat {
             term,
-            commit: choices.index(raft.commit())?,
-            round: Round(choices.index(LogIndex::ZERO)?.0),
+            commit: choices.index_near(raft.commit())?,
+            round: Round(choices.index_near(LogIndex::ZERO)?.0),
         })
         .into(),
         4 => O::HeartbeatResponse(HeartbeatResponse {
             term,
-            round: Round(choices.index(LogIndex::ZERO)?.0),
+            round: Round(choices.index_near(LogIndex::ZERO)?.0),
         })
         .into(),
         5 => O::CommitAdvanced(CommitAdvanced {
             term,
-            commit: choices.index(raft.last().index)?,
+            commit: choices.index_near(raft.last().index)?,
         })
         .into(),
         6 => O::PreVote(PreVote {
             term,
-            last: id(raft, log, choices)?,
-            transfer: choices.flag()?,
+            last: generate_log_id(raft, log, choices)?,
+            transfer: choices.next_bool()?,
         })
         .into(),
         7 => O::PreVoteResponse(PreVoteResponse {
             term,
-            granted: choices.flag()?,
+            granted: choices.next_bool()?,
         })
         .into(),
         8 => O::TimeoutNow(TimeoutNow { term }).into(),
         9 => {
-            let batch = batch(choices)?;
+            let batch = generate_read_batch(choices)?;
             O::ReadIndex(ReadIndex { term, batch }).into()
         }
         10 => O::ReadIndexResponse(ReadIndexResponse {
             term,
-            batch: batch(choices)?,
-            index: match choices.flag()? {
-                true => Some(choices.index(raft.commit())?),
+            batch: generate_read_batch(choices)?,
+            index: match choices.next_bool()? {
+                true => Some(choices.index_near(raft.commit())?),
                 false => None,
             },
         })
         .into(),
         11 => D::RequestVote(RequestVote {
             term,
-            last: id(raft, log, choices)?,
-            transfer: choices.flag()?,
+            last: generate_log_id(raft, log, choices)?,
+            transfer: choices.next_bool()?,
         })
         .into(),
         12 => D::VoteResponse(VoteResponse {
             term,
-            granted: choices.flag()?,
+            granted: choices.next_bool()?,
         })
         .into(),
         _ => {
-            let outcome = match choices.flag()? {
+            let outcome = match choices.next_bool()? {
                 true => AppendOutcome::Accepted {
-                    matched: choices.index(raft.last().index)?,
+                    matched: choices.index_near(raft.last().index)?,
                 },
                 false => AppendOutcome::Rejected {
-                    prev: choices.index(raft.last().index)?,
-                    hint: id(raft, log, choices)?,
+                    prev: choices.index_near(raft.last().index)?,
+                    hint: generate_log_id(raft, log, choices)?,
                 },
             };
             D::AppendResponse(AppendResponse { term, outcome }).into()
@@ -89,52 +89,52 @@ pub(super) fn message(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Op
 }
 
 /// Generates an `InstallSnapshot` message.
-pub(super) fn snapshot(
+pub(super) fn generate_install_snapshot(
     raft: &Raft,
     log: &Log,
     choices: &mut FuzzInput<'_>,
 ) -> Option<InstallSnapshot> {
     Some(InstallSnapshot {
-        term: choices.term(raft.term())?,
+        term: choices.term_near(raft.term())?,
         snapshot: SnapshotMeta {
-            last: id(raft, log, choices)?,
-            configuration: Arc::new(configuration(choices)?),
+            last: generate_log_id(raft, log, choices)?,
+            configuration: Arc::new(generate_configuration(choices)?),
         },
     })
 }
 
 /// Generates a log id, usually one that matches the node's log.
-fn id(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<LogId> {
-    let index = choices.index(raft.last().index)?;
-    let wrong = choices.byte()?;
+fn generate_log_id(raft: &Raft, log: &Log, choices: &mut FuzzInput<'_>) -> Option<LogId> {
+    let index = choices.index_near(raft.last().index)?;
+    let wrong = choices.next_byte()?;
     match log.id_at(index) {
         Some(id) if wrong < 200 => Some(id),
-        _ => Some(LogId::new(choices.term(raft.last().term)?, index)),
+        _ => Some(LogId::new(choices.term_near(raft.last().term)?, index)),
     }
 }
 
-fn append_entries(
+fn generate_append_entries(
     term: Term,
     raft: &Raft,
     log: &Log,
     choices: &mut FuzzInput<'_>,
 ) -> Option<AppendEntries> {
-    let prev = id(raft, log, choices)?;
-    let commit = choices.index(raft.commit())?;
+    let prev = generate_log_id(raft, log, choices)?;
+    let commit = choices.index_near(raft.commit())?;
     let (mut before, mut entries) = (prev, Vec::new());
     for _ in 0..choices.below(12)? {
-        let what = choices.byte()?;
+        let what = choices.next_byte()?;
         let term = match what & 3 {
-            0 => choices.term(before.term)?,
+            0 => choices.term_near(before.term)?,
             _ => Term(before.term.0.max(1)),
         };
         let index = match what {
-            250.. => choices.index(before.index)?,
+            250.. => choices.index_near(before.index)?,
             _ => before.index.next(),
         };
         let (kind, data) = match what >> 2 & 7 {
             0 => {
-                let configuration = configuration(choices)?;
+                let configuration = generate_configuration(choices)?;
                 (EntryKind::Configuration, configuration.encode())
             }
             1 => (EntryKind::Noop, Bytes::new()),
@@ -160,22 +160,22 @@ fn append_entries(
     })
 }
 
-fn batch(choices: &mut FuzzInput<'_>) -> Option<ReadBatch> {
+fn generate_read_batch(choices: &mut FuzzInput<'_>) -> Option<ReadBatch> {
     Some(ReadBatch {
         start: u64::from(choices.below(3)?),
-        number: choices.index(LogIndex::ZERO)?.0,
+        number: choices.index_near(LogIndex::ZERO)?.0,
     })
 }
 
-/// Generates a configuration with ids below 8, which may be invalid.
-pub(super) fn configuration(choices: &mut FuzzInput<'_>) -> Option<Configuration> {
+/// Generates a cluster configuration whose node ids are below 8. The configuration may be invalid.
+pub(super) fn generate_configuration(choices: &mut FuzzInput<'_>) -> Option<Configuration> {
     let mut any = Configuration::of([1, 2, 3].map(NodeId));
-    let shape = choices.byte()?;
+    let shape = choices.next_byte()?;
     if shape < 64 {
         return Some(any);
     }
     let members = |choices: &mut FuzzInput<'_>| {
-        let bits = choices.byte()?;
+        let bits = choices.next_byte()?;
         Some(
             (0..8)
                 .filter(|id| bits >> id & 1 != 0)
@@ -196,7 +196,7 @@ pub(super) fn configuration(choices: &mut FuzzInput<'_>) -> Option<Configuration
         any.learners_next = members(choices)?;
     }
     if shape & 16 != 0 {
-        let priority = u32::from(choices.byte()?) << 24;
+        let priority = u32::from(choices.next_byte()?) << 24;
         any.priorities
             .insert(NodeId(choices.below(5)?.into()), priority);
     }

@@ -14,7 +14,7 @@ use super::choices::FuzzInput;
 use super::messages;
 use super::written::DiskState;
 
-const ID: NodeId = NodeId(1);
+const TESTED_NODE_ID: NodeId = NodeId(1);
 
 /// A pending read of the log.
 struct PendingLogRead {
@@ -30,23 +30,23 @@ pub(super) struct Node {
     disk: DiskState,
     /// The contents of the disk once all pending writes are durable.
     written: DiskState,
-    writes: VecDeque<Persist>,
-    reads: VecDeque<PendingLogRead>,
+    pending_writes: VecDeque<Persist>,
+    pending_log_reads: VecDeque<PendingLogRead>,
     snapshot_receivers: BTreeSet<NodeId>,
     pending_read_ids: BTreeSet<ReadId>,
-    next_read: u64,
-    handed_out: LogIndex,
+    last_read_id: u64,
+    delivered_index: LogIndex,
     /// A read failure was injected, so the node may halt.
-    disk_failed: bool,
-    ended: bool,
+    has_disk_failed: bool,
+    has_halted: bool,
 }
 
 impl Node {
     /// Starts a node with a generated configuration and generated disk contents.
     pub(super) fn start(choices: &mut FuzzInput<'_>) -> Option<Self> {
-        let shape = choices.byte()?;
+        let shape = choices.next_byte()?;
         let voters = 1 + u64::from(shape & 3) % 3;
-        let mut config = Config::new(ID, (1..=voters).map(NodeId));
+        let mut config = Config::new(TESTED_NODE_ID, (1..=voters).map(NodeId));
         config.heartbeat_ticks = 2;
         config.election_timeout_ticks_min = 8;
         config.election_timeout_ticks_max = 12;
@@ -60,36 +60,36 @@ impl Node {
         config.compaction_hold_entries_max = 6;
         config.tail_bytes_max = if shape & 4 != 0 { 200 } else { 1 << 20 };
         config.lease_drift_ticks = (shape & 8 != 0).then_some(1);
-        config.seed = u64::from(choices.byte()?);
+        config.seed = u64::from(choices.next_byte()?);
         let disk = generate_disk(choices)?;
         let applied = match &disk.snapshot {
             Some(snapshot) => snapshot.last.index,
             None => LogIndex::ZERO,
         };
         let tail = if shape & 16 != 0 { 2 } else { usize::MAX };
-        let raft = Raft::new(config.clone(), disk.recovered(applied, tail));
+        let raft = Raft::new(config.clone(), disk.recovered_state(applied, tail));
         Some(Self {
             config,
             raft: raft.expect("the recovered state is a valid log"),
             written: disk.clone(),
             disk,
-            writes: VecDeque::new(),
-            reads: VecDeque::new(),
+            pending_writes: VecDeque::new(),
+            pending_log_reads: VecDeque::new(),
             snapshot_receivers: BTreeSet::new(),
             pending_read_ids: BTreeSet::new(),
-            next_read: 0,
-            handed_out: applied,
-            disk_failed: false,
-            ended: false,
+            last_read_id: 0,
+            delivered_index: applied,
+            has_disk_failed: false,
+            has_halted: false,
         })
     }
 
-    pub(super) fn ended(&self) -> bool {
-        self.ended
+    pub(super) fn has_halted(&self) -> bool {
+        self.has_halted
     }
 
     /// Performs one generated action. Returns `None` when the input bytes run out.
-    pub(super) fn next_action(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
+    pub(super) fn run_next_action(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
         match choices.below(32)? {
             0..2 => {
                 for _ in 0..=choices.below(16)? {
@@ -97,62 +97,63 @@ impl Node {
                 }
             }
             2..14 => {
-                let from = choices.peer()?;
-                let to = match choices.byte()? {
+                let from = choices.next_peer_id()?;
+                let to = match choices.next_byte()? {
                     255 => NodeId(2),
-                    _ => ID,
+                    _ => TESTED_NODE_ID,
                 };
                 let message = messages::message(&self.raft, &self.written.log, choices)?;
                 self.step(Input::Received(Envelope { from, to, message }));
             }
             14..17 => {
-                let writes = usize::from(choices.byte()?);
-                self.persist(1 + writes % 4);
+                let writes = usize::from(choices.next_byte()?);
+                self.sync_writes(1 + writes % 4);
             }
             17 => self.win_election()?,
             18..20 => {
-                let (count, len) = (choices.below(5)?, choices.byte()?);
+                let (count, len) = (choices.below(5)?, choices.next_byte()?);
                 let command = Bytes::from(vec![len; usize::from(len) * 4]);
                 self.step(Input::Propose(vec![command; count.into()]));
             }
             20 => {
-                self.next_read += 1;
-                let read = ReadId(self.next_read);
+                self.last_read_id += 1;
+                let read = ReadId(self.last_read_id);
                 self.pending_read_ids.insert(read);
                 self.step(Input::ReadIndex(read));
             }
             21 => {
-                let change = change(choices)?;
+                let change = generate_membership_change(choices)?;
                 self.step(Input::ChangeMembership(change));
             }
             22 => {
-                let to = match choices.flag()? {
-                    true => Some(choices.peer()?),
+                let to = match choices.next_bool()? {
+                    true => Some(choices.next_peer_id()?),
                     false => None,
                 };
                 self.step(Input::TransferLeadership { to });
             }
-            23..25 => self.read(choices.byte()?),
+            23..25 => self.complete_log_read(choices.next_byte()?),
             25 => {
                 let back = u64::from(choices.below(8)?);
-                let index = LogIndex(self.handed_out.0.saturating_sub(back));
+                let index = LogIndex(self.delivered_index.0.saturating_sub(back));
                 if let Some(snapshot) = self.raft.snapshot_at(index) {
                     self.step(Input::SnapshotTaken(snapshot));
                 }
             }
             26 => {
-                let from = choices.peer()?;
-                let message = messages::snapshot(&self.raft, &self.written.log, choices)?;
+                let from = choices.next_peer_id()?;
+                let message =
+                    messages::generate_install_snapshot(&self.raft, &self.written.log, choices)?;
                 self.step(Input::SnapshotReceived { from, message });
             }
             27 => {
-                let arrived = choices.flag()?;
+                let arrived = choices.next_bool()?;
                 if let Some(to) = self.snapshot_receivers.pop_first() {
                     self.step(Input::SnapshotSent { to, arrived });
                 }
             }
             28 => {
-                let peer = choices.peer()?;
+                let peer = choices.next_peer_id()?;
                 self.step(match choices.below(3)? {
                     0 => Input::PeerUnreachable(peer),
                     1 => Input::PeerGone(peer),
@@ -161,7 +162,7 @@ impl Node {
             }
             29 => self.step(Input::Campaign),
             30 => {
-                let ticks = choices.index(LogIndex::ZERO)?.0;
+                let ticks = choices.index_near(LogIndex::ZERO)?.0;
                 self.step(Input::Paused { ticks });
             }
             _ => self.restart(choices)?,
@@ -172,37 +173,37 @@ impl Node {
     /// Starts an election and grants the node all pre-votes and votes.
     fn win_election(&mut self) -> Option<()> {
         self.step(Input::Campaign);
-        self.persist(usize::MAX);
+        self.sync_writes(usize::MAX);
         let term = Term(self.raft.term().0.checked_add(1)?);
         let granted = true;
         for from in [2, 3].map(NodeId) {
             let answer = PreVoteResponse { term, granted };
             self.receive_from(from, OpenMessage::PreVoteResponse(answer).into());
         }
-        self.persist(usize::MAX);
+        self.sync_writes(usize::MAX);
         let term = self.raft.term();
         for from in [2, 3].map(NodeId) {
             let vote = VoteResponse { term, granted };
             self.receive_from(from, raft_core::DurableMessage::VoteResponse(vote).into());
         }
-        self.persist(usize::MAX);
+        self.sync_writes(usize::MAX);
         Some(())
     }
 
     fn receive_from(&mut self, from: NodeId, message: Message) {
-        let to = ID;
+        let to = TESTED_NODE_ID;
         self.step(Input::Received(Envelope { from, to, message }));
     }
 
     /// Makes the oldest `count` pending writes durable.
-    fn persist(&mut self, count: usize) {
-        let count = count.min(self.writes.len());
+    fn sync_writes(&mut self, count: usize) {
+        let count = count.min(self.pending_writes.len());
         let mut through = None;
-        for persist in self.writes.drain(..count) {
+        for persist in self.pending_writes.drain(..count) {
             self.disk.write(&persist);
             through = Some(persist.write);
             for (to, message) in persist.then.release() {
-                self.disk.assert_supports(ID, to, &message);
+                self.disk.assert_supports(TESTED_NODE_ID, to, &message);
             }
         }
         if let Some(through) = through {
@@ -210,14 +211,14 @@ impl Node {
         }
     }
 
-    /// Answers the oldest read.
-    fn read(&mut self, how: u8) {
-        let Some(read) = self.reads.pop_front() else {
+    /// Completes the oldest pending read of the log. A value of `how` above 250 injects a read failure.
+    fn complete_log_read(&mut self, how: u8) {
+        let Some(read) = self.pending_log_reads.pop_front() else {
             return;
         };
         let mut result = self.disk.log.read(read.from, read.through, read.bytes_max);
         if how > 250 && !matches!(result, Err(ReadFailure::Compacted)) {
-            self.disk_failed = true;
+            self.has_disk_failed = true;
             result = Err(ReadFailure::Failed("no such entry".to_owned()));
         }
         let request = read.request;
@@ -226,38 +227,40 @@ impl Node {
 
     /// Crashes and restarts the node. Up to three pending writes survive.
     fn restart(&mut self, choices: &mut FuzzInput<'_>) -> Option<()> {
-        let (writes, tail) = (choices.byte()?, choices.byte()?);
-        let done = usize::from(writes % 4).min(self.writes.len());
-        for persist in self.writes.drain(..done) {
+        let (writes, tail) = (choices.next_byte()?, choices.next_byte()?);
+        let done = usize::from(writes % 4).min(self.pending_writes.len());
+        for persist in self.pending_writes.drain(..done) {
             self.disk.write(&persist);
         }
-        self.writes.clear();
-        self.reads.clear();
+        self.pending_writes.clear();
+        self.pending_log_reads.clear();
         self.snapshot_receivers.clear();
         self.pending_read_ids.clear();
         self.written = self.disk.clone();
         let covered = |s: &SnapshotMeta| s.last.index;
         let covered = self.disk.snapshot.as_ref().map_or(LogIndex::ZERO, covered);
         // A state machine with its own disk keeps its applied index.
-        self.handed_out = match tail & 1 {
+        self.delivered_index = match tail & 1 {
             0 => covered,
-            _ => covered.max(self.handed_out),
+            _ => covered.max(self.delivered_index),
         };
         self.config.start += 1;
-        let recovered = self.disk.recovered(self.handed_out, usize::from(tail) % 8);
+        let recovered = self
+            .disk
+            .recovered_state(self.delivered_index, usize::from(tail) % 8);
         let raft = Raft::new(self.config.clone(), recovered);
         self.raft = raft.expect("a node starts from what it has written");
         Some(())
     }
 
     fn step(&mut self, input: Input) {
-        if self.ended {
+        if self.has_halted {
             return;
         }
         for effect in self.raft.step(input) {
-            self.carry_out(effect);
+            self.execute_effect(effect);
         }
-        if self.ended {
+        if self.has_halted {
             return;
         }
         assert_eq!(self.raft.invariants(), Ok(()));
@@ -275,18 +278,18 @@ impl Node {
         );
         let replaced = on_disk.is_none() || known.is_none();
         assert!(replaced || on_disk == known, "{durable} is not durable");
-        assert_eq!(self.raft.handed_out(), self.handed_out);
+        assert_eq!(self.raft.handed_out(), self.delivered_index);
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(persist) => {
                 self.written.write(&persist);
-                self.writes.push_back(persist);
+                self.pending_writes.push_back(persist);
             }
-            Effect::Send { to, .. } => assert_ne!(to, ID),
+            Effect::Send { to, .. } => assert_ne!(to, TESTED_NODE_ID),
             Effect::SendSnapshot { to, message } => {
-                assert!(message.is_valid() && to != ID);
+                assert!(message.is_valid() && to != TESTED_NODE_ID);
                 assert_eq!(Some(&message.snapshot), self.raft.snapshot());
                 assert!(
                     self.snapshot_receivers.insert(to),
@@ -296,8 +299,8 @@ impl Node {
             Effect::Commit(commit) => self.deliver_committed(&commit),
             Effect::Restore(snapshot) => {
                 assert_eq!(self.disk.snapshot.as_ref(), Some(&snapshot));
-                assert!(snapshot.last.index > self.handed_out);
-                self.handed_out = snapshot.last.index;
+                assert!(snapshot.last.index > self.delivered_index);
+                self.delivered_index = snapshot.last.index;
             }
             Effect::Read {
                 request,
@@ -306,7 +309,7 @@ impl Node {
                 bytes_max,
             } => {
                 assert!(from <= through && through <= self.written.log.last().index);
-                self.reads.push_back(PendingLogRead {
+                self.pending_log_reads.push_back(PendingLogRead {
                     request,
                     from,
                     through,
@@ -318,16 +321,16 @@ impl Node {
                 reads.iter().for_each(|read| self.finish_read(*read));
             }
             Effect::Halt(violation) => {
-                self.ended = true;
+                self.has_halted = true;
                 match violation {
                     Violation::CommittedConflict { .. } => {}
-                    Violation::Log(_) if self.disk_failed => {}
+                    Violation::Log(_) if self.has_disk_failed => {}
                     violation => panic!("{violation}"),
                 }
             }
             Effect::RoleChanged { role, .. } => {
                 let stands = matches!(role, Role::Leader | Role::Candidate);
-                assert!(!stands || self.written.hard_state.voted_for == Some(ID));
+                assert!(!stands || self.written.hard_state.voted_for == Some(TESTED_NODE_ID));
             }
             Effect::Appended { first, count, term } => {
                 assert!(
@@ -343,18 +346,18 @@ impl Node {
     }
 
     fn deliver_committed(&mut self, commit: &Commit) {
-        assert!(commit.through > self.handed_out);
+        assert!(commit.through > self.delivered_index);
         assert!(
             commit.through <= self.disk.log.last().index,
             "not on the disk"
         );
         for entry in commit.entries.iter() {
-            assert!(entry.id.index > self.handed_out);
+            assert!(entry.id.index > self.delivered_index);
             assert_eq!(self.disk.log.get(entry.id.index), Some(entry));
         }
         let last = commit.entries.last().map(|entry| entry.id.index);
         assert!(last.is_none_or(|last| last == commit.through));
-        self.handed_out = commit.through;
+        self.delivered_index = commit.through;
     }
 
     fn finish_read(&mut self, read: ReadId) {
@@ -370,7 +373,7 @@ fn generate_disk(choices: &mut FuzzInput<'_>) -> Option<DiskState> {
     let mut disk = DiskState::default();
     let mut term = Term(0);
     for _ in 0..choices.below(10)? {
-        let what = choices.byte()?;
+        let what = choices.next_byte()?;
         term = Term(term.0.max(1) + u64::from(what & 1));
         let (kind, data) = match what {
             250.. => {
@@ -406,8 +409,8 @@ fn generate_disk(choices: &mut FuzzInput<'_>) -> Option<DiskState> {
     Some(disk)
 }
 
-fn change(choices: &mut FuzzInput<'_>) -> Option<Change> {
-    let what = choices.byte()?;
+fn generate_membership_change(choices: &mut FuzzInput<'_>) -> Option<Change> {
+    let what = choices.next_byte()?;
     let mut steps = Vec::new();
     for _ in 0..what >> 5 {
         let node = NodeId(choices.below(6)?.into());
@@ -416,7 +419,7 @@ fn change(choices: &mut FuzzInput<'_>) -> Option<Change> {
             1 => MemberChange::AddLearner(node),
             2 => MemberChange::Join(node),
             3 => MemberChange::Remove(node),
-            _ => MemberChange::SetPriority(node, u32::from(choices.byte()?)),
+            _ => MemberChange::SetPriority(node, u32::from(choices.next_byte()?)),
         });
     }
     Some(match what & 3 {

@@ -8,7 +8,7 @@ mod corpus;
 #[test]
 fn fuzz_corpus_passes() {
     let inputs = include_bytes!("../../../fuzz/corpus/step.tar");
-    corpus::replay(inputs, run_fuzz_input);
+    corpus::replay_corpus(inputs, run_fuzz_input);
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl DiskState {
     }
 
     /// Returns the state from which the node restarts, with at most `tail` entries in memory.
-    pub(super) fn recovered(&self, applied: LogIndex, tail: usize) -> Recovered {
+    pub(super) fn recovered_state(&self, applied: LogIndex, tail: usize) -> Recovered {
         let snapshot = self.snapshot.clone();
         self.log.recover(self.hard_state, snapshot, applied, tail)
     }

@@ -1,4 +1,4 @@
-//! Stores the baseline and compares the current counts with it.
+//! Saves instruction and allocation counts as a baseline, and compares the current counts with that baseline.
 //!
 //! Counts vary slightly with the compiler, C library and processor. The file therefore records the toolchain, and the
 //! tolerance is wider if the current toolchain differs.
@@ -11,11 +11,12 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::callgrind::PartCost;
+use crate::callgrind::ComponentCost;
 
-/// The fraction by which a count may exceed the baseline.
-const TOLERANCE: f64 = 0.03;
-/// The tolerance for a whole node, which has threads and timers. Its instruction count varied by 2% on a busy machine.
+/// The fraction by which an instruction or allocation count may exceed its baseline.
+const RELATIVE_TOLERANCE: f64 = 0.03;
+/// The relative tolerance for the benchmark of a whole node, which has threads and timers. Its instruction count varied
+/// by 2% on a busy machine.
 const NODE_TOLERANCE: f64 = 0.05;
 /// An additional tolerance in instructions or allocations per commit, which matters for counts close to zero.
 const ABSOLUTE_TOLERANCE: f64 = 0.02;
@@ -41,14 +42,14 @@ impl Baseline {
         self.0.get("toolchain")?.as_str()
     }
 
-    /// Returns the recorded count per commit. `what` is `instructions` or `allocations`.
-    fn cost(&self, part: &str, what: &str) -> Option<f64> {
+    /// Returns the baseline count per commit for the component `part`. `what` is `instructions` or `allocations`.
+    fn count_per_commit(&self, part: &str, what: &str) -> Option<f64> {
         self.0.get("parts")?.get(part)?.get(what)?.as_float()
     }
 }
 
 /// Describes the compiler, C library, valgrind and processor. Returns `None` if valgrind is not installed.
-pub(crate) fn toolchain() -> Result<Option<String>> {
+pub(crate) fn describe_toolchain() -> Result<Option<String>> {
     let version = |program: &str, argument| -> Result<Option<String>> {
         match Command::new(program).arg(argument).output() {
             Ok(output) => {
@@ -81,7 +82,7 @@ fn vector_extension() -> &'static str {
 }
 
 /// Saves `costs` as the new baseline.
-pub(crate) fn save(file: &Path, toolchain: &str, costs: &[PartCost]) -> Result<()> {
+pub(crate) fn save_baseline(file: &Path, toolchain: &str, costs: &[ComponentCost]) -> Result<()> {
     let mut text = String::from(
         "# Instructions and allocations per commit, for each part. `make instructions KEEP=1` writes this file, and\n\
          # `make instructions` compares with it. If a count increases, give the reason in the commit message.\n\n",
@@ -89,7 +90,11 @@ pub(crate) fn save(file: &Path, toolchain: &str, costs: &[PartCost]) -> Result<(
     // Writing to a string cannot fail.
     let _ = writeln!(text, "toolchain = {toolchain:?}\n");
     for cost in costs {
-        let (part, instructions, allocations) = (cost.part, cost.instructions, cost.allocations);
+        let (part, instructions, allocations) = (
+            cost.component,
+            cost.instructions_per_commit,
+            cost.allocations_per_commit,
+        );
         let _ = writeln!(
             text,
             "[parts.{part}]\ninstructions = {instructions:.1}\nallocations = {allocations:.3}\n"
@@ -99,11 +104,11 @@ pub(crate) fn save(file: &Path, toolchain: &str, costs: &[PartCost]) -> Result<(
     fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Prints and writes the figures of each part. Returns whether all counts are within the tolerance.
-pub(crate) fn compare(
+/// Prints and saves the counts of each component. Returns whether all counts are within the tolerance of the baseline.
+pub(crate) fn compare_with_baseline(
     file: &Path,
     toolchain: &str,
-    costs: &[PartCost],
+    costs: &[ComponentCost],
     target: &Path,
 ) -> Result<bool> {
     let baseline = Baseline::read(file)?;
@@ -116,14 +121,14 @@ pub(crate) fn compare(
     let mut lines = String::new();
     let (mut missed, mut improved) = (false, false);
     for cost in costs {
-        let part = cost.part;
-        let tolerance = tolerance(part, other_toolchain);
+        let part = cost.component;
+        let tolerance = tolerance_for(part, other_toolchain);
         for (what, value) in [
-            ("instructions", cost.instructions),
-            ("allocations", cost.allocations),
+            ("instructions", cost.instructions_per_commit),
+            ("allocations", cost.allocations_per_commit),
         ] {
-            // A part without a baseline fails the check, as a reminder to record its baseline.
-            let recorded = baseline.cost(part, what).unwrap_or_default();
+            // A component without a baseline fails the check, as a reminder to record its baseline.
+            let recorded = baseline.count_per_commit(part, what).unwrap_or_default();
             let limit = recorded * (1.0 + tolerance) + ABSOLUTE_TOLERANCE;
             let verdict = if value <= limit { "ok" } else { "missed" };
             // Writing to a string cannot fail.
@@ -147,14 +152,14 @@ pub(crate) fn compare(
             "instructions: a count is below the baseline. To update it, run: make instructions KEEP=1"
         );
     }
-    processes::write_figures("instructions.txt", &lines, target)?;
+    processes::write_measurements("instructions.txt", &lines, target)?;
     Ok(!missed)
 }
 
-fn tolerance(part: &str, other_toolchain: bool) -> f64 {
+fn tolerance_for(part: &str, other_toolchain: bool) -> f64 {
     match part {
         _ if other_toolchain => OTHER_TOOLCHAIN_TOLERANCE,
         "node" => NODE_TOLERANCE,
-        _ => TOLERANCE,
+        _ => RELATIVE_TOLERANCE,
     }
 }

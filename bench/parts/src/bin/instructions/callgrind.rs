@@ -1,4 +1,5 @@
-//! Parses callgrind's output: one dump, covering all threads, for each interval between two calls of [`boundary`].
+//! Parses callgrind's output. Callgrind writes one dump file, covering all threads, for each interval between two calls
+//! of [`boundary`].
 
 use std::fs;
 use std::hint::black_box;
@@ -6,13 +7,13 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::measured::COMMITS;
+use crate::measured::MEASURED_COMMITS;
 
 /// The prefix of the file names of the dumps.
 pub(crate) const DUMP_PREFIX: &str = "callgrind";
 
 /// Valgrind's options. Compression is off, so that each line of a dump can be parsed independently.
-pub(crate) const OPTIONS: [&str; 6] = [
+pub(crate) const VALGRIND_OPTIONS: [&str; 6] = [
     "--tool=callgrind",
     "--quiet",
     "--dump-before=*callgrind*boundary*",
@@ -36,26 +37,26 @@ pub(crate) fn boundary() {
     black_box(());
 }
 
-/// The instructions and allocations per commit of one part.
+/// The number of instructions and allocations per commit in one benchmarked component.
 #[derive(Clone, Debug)]
-pub(crate) struct PartCost {
-    pub(crate) part: &'static str,
-    pub(crate) instructions: f64,
-    pub(crate) allocations: f64,
+pub(crate) struct ComponentCost {
+    pub(crate) component: &'static str,
+    pub(crate) instructions_per_commit: f64,
+    pub(crate) allocations_per_commit: f64,
 }
 
-/// Reads the dump of each part. The odd-numbered dumps cover setup and warm-up, and are skipped.
-pub(crate) fn read_dumps(folder: &Path, parts: &[&'static str]) -> Result<Vec<PartCost>> {
+/// Reads the callgrind dump of each component. The odd-numbered dumps cover setup and warm-up, and are skipped.
+pub(crate) fn read_dumps(folder: &Path, parts: &[&'static str]) -> Result<Vec<ComponentCost>> {
     let part = |(at, part): (usize, &&'static str)| {
         let path = folder.join(format!("{DUMP_PREFIX}.{}", 2 * (at + 1)));
         let text = fs::read_to_string(&path)
             .with_context(|| format!("cannot read the dump of {part}, {}", path.display()))?;
         let (instructions, allocations) =
             parse_dump(&text).with_context(|| format!("the dump of {part}"))?;
-        Ok(PartCost {
-            part,
-            instructions: instructions as f64 / COMMITS as f64,
-            allocations: allocations as f64 / COMMITS as f64,
+        Ok(ComponentCost {
+            component: part,
+            instructions_per_commit: instructions as f64 / MEASURED_COMMITS as f64,
+            allocations_per_commit: allocations as f64 / MEASURED_COMMITS as f64,
         })
     };
     parts.iter().enumerate().map(part).collect()
@@ -108,7 +109,7 @@ fn parse_dump(dump: &str) -> Result<(u64, u64)> {
 mod tests {
     use super::*;
 
-    const DUMP: &str = "# callgrind format\n\
+    const SAMPLE_DUMP: &str = "# callgrind format\n\
         desc: Trigger: --dump-before=instructions::callgrind::boundary\n\
         summary: 50050\n\
         fn=work\ncfn=malloc\ncalls=7 12 \n0 700\ncfn=free\ncalls=9 13 \n0 90\n\
@@ -116,12 +117,12 @@ mod tests {
 
     #[test]
     fn the_counts_in_a_dump_are_summed() {
-        assert_eq!(parse_dump(DUMP).unwrap(), (50_050, 9));
+        assert_eq!(parse_dump(SAMPLE_DUMP).unwrap(), (50_050, 9));
     }
 
     #[test]
     fn a_dump_with_another_trigger_is_rejected() {
-        let end = DUMP.replace(
+        let end = SAMPLE_DUMP.replace(
             "--dump-before=instructions::callgrind::boundary",
             "Program termination",
         );

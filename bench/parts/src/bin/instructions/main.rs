@@ -1,6 +1,7 @@
-//! Counts the instructions per commit in each part, under valgrind's callgrind. The counts do not depend on machine
-//! load, and are compared with the baseline in `bench/parts/instructions.toml`. An increase beyond the tolerance fails.
-//! After a larger decrease, update the baseline with `make instructions KEEP=1` and give the reason in the commit.
+//! Counts the instructions per commit in each component of raft-actor, under valgrind's callgrind. The counts do not
+//! depend on machine load, and are compared with the baseline in `bench/parts/instructions.toml`. An increase beyond
+//! the tolerance fails. After a larger decrease, update the baseline with `make instructions KEEP=1` and give the
+//! reason in the commit.
 //!
 //! - [`measured`] the code that runs under valgrind (the `run` subcommand)
 //! - [`callgrind`] parses valgrind's output
@@ -48,8 +49,8 @@ enum ChildCommand {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        Some(ChildCommand::Run) => measured::run().map(|()| true),
-        None => count(&arguments),
+        Some(ChildCommand::Run) => measured::run_components().map(|()| true),
+        None => count_instructions(&arguments),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -61,12 +62,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs all parts under valgrind. Returns whether all counts are within the tolerance of the baseline.
-fn count(arguments: &Arguments) -> Result<bool> {
+/// Runs the benchmark of each component under valgrind. Returns whether all counts are within the tolerance of the
+/// baseline.
+fn count_instructions(arguments: &Arguments) -> Result<bool> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let target = program.parent().and_then(Path::parent);
     let target = target.context("this program is not in a cargo target folder")?;
-    let Some(toolchain) = baseline::toolchain()? else {
+    let Some(toolchain) = baseline::describe_toolchain()? else {
         println!("instructions: skipped: valgrind is not installed (scripts/setup bench)");
         return Ok(arguments.quick);
     };
@@ -75,25 +77,25 @@ fn count(arguments: &Arguments) -> Result<bool> {
         .tempdir_in(target)
         .with_context(|| format!("cannot create a folder in {}", target.display()))?;
     let status = Command::new("valgrind")
-        .args(callgrind::OPTIONS)
+        .args(callgrind::VALGRIND_OPTIONS)
         .arg(format!(
             "--callgrind-out-file={}",
             folder.path().join(callgrind::DUMP_PREFIX).display()
         ))
         .arg(&program)
         .arg("run")
-        // The stores create their data folders here.
+        // The log stores create their data folders in `TMPDIR`.
         .env("TMPDIR", folder.path())
         .stdin(Stdio::null())
         .status()
         .context("cannot run valgrind")?;
     ensure!(status.success(), "the run under valgrind failed: {status}");
-    let costs = callgrind::read_dumps(folder.path(), &measured::PARTS)?;
+    let costs = callgrind::read_dumps(folder.path(), &measured::COMPONENTS)?;
     if let Some(dumps) = &arguments.dumps {
         callgrind::copy_dumps(folder.path(), dumps)?;
     }
     if arguments.keep {
-        baseline::save(&arguments.kept, &toolchain, &costs)?;
+        baseline::save_baseline(&arguments.kept, &toolchain, &costs)?;
     }
-    baseline::compare(&arguments.kept, &toolchain, &costs, target)
+    baseline::compare_with_baseline(&arguments.kept, &toolchain, &costs, target)
 }

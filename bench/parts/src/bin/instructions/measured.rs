@@ -1,70 +1,70 @@
-//! Runs the measured parts one after another.
+//! Runs the benchmarked components one after another.
 //!
-//! Invariant: every run of a part is the same. Time-dependent work is either outside the measured interval or small,
-//! such as the ticks of a node. Three nodes over loopback are not measured: their counts vary by half, because the
-//! interleaving of their messages depends on scheduling.
+//! Invariant: every run of a component does the same work. Time-dependent work is either outside the measured interval
+//! or small, such as the ticks of a node. Three nodes over loopback are not measured: their counts vary by half,
+//! because the interleaving of their messages depends on scheduling.
 
 use anyhow::Result;
 use parts::BATCH_SIZE;
 use parts::codec::Codec;
-use parts::node::Nodes;
-use parts::protocol::Protocol;
-use parts::storage::Storage;
+use parts::node::LocalCluster;
+use parts::protocol::ProtocolBench;
+use parts::storage::StorageBench;
 use raft_storage::StoreKind;
 
 use crate::callgrind::boundary;
 
-/// The number of measured batches. The warm-up runs an eighth as many.
-const BATCHES: usize = 200;
-/// The number of measured commits per part.
-pub(crate) const COMMITS: u64 = (BATCHES * BATCH_SIZE) as u64;
+/// The number of batches that are measured. The warm-up runs an eighth of this number.
+const MEASURED_BATCHES: usize = 200;
+/// The number of commits that are measured for each component.
+pub(crate) const MEASURED_COMMITS: u64 = (MEASURED_BATCHES * BATCH_SIZE) as u64;
 
-/// The parts, in the order in which they are run.
-pub(crate) const PARTS: [&str; 7] = [
-    // Three Raft instances, each of which commits every command.
+/// The names of the benchmarked components, in the order in which they are run.
+pub(crate) const COMPONENTS: [&str; 7] = [
+    // This benchmark runs three Raft instances, each of which commits every command.
     "protocol",
-    // The frame that carries a batch to two followers, encoded and decoded.
+    // This benchmark encodes and decodes the frame that carries a batch to two followers.
     "append_entries",
-    // The frames that carry a batch from a follower to the leader, and its outcomes back.
+    // This benchmark encodes and decodes the frames that forward proposals to the leader and return their outcomes.
     "forwarded",
-    // Writing a batch to memory, and writing and syncing it with each store.
+    // These benchmarks write a batch to memory, or write and sync it with each log store.
     "storage_memory",
     "storage_rocksdb",
     "storage_segments",
-    // A single node with one subscriber, which covers everything except the network.
+    // This benchmark runs a single node with one subscriber, which covers everything except the network.
     "node",
 ];
 
-/// Runs all parts.
-pub(crate) fn run() -> Result<()> {
-    let mut cores = Protocol::new();
-    measure(|batches| {
-        cores.run(batches, BATCH_SIZE);
+/// Runs the benchmark of every component.
+pub(crate) fn run_components() -> Result<()> {
+    let mut cores = ProtocolBench::new();
+    measure_component(|batches| {
+        cores.commit_batches(batches, BATCH_SIZE);
         Ok(())
     })?;
 
     let mut codec = Codec::new();
-    measure(|batches| codec.append_entries(batches, BATCH_SIZE))?;
-    measure(|batches| codec.forwarded(batches, BATCH_SIZE))?;
+    measure_component(|batches| codec.run_append_entries(batches, BATCH_SIZE))?;
+    measure_component(|batches| codec.run_forwarded_proposals(batches, BATCH_SIZE))?;
 
-    let mut memory = Storage::memory()?;
-    measure(|batches| memory.run(batches, BATCH_SIZE))?;
+    let mut memory = StorageBench::in_memory()?;
+    measure_component(|batches| memory.write_batches(batches, BATCH_SIZE))?;
     let folder = tempfile::tempdir()?;
     for store in [StoreKind::RocksDb, StoreKind::Segments] {
-        let mut storage = Storage::in_folder(&folder.path().join(store.to_string()), store)?;
-        measure(|batches| storage.run(batches, BATCH_SIZE))?;
+        let mut storage = StorageBench::in_folder(&folder.path().join(store.to_string()), store)?;
+        measure_component(|batches| storage.write_batches(batches, BATCH_SIZE))?;
     }
 
-    let mut node = Nodes::start(1, 1)?;
+    let mut node = LocalCluster::start(1, 1)?;
     // Large batches shorten the run, so that fewer timer ticks add to the count.
-    measure(|batches| node.run(batches / 8, 8 * BATCH_SIZE))
+    measure_component(|batches| node.propose_batches(batches / 8, 8 * BATCH_SIZE))
 }
 
-/// Warms up a part, and then runs it between two calls of [`boundary`].
-fn measure(mut part: impl FnMut(usize) -> Result<()>) -> Result<()> {
-    part(BATCHES / 8)?;
+/// Warms up a component, and then runs it between two calls of [`boundary`], so that callgrind counts it separately.
+fn measure_component(mut part: impl FnMut(usize) -> Result<()>) -> Result<()> {
+    part(MEASURED_BATCHES / 8)?;
     boundary();
-    part(BATCHES)?;
+    part(MEASURED_BATCHES)?;
     boundary();
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::NodeFailure;
 use std::time::Duration;
 
-fn ids<const N: usize>(ids: [u64; N]) -> Vec<NodeId> {
+fn node_ids<const N: usize>(ids: [u64; N]) -> Vec<NodeId> {
     ids.map(NodeId).to_vec()
 }
 
@@ -39,9 +39,9 @@ fn requests_to_the_leader_are_decoded_as_they_were_encoded() {
             vec![MemberChange::SetPriority(id, u32::MAX); MAX_STEPS],
             false,
         ),
-        Op::Transfer { to: None },
-        Op::Transfer { to: Some(id) },
-        Op::Members,
+        Op::Transfer { target: None },
+        Op::Transfer { target: Some(id) },
+        Op::GetMembers,
     ] {
         let bytes = op.encode().unwrap();
         assert!(bytes.len() <= raft_net::MANAGE_LEN_MAX, "{}", bytes.len());
@@ -74,11 +74,11 @@ fn peers_cannot_add_members_or_voters() {
     assert_eq!(Op::decode(&op.encode().unwrap()), Ok(none));
     for kind in [0, 5, 255] {
         let steps: WireSteps = vec![(kind, NodeId(9), 0)];
-        let bytes = encode_body(CHANGE, &(steps, false)).unwrap();
+        let bytes = encode_body(KIND_CHANGE, &(steps, false)).unwrap();
         assert_eq!(Op::decode(&bytes), Err(Undecodable));
     }
     let many: WireSteps = vec![(1, NodeId(1), 0); MAX_STEPS + 1];
-    let bytes = encode_body(CHANGE, &(many, false)).unwrap();
+    let bytes = encode_body(KIND_CHANGE, &(many, false)).unwrap();
     assert_eq!(Op::decode(&bytes), Err(Undecodable));
     // The inputs are an unknown version, an unknown request, and truncated or empty data.
     for bytes in [&[2, 3, 0xc0][..], &[1, 99, 0xc0], &[1], &[]] {
@@ -88,9 +88,9 @@ fn peers_cannot_add_members_or_voters() {
 
 #[test]
 fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
-    let mut configuration = Configuration::of(ids([1, 2, 3]));
+    let mut configuration = Configuration::of(node_ids([1, 2, 3]));
     configuration.last_id = NodeId(7);
-    let catching_up = ids([3]);
+    let catching_up = node_ids([3]);
     let changed = MembershipChanged {
         index: Some(LogIndex(9)),
         configuration,
@@ -104,8 +104,8 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
         MembershipError::NotAMember(id),
         MembershipError::IdUsed(id),
         MembershipError::NoHealthyQuorum {
-            voters: ids([1, 2, 3]),
-            healthy: ids([1]),
+            voters: node_ids([1, 2, 3]),
+            healthy: node_ids([1]),
         },
         MembershipError::LastVoter,
         MembershipError::Alive(id),
@@ -123,7 +123,7 @@ fn answers_of_the_leader_are_decoded_as_they_were_encoded() {
 }
 
 #[test]
-fn errors_of_the_node_itself_are_not_sent() {
+fn local_errors_are_not_sent_to_peers() {
     let waited = Duration::ZERO;
     for error in [
         MembershipError::NoLeader { waited },
@@ -162,7 +162,7 @@ fn largest_members() -> Members {
             active: at.is_multiple_of(3),
         }),
     };
-    let text = "\u{1F980}".repeat(crate::membership::census::MAX_REASON_BYTES / 4);
+    let text = "\u{1F980}".repeat(crate::membership::member_status::MAX_REASON_BYTES / 4);
     let whys = [
         UnhealthyReason::NotConnected(text.clone()),
         UnhealthyReason::Refuses(text),
@@ -172,7 +172,7 @@ fn largest_members() -> Members {
     ];
     let members: Vec<_> = (0..MEMBERS_MAX).map(member).collect();
     let why = members.iter().enumerate();
-    // All but the last few members get the longest possible text.
+    // All but the last few members get the longest possible description of their problem.
     let why = why.map(|(at, member)| (member.id, whys[at.saturating_sub(MEMBERS_MAX - 4)].clone()));
     Members {
         leader: NodeId(1),
@@ -191,7 +191,7 @@ fn largest_members() -> Members {
 }
 
 #[test]
-fn the_description_of_the_largest_cluster_fits() {
+fn the_largest_member_list_fits_the_size_limit() {
     let outcome = LeaderAnswer::Success(Response::Members(largest_members()));
     let bytes = outcome.encode().unwrap().unwrap();
     assert!(bytes.len() <= raft_net::MANAGED_LEN_MAX, "{}", bytes.len());

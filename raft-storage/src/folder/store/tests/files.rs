@@ -5,17 +5,17 @@ use std::{sync::mpsc, thread, time::Duration};
 use super::*;
 use crate::{database::manifest, folder::store::open::inspect};
 
-/// The timeout for opening a folder, because RocksDB reads some damaged lists forever. Then the test fails, and the
-/// thread that reads ends with the process.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout for opening a folder, because RocksDB loops forever on some damaged MANIFESTs. After the timeout, the
+/// test fails, and the stuck thread ends with the process.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn manifest_path(dir: &Path) -> PathBuf {
     let current = fs::read_to_string(dir.join("db/CURRENT")).unwrap();
     dir.join("db").join(current.trim())
 }
 
-/// Returns the positions of the records in a list that has only one block.
-fn records(list: &[u8]) -> Vec<usize> {
+/// Returns the byte offsets of the records in a MANIFEST that has only one block.
+fn record_offsets(list: &[u8]) -> Vec<usize> {
     let next = |at: &usize| {
         let len = u16::from_le_bytes([list[at + 4], list[at + 5]]);
         Some(at + 7 + usize::from(len)).filter(|at| *at < list.len())
@@ -26,29 +26,29 @@ fn records(list: &[u8]) -> Vec<usize> {
 fn with_timeout<T: Send + 'static>(what: &str, ask: impl FnOnce() -> T + Send + 'static) -> T {
     let (answer, answered) = mpsc::channel();
     thread::spawn(move || answer.send(ask()));
-    let Ok(answer) = answered.recv_timeout(TIMEOUT) else {
-        panic!("{what}: no answer within {TIMEOUT:?}");
+    let Ok(answer) = answered.recv_timeout(OPEN_TIMEOUT) else {
+        panic!("{what}: no answer within {OPEN_TIMEOUT:?}");
     };
     answer
 }
 
 /// Opens a folder with a damaged MANIFEST. The folder must either open with all its data, or stay unchanged and be
 /// refused with the path of the MANIFEST. Returns whether the folder was opened.
-fn opens_or_is_refused(dir: &Path, what: &str) -> bool {
+fn assert_opens_or_is_refused(dir: &Path, what: &str) -> bool {
     let list = manifest_path(dir);
-    let before = files(dir);
+    let before = file_contents(dir);
     let folder = dir.to_owned();
     let seen = with_timeout(what, move || inspect(&folder).map(drop));
     assert!(
-        before == files(dir),
+        before == file_contents(dir),
         "{what}: inspecting has changed the folder"
     );
     let folder = dir.to_owned();
     match with_timeout(what, move || {
-        open(&folder).map(|opened| opened.recovered.last)
+        open_store(&folder).map(|opened| opened.recovered.last)
     }) {
         Ok(last) => {
-            assert_eq!(last, id(3, 50), "{what}");
+            assert_eq!(last, log_id(3, 50), "{what}");
             seen.expect(what);
             true
         }
@@ -56,7 +56,10 @@ fn opens_or_is_refused(dir: &Path, what: &str) -> bool {
             let text = error.to_string();
             assert!(text.contains(list.to_str().unwrap()), "{what}: {text}");
             assert!(text.contains("copy it again completely"), "{text}");
-            assert!(before == files(dir), "{what}: a refusal changed the folder");
+            assert!(
+                before == file_contents(dir),
+                "{what}: a refusal changed the folder"
+            );
             assert_eq!(seen.err().map(|error| error.to_string()), Some(text));
             false
         }
@@ -64,74 +67,80 @@ fn opens_or_is_refused(dir: &Path, what: &str) -> bool {
 }
 
 #[test]
-fn no_record_type_in_a_damaged_list_blocks_a_start() {
-    let dir = folder();
+fn no_record_type_in_a_damaged_manifest_makes_startup_hang() {
+    let dir = populated_folder();
     let list = fs::read(manifest_path(dir.path())).unwrap();
-    let records = records(&list);
+    let records = record_offsets(&list);
     assert!(records.len() > 5, "{records:?}");
     let mut refused = 0;
     for at in records.iter().rev() {
-        // The types of recycled log files, and some that RocksDB reports or skips.
+        // Try the record types of recycled log files, and some types that RocksDB reports as errors or skips.
         for kind in [5, 6, 7, 8, 11, 131, 0, 2, 9, 255] {
             let damaged = copy_as_after_kill(dir.path());
-            change_from(&manifest_path(damaged.path()), *at as u64, |bytes| {
+            edit_file_from_offset(&manifest_path(damaged.path()), *at as u64, |bytes| {
                 bytes[6] = kind;
             });
             let what = format!("kind {kind} at byte {at}");
-            refused += usize::from(!opens_or_is_refused(damaged.path(), &what));
+            refused += usize::from(!assert_opens_or_is_refused(damaged.path(), &what));
         }
     }
     assert!(refused > 0, "each record can be spared");
 }
 
 #[test]
-fn an_incomplete_list_of_files_is_repaired() {
+fn an_incomplete_manifest_is_repaired() {
     // Append a 40-byte record whose second sector was not written. Try it with a valid record type, and with a type
     // that RocksDB's reader does not skip.
     for kind in [1, 5] {
-        let dir = folder();
+        let dir = populated_folder();
         let mut torn = fs::read(manifest_path(dir.path())).unwrap();
         torn.extend_from_slice(&[0x11, 0x22, 0x33, 0x44, 40, 0, kind]);
         torn.extend_from_slice(&[0; 40]);
         fs::write(manifest_path(dir.path()), &torn).unwrap();
         let folder = dir.path().to_owned();
-        let opened = with_timeout("a torn list", move || open(&folder)).unwrap();
-        assert_eq!(opened.recovered.last, id(3, 50));
+        let opened = with_timeout("a torn list", move || open_store(&folder)).unwrap();
+        assert_eq!(opened.recovered.last, log_id(3, 50));
         assert_eq!(opened.recovered.hard_state.voted_for, Some(NodeId(1)));
         drop(opened);
         assert!(!dir.path().join("judge").exists());
-        assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 50));
+        assert_eq!(
+            open_store(dir.path()).unwrap().recovered.last,
+            log_id(3, 50)
+        );
     }
 }
 
 #[test]
 fn a_record_that_is_being_written_does_not_prevent_reading() {
-    let dir = folder();
+    let dir = populated_folder();
     let whole = fs::read(manifest_path(dir.path())).unwrap();
-    let first = &whole[..records(&whole)[1]];
+    let first = &whole[..record_offsets(&whole)[1]];
     for len in 1..first.len() {
         let bytes = [&whole, &first[..len]].concat();
         fs::write(manifest_path(dir.path()), bytes).unwrap();
-        manifest::check(&dir.path().join("db")).unwrap();
+        manifest::check_readable(&dir.path().join("db")).unwrap();
         if [6, 7, first.len() - 1].contains(&len) {
             let view = inspect(dir.path()).unwrap();
-            let (_, found, _) = view.content.unwrap();
-            assert_eq!(found.outline.last(), id(3, 50));
+            let (_, found, _) = view.database.unwrap();
+            assert_eq!(found.outline.last(), log_id(3, 50));
         }
     }
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 50));
+    assert_eq!(
+        open_store(dir.path()).unwrap().recovered.last,
+        log_id(3, 50)
+    );
 }
 
 #[test]
-fn a_damaged_list_of_files_is_refused_and_not_changed() {
-    let dir = folder();
-    change_from(&manifest_path(dir.path()), 10, |bytes| bytes[0] ^= 1);
-    assert!(!opens_or_is_refused(dir.path(), "the first record"));
+fn a_damaged_manifest_is_refused_and_not_changed() {
+    let dir = populated_folder();
+    edit_file_from_offset(&manifest_path(dir.path()), 10, |bytes| bytes[0] ^= 1);
+    assert!(!assert_opens_or_is_refused(dir.path(), "the first record"));
 }
 
 #[test]
-fn a_missing_or_invalid_list_of_files_is_refused_with_its_path() {
-    let dir = folder();
+fn a_missing_or_invalid_manifest_is_refused_with_its_path() {
+    let dir = populated_folder();
     let current = dir.path().join("db/CURRENT");
     let right = fs::read_to_string(&current).unwrap();
     let long = format!("MANIFEST-{}\n", "0".repeat(100));
@@ -165,5 +174,8 @@ fn a_missing_or_invalid_list_of_files_is_refused_with_its_path() {
     assert!(error.to_string().contains(list.to_str().unwrap()));
     fs::remove_dir(&list).unwrap();
     fs::write(&list, bytes).unwrap();
-    assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 50));
+    assert_eq!(
+        open_store(dir.path()).unwrap().recovered.last,
+        log_id(3, 50)
+    );
 }

@@ -1,43 +1,47 @@
-//! The mark file and the database: which differences are allowed, and which are refused.
+//! Tests which differences between the database and the mark file (the record of what was synced) are allowed on
+//! startup, and which are refused.
 
 use super::*;
 
 #[test]
-fn the_mark_is_lowered_before_the_log_is_truncated() {
-    for _ in each_store() {
-        let dir = folder();
-        let mut store = open(dir.path()).unwrap().store;
+fn the_recorded_position_is_lowered_before_the_log_is_truncated() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let mut store = open_store(dir.path()).unwrap().store;
         let mut truncation = Batch::new();
         truncation.push(None, Some(LogIndex(20)), [].into());
-        crash_point::stop_at(CrashPoint::MarkLowered);
+        crash_point::request_crash_at(CrashPoint::MarkPositionLowered);
         store.write(&truncation).unwrap_err();
         drop(store);
         let mark = Mark::open(dir.path()).unwrap().unwrap();
-        assert_eq!(mark.record().claim.position, id(3, 19));
+        assert_eq!(mark.record().required.position, log_id(3, 19));
         drop(mark);
 
-        let mut opened = open(dir.path()).unwrap();
+        let mut opened = open_store(dir.path()).unwrap();
         assert_eq!(
             opened.recovered.last,
-            id(3, 50),
+            log_id(3, 50),
             "not cut yet, and no harm done"
         );
-        crash_point::stop_at(CrashPoint::BatchWritten);
+        crash_point::request_crash_at(CrashPoint::BatchWritten);
         opened.store.write(&truncation).unwrap_err();
         drop(opened);
-        assert_eq!(open(dir.path()).unwrap().recovered.last, id(3, 19));
+        assert_eq!(
+            open_store(dir.path()).unwrap().recovered.last,
+            log_id(3, 19)
+        );
     }
 }
 
 #[test]
-fn the_database_can_contain_more_than_the_mark_claims() {
-    for _ in each_store() {
-        let dir = folder();
-        let mut opened = open(dir.path()).unwrap();
-        crash_point::stop_at(CrashPoint::BatchWritten);
-        opened.store.write(&vote(9, Some(2))).unwrap_err();
+fn the_database_can_be_ahead_of_the_mark_file() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let mut opened = open_store(dir.path()).unwrap();
+        crash_point::request_crash_at(CrashPoint::BatchWritten);
+        opened.store.write(&vote_batch(9, Some(2))).unwrap_err();
         drop(opened);
-        let recovered = open(dir.path()).unwrap().recovered;
+        let recovered = open_store(dir.path()).unwrap().recovered;
         assert_eq!(
             (recovered.hard_state.term, recovered.hard_state.voted_for),
             (Term(9), Some(NodeId(2)))
@@ -46,11 +50,11 @@ fn the_database_can_contain_more_than_the_mark_claims() {
 }
 
 #[test]
-fn after_a_kill_the_database_and_the_mark_are_complete() {
-    for _ in each_store() {
+fn the_database_and_the_mark_file_are_complete_after_a_kill() {
+    for _ in each_store_kind() {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path()).unwrap().store;
-        store.write(&vote(1, None)).unwrap();
+        let mut store = open_store(dir.path()).unwrap().store;
+        store.write(&vote_batch(1, None)).unwrap();
         store.write(&suite::batch_of(1, 1..=100)).unwrap();
         let killed = copy_as_after_kill(dir.path());
         assert_eq!(
@@ -58,11 +62,14 @@ fn after_a_kill_the_database_and_the_mark_are_complete() {
                 .unwrap()
                 .unwrap()
                 .record()
-                .claim
+                .required
                 .position,
-            id(1, 100)
+            log_id(1, 100)
         );
-        assert_eq!(open(killed.path()).unwrap().recovered.last, id(1, 100));
+        assert_eq!(
+            open_store(killed.path()).unwrap().recovered.last,
+            log_id(1, 100)
+        );
     }
 }
 
@@ -70,8 +77,8 @@ fn after_a_kill_the_database_and_the_mark_are_complete() {
 #[test]
 fn a_write_ahead_log_that_lost_synced_records_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
-    store.write(&vote(1, None)).unwrap();
+    let mut store = open_store(dir.path()).unwrap().store;
+    store.write(&vote_batch(1, None)).unwrap();
     for index in 1..=30 {
         store.write(&suite::batch_of(1, index..=index)).unwrap();
     }
@@ -82,12 +89,12 @@ fn a_write_ahead_log_that_lost_synced_records_is_refused() {
         match damage {
             0 => truncate_file_end(&wal, 1),
             1 => truncate_file_end(&wal, length / 2),
-            2 => change_from(&wal, length / 2, |bytes| bytes[0] ^= 1),
-            _ => change_from(&wal, length / 2, |bytes| bytes.fill(0)),
+            2 => edit_file_from_offset(&wal, length / 2, |bytes| bytes[0] ^= 1),
+            _ => edit_file_from_offset(&wal, length / 2, |bytes| bytes.fill(0)),
         }
         match open_error(killed.path()) {
             OpenError::LogLost { marked, found, .. } => {
-                assert_eq!(marked.position, id(1, 30), "damage {damage}");
+                assert_eq!(marked.position, log_id(1, 30), "damage {damage}");
                 assert!(found.position < marked.position, "damage {damage}");
             }
             error => panic!("damage {damage}: {error}"),
@@ -98,23 +105,28 @@ fn a_write_ahead_log_that_lost_synced_records_is_refused() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn an_incomplete_unacknowledged_record_does_not_prevent_a_start() {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
+    let dir = populated_folder();
+    let mut store = open_store(dir.path()).unwrap().store;
     store.write(&suite::batch_of(3, 51..=51)).unwrap();
-    crash_point::stop_at(CrashPoint::BatchWritten);
+    crash_point::request_crash_at(CrashPoint::BatchWritten);
     store.write(&suite::batch_of(3, 52..=60)).unwrap_err();
     let killed = copy_as_after_kill(dir.path());
     truncate_file_end(&newest_wal(killed.path()), 100);
-    assert_eq!(open(killed.path()).unwrap().recovered.last, id(3, 51));
+    assert_eq!(
+        open_store(killed.path()).unwrap().recovered.last,
+        log_id(3, 51)
+    );
 }
 
 #[test]
-fn a_database_that_lacks_what_the_mark_claims_is_refused() {
-    for _ in each_store() {
-        let lies: [MarkChange; 7] = [
+fn a_database_that_is_behind_the_mark_file_is_refused() {
+    for _ in each_store_kind() {
+        let lies: [DurableStateEdit; 7] = [
             ("a later record", |claim| claim.records += 1),
-            ("a later position", |claim| claim.position = id(3, 51)),
-            ("another entry there", |claim| claim.position = id(2, 40)),
+            ("a later position", |claim| claim.position = log_id(3, 51)),
+            ("another entry there", |claim| {
+                claim.position = log_id(2, 40)
+            }),
             ("a later term", |claim| claim.hard_state.term = Term(4)),
             ("a later term without a vote", |claim| {
                 claim.hard_state = HardState {
@@ -126,14 +138,14 @@ fn a_database_that_lacks_what_the_mark_claims_is_refused() {
             ("everything later", |claim| {
                 *claim = DurableState {
                     starts: 9,
-                    position: id(9, 900),
+                    position: log_id(9, 900),
                     ..*claim
                 }
             }),
         ];
         for (what, lie) in lies {
-            let dir = folder();
-            rewrite_mark(dir.path(), lie);
+            let dir = populated_folder();
+            rewrite_mark_file(dir.path(), lie);
             let error = open_error(dir.path());
             assert!(
                 matches!(error, OpenError::LogLost { .. }),
@@ -149,10 +161,10 @@ fn a_database_that_lacks_what_the_mark_claims_is_refused() {
 }
 
 #[test]
-fn a_vote_that_only_the_mark_contains_is_refused() {
-    for _ in each_store() {
-        let dir = folder();
-        rewrite_mark(dir.path(), |claim| {
+fn a_database_that_lost_a_synced_vote_is_refused() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        rewrite_mark_file(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
         match open_error(dir.path()) {
@@ -167,12 +179,12 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
             error => panic!("{error}"),
         }
         let dir = tempfile::tempdir().unwrap();
-        open(dir.path())
+        open_store(dir.path())
             .unwrap()
             .store
-            .write(&vote(3, None))
+            .write(&vote_batch(3, None))
             .unwrap();
-        rewrite_mark(dir.path(), |claim| {
+        rewrite_mark_file(dir.path(), |claim| {
             claim.hard_state.voted_for = Some(NodeId(2))
         });
         assert!(matches!(open_error(dir.path()), OpenError::LogLost { .. }));
@@ -182,19 +194,19 @@ fn a_vote_that_only_the_mark_contains_is_refused() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn an_old_copy_of_the_database_is_refused() {
-    let dir = folder();
+    let dir = populated_folder();
     let old = copy_as_after_kill(dir.path());
-    drop(open(dir.path()).unwrap());
+    drop(open_store(dir.path()).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
-    copy(&old.path().join("db"), &dir.path().join("db"));
+    copy_folder(&old.path().join("db"), &dir.path().join("db"));
     let error = open_error(dir.path());
     assert!(matches!(error, OpenError::LogLost { .. }), "{error}");
 }
 
 #[test]
-fn a_missing_database_and_a_missing_mark_are_refused() {
-    for _ in each_store() {
-        let dir = folder();
+fn a_folder_without_its_database_or_mark_file_is_refused() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
         fs::rename(dir.path().join("db"), dir.path().join("db.away")).unwrap();
         let error = open_error(dir.path());
         assert!(
@@ -216,9 +228,9 @@ fn a_missing_database_and_a_missing_mark_are_refused() {
 }
 
 #[test]
-fn a_folder_with_files_of_two_folders_is_refused() {
-    for _ in each_store() {
-        let (dir, other) = (folder(), folder());
+fn a_database_and_a_mark_file_from_different_folders_are_refused() {
+    for _ in each_store_kind() {
+        let (dir, other) = (populated_folder(), populated_folder());
         fs::copy(other.path().join(mark::FILE), dir.path().join(mark::FILE)).unwrap();
         let error = open_error(dir.path());
         assert!(matches!(error, OpenError::Mixed { .. }), "{error}");

@@ -16,7 +16,7 @@ use crate::{
     folder::mark,
     format::records,
     suite,
-    test_stores::{self, each_store, rewrite},
+    test_stores::{self, each_store_kind, edit_database},
 };
 
 #[cfg(feature = "rocksdb")]
@@ -30,15 +30,15 @@ mod snapshots;
 
 const NODE: NodeId = NodeId(5);
 
-/// A change of the mark file, with a description.
-type MarkChange = (&'static str, fn(&mut DurableState));
+/// A description, and a function that modifies the durable state recorded in the mark file.
+type DurableStateEdit = (&'static str, fn(&mut DurableState));
 
-fn open(dir: &Path) -> Result<OpenedStore, OpenError> {
+fn open_store(dir: &Path) -> Result<OpenedStore, OpenError> {
     test_stores::open(dir, Some(NODE))
 }
 
 fn open_error(dir: &Path) -> OpenError {
-    let error = open(dir).expect_err("is refused");
+    let error = open_store(dir).expect_err("is refused");
     let text = error.to_string();
     assert!(
         text.contains(dir.to_str().unwrap()),
@@ -47,7 +47,7 @@ fn open_error(dir: &Path) -> OpenError {
     error
 }
 
-fn vote(term: u64, node: Option<u64>) -> Batch {
+fn vote_batch(term: u64, node: Option<u64>) -> Batch {
     let mut batch = Batch::new();
     let hard_state = HardState {
         term: Term(term),
@@ -57,15 +57,15 @@ fn vote(term: u64, node: Option<u64>) -> Batch {
     batch
 }
 
-fn id(term: u64, index: u64) -> LogId {
+fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
 /// Returns a properly closed folder with a vote in term 3 and a log up to index 50, written one entry at a time.
-fn folder() -> TempDir {
+fn populated_folder() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
-    store.write(&vote(3, Some(1))).unwrap();
+    let mut store = open_store(dir.path()).unwrap().store;
+    store.write(&vote_batch(3, Some(1))).unwrap();
     for index in 1..=50 {
         store.write(&suite::batch_of(3, index..=index)).unwrap();
     }
@@ -73,13 +73,13 @@ fn folder() -> TempDir {
     dir
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap() {
         let file = file.unwrap();
         let target = to.join(file.file_name());
         if file.file_type().unwrap().is_dir() {
-            copy(&file.path(), &target);
+            copy_folder(&file.path(), &target);
         } else {
             fs::copy(file.path(), target).unwrap();
         }
@@ -89,7 +89,7 @@ fn copy(from: &Path, to: &Path) {
 /// Returns a copy of the files while the store is open, which is what remains after a kill.
 fn copy_as_after_kill(dir: &Path) -> TempDir {
     let copied = tempfile::tempdir().unwrap();
-    copy(dir, copied.path());
+    copy_folder(dir, copied.path());
     copied
 }
 
@@ -109,22 +109,22 @@ fn truncate_file_end(file: &Path, bytes: u64) {
     file.set_len(length - bytes).unwrap();
 }
 
-fn change_from(file: &Path, at: u64, change: impl FnOnce(&mut [u8])) {
+fn edit_file_from_offset(file: &Path, at: u64, change: impl FnOnce(&mut [u8])) {
     let mut bytes = fs::read(file).unwrap();
     change(&mut bytes[at as usize..]);
     fs::write(file, bytes).unwrap();
 }
 
-fn rewrite_mark(dir: &Path, change: impl FnOnce(&mut DurableState)) {
+fn rewrite_mark_file(dir: &Path, change: impl FnOnce(&mut DurableState)) {
     let mut mark = Mark::open(dir).unwrap().unwrap();
-    let mut claim = mark.record().claim;
+    let mut claim = mark.record().required;
     change(&mut claim);
     mark.write_synced(claim).unwrap();
 }
 
 #[test]
-fn passes_the_suite() {
-    for _ in each_store() {
+fn the_folder_store_passes_the_conformance_suite() {
+    for _ in each_store_kind() {
         suite::check(|| {
             let dir = tempfile::tempdir().unwrap();
             Box::new(move |node| test_stores::open(dir.path(), node))
@@ -133,15 +133,15 @@ fn passes_the_suite() {
 }
 
 #[test]
-fn an_accessible_folder_of_this_user_is_made_private() {
-    for _ in each_store() {
+fn a_folder_that_other_users_can_access_is_made_private() {
+    for _ in each_store_kind() {
         let temp = tempfile::tempdir().unwrap();
         fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
         for dir in [temp.path().join("a/b"), temp.path().to_owned()] {
             if dir == temp.path() {
                 fs::remove_dir_all(dir.join("a")).unwrap();
             }
-            drop(open(&dir).unwrap());
+            drop(open_store(&dir).unwrap());
             let mode = fs::metadata(&dir).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o700);
         }
@@ -150,30 +150,31 @@ fn an_accessible_folder_of_this_user_is_made_private() {
 
 #[test]
 fn a_crash_during_the_creation_of_a_folder_is_repaired_by_the_next_start() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         for (point, starts) in [
-            (CrashPoint::FolderMade, 1),
-            (CrashPoint::MarkMade, 1),
-            (CrashPoint::DatabaseMade, 1),
+            (CrashPoint::FolderCreated, 1),
+            (CrashPoint::MarkFileCreated, 1),
+            (CrashPoint::DatabaseCreated, 1),
             (CrashPoint::IdentityWritten, 2),
         ] {
             for node in [Some(NODE), None] {
                 let dir = tempfile::tempdir().unwrap();
-                crash_point::stop_at(point);
+                crash_point::request_crash_at(point);
                 let error = test_stores::open(dir.path(), node).unwrap_err();
                 assert!(
                     matches!(error, OpenError::Storage(StorageError::Injected)),
                     "{point:?}: {error}"
                 );
-                // The node that created the folder is still its owner, unless the folder was empty.
-                let kept = node.filter(|_| point != CrashPoint::FolderMade);
+                // The node that created the folder is still its owner, unless the crash happened while the folder was
+                // empty.
+                let kept = node.filter(|_| point != CrashPoint::FolderCreated);
                 let identity = test_stores::open(dir.path(), None).unwrap().identity;
                 assert_eq!(
                     (identity.node, identity.starts),
                     (kept, starts),
                     "{point:?}"
                 );
-                let again = open(dir.path()).unwrap().identity;
+                let again = open_store(dir.path()).unwrap().identity;
                 assert_eq!(again.node, Some(NODE));
                 assert_eq!(again.incarnation, identity.incarnation, "{point:?}");
             }
@@ -185,24 +186,24 @@ fn a_crash_during_the_creation_of_a_folder_is_repaired_by_the_next_start() {
 #[test]
 fn an_incomplete_database_is_created_again() {
     let dir = tempfile::tempdir().unwrap();
-    crash_point::stop_at(CrashPoint::MarkMade);
-    open(dir.path()).unwrap_err();
+    crash_point::request_crash_at(CrashPoint::MarkFileCreated);
+    open_store(dir.path()).unwrap_err();
     fs::create_dir(dir.path().join("db")).unwrap();
     fs::write(dir.path().join("db/MANIFEST-000001"), "").unwrap();
-    open(dir.path()).unwrap();
+    open_store(dir.path()).unwrap();
 }
 
 #[test]
-fn a_newer_format_is_refused_with_both_versions() {
-    for _ in each_store() {
-        let dir = folder();
-        rewrite(dir.path(), |_, rows| {
+fn the_error_for_a_newer_format_names_both_versions() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        edit_database(dir.path(), |_, rows| {
             let key = run::key(LogIndex(51));
             let mut value = Vec::new();
-            crate::format::checksummed::begin(&mut value);
+            crate::format::checksummed::begin_value(&mut value);
             value[0] = 3;
-            crate::format::checksummed::finish(&key, &mut value);
-            rows.put_run(LogIndex(51), &value);
+            crate::format::checksummed::write_checksum(&key, &mut value);
+            rows.put_encoded_entries(LogIndex(51), &value);
         });
         let error = open_error(dir.path());
         assert!(
@@ -221,19 +222,19 @@ fn a_newer_format_is_refused_with_both_versions() {
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn a_damaged_run_and_a_missing_one_are_reported() {
-    let dir = folder();
-    rewrite(dir.path(), |_, rows| {
-        rows.put_run(LogIndex(7), b"\x01not a run")
+fn damaged_and_missing_entries_are_reported() {
+    let dir = populated_folder();
+    edit_database(dir.path(), |_, rows| {
+        rows.put_encoded_entries(LogIndex(7), b"\x01not a run")
     });
     let error = open_error(dir.path()).to_string();
     assert!(
         error.contains("the record with the entries from 7 on"),
         "{error}"
     );
-    let dir = folder();
-    rewrite(dir.path(), |_, rows| {
-        rows.delete_runs(LogIndex(7), LogIndex(7))
+    let dir = populated_folder();
+    edit_database(dir.path(), |_, rows| {
+        rows.delete_entries(LogIndex(7), LogIndex(7))
     });
     let error = open_error(dir.path()).to_string();
     assert!(error.contains("entry 7 is missing"), "{error}");
@@ -241,9 +242,9 @@ fn a_damaged_run_and_a_missing_one_are_reported() {
 
 #[test]
 fn a_reader_works_while_the_log_is_written_and_truncated() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path()).unwrap().store;
+        let mut store = open_store(dir.path()).unwrap().store;
         store.write(&suite::batch_of(1, 1..=500)).unwrap();
         let reader = store.reader();
         std::thread::scope(|scope| {
@@ -265,12 +266,12 @@ fn a_reader_works_while_the_log_is_written_and_truncated() {
 }
 
 /// Returns all files of a folder with their content.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn file_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for file in fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
-            found.append(&mut files(&path));
+            found.append(&mut file_contents(&path));
         } else {
             found.insert(path.clone(), fs::read(path).unwrap());
         }
@@ -282,22 +283,28 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 #[test]
 fn a_refused_folder_is_not_changed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
+    let mut store = open_store(dir.path()).unwrap().store;
     for index in 1..=30 {
         store.write(&suite::batch_of(1, index..=index)).unwrap();
     }
     let killed = copy_as_after_kill(dir.path());
     let wal = newest_wal(killed.path());
     let middle = wal.metadata().unwrap().len() / 2;
-    change_from(&wal, middle, |bytes| bytes[0] ^= 1);
-    let before = files(killed.path());
+    edit_file_from_offset(&wal, middle, |bytes| bytes[0] ^= 1);
+    let before = file_contents(killed.path());
     open_error(killed.path());
-    assert!(before == files(killed.path()), "not a byte has changed");
-    change_from(&wal, middle, |bytes| bytes[0] ^= 1);
-    assert_eq!(open(killed.path()).unwrap().recovered.last, id(1, 30));
+    assert!(
+        before == file_contents(killed.path()),
+        "not a byte has changed"
+    );
+    edit_file_from_offset(&wal, middle, |bytes| bytes[0] ^= 1);
+    assert_eq!(
+        open_store(killed.path()).unwrap().recovered.last,
+        log_id(1, 30)
+    );
 }
 
-fn meta(last: LogId) -> SnapshotMeta {
+fn snapshot_meta(last: LogId) -> SnapshotMeta {
     SnapshotMeta {
         last,
         ..SnapshotMeta::default()
@@ -307,26 +314,26 @@ fn meta(last: LogId) -> SnapshotMeta {
 fn snapshot_batch(last: LogId, log_start: LogId, replaces_log: bool) -> Batch {
     let mut batch = Batch::new();
     batch.push_snapshot(raft_core::SnapshotWrite {
-        snapshot: meta(last),
+        snapshot: snapshot_meta(last),
         log_start,
         replaces_log,
     });
     batch
 }
 
-fn take(store: &dyn LogStore, last: LogId) {
-    let mut sink = store.snapshots().create(&meta(last)).unwrap();
+fn write_snapshot(store: &dyn LogStore, last: LogId) {
+    let mut sink = store.snapshots().create(&snapshot_meta(last)).unwrap();
     sink.write(&[7; 300_000]).unwrap();
     sink.finish().unwrap();
 }
 
 /// Returns a folder with a snapshot, after which the log contains the entries 41 to 50.
 fn folder_with_snapshot() -> (TempDir, PathBuf) {
-    let dir = folder();
-    let mut store = open(dir.path()).unwrap().store;
-    take(&*store, id(3, 40));
+    let dir = populated_folder();
+    let mut store = open_store(dir.path()).unwrap().store;
+    write_snapshot(&*store, log_id(3, 40));
     store
-        .write(&snapshot_batch(id(3, 40), id(3, 40), false))
+        .write(&snapshot_batch(log_id(3, 40), log_id(3, 40), false))
         .unwrap();
     store.close().unwrap();
     let file = dir.path().join(format!("snapshots/{:020}-3.snap", 40));
@@ -336,9 +343,9 @@ fn folder_with_snapshot() -> (TempDir, PathBuf) {
 
 #[test]
 fn a_missing_old_record_is_detected_although_later_ones_exist() {
-    for _ in each_store() {
-        let dir = folder();
-        let mut store = open(dir.path()).unwrap().store;
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let mut store = open_store(dir.path()).unwrap().store;
         let cluster = crate::MetadataUpdate {
             cluster: Some(raft_core::ClusterId(77)),
             known: Some(raft_core::membership::Configuration::of([NODE])),
@@ -353,7 +360,7 @@ fn a_missing_old_record_is_detected_although_later_ones_exist() {
         store.close().unwrap();
         for name in ["cluster", "known"] {
             let damaged = copy_as_after_kill(dir.path());
-            rewrite(damaged.path(), |_, rows| {
+            edit_database(damaged.path(), |_, rows| {
                 rows.delete_record(&records::key(name));
             });
             let error = open_error(damaged.path()).to_string();
@@ -375,7 +382,7 @@ fn truncate_and_append(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Bat
 #[test]
 fn reappearing_old_entries_are_detected() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
+    let mut store = open_store(dir.path()).unwrap().store;
     for index in 1..=50 {
         store.write(&suite::batch_of(1, index..=index)).unwrap();
     }
@@ -386,7 +393,7 @@ fn reappearing_old_entries_are_detected() {
     store.close().unwrap();
     // This simulates the loss of the table file with the entries 20 to 50 of term 2, while the file before it still
     // exists.
-    rewrite(dir.path(), |_, rows| {
+    edit_database(dir.path(), |_, rows| {
         for index in 20..=50 {
             let batch = suite::batch_of(1, index..=index);
             rows.put_entries(Term(1), &batch.entries().collect::<Vec<_>>());
@@ -400,18 +407,18 @@ fn reappearing_old_entries_are_detected() {
 }
 
 #[test]
-fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
-    for _ in each_store() {
+fn a_forced_configuration_does_not_override_later_entries() {
+    for _ in each_store_kind() {
         use raft_core::membership::Configuration;
         let of = |voters: &[u64]| Configuration::of(voters.iter().copied().map(NodeId));
         let three = of(&[5, 6, 7]);
         let forced = |through| {
             let dir = tempfile::tempdir().unwrap();
-            let mut store = open(dir.path()).unwrap().store;
-            store.write(&vote(4, None)).unwrap();
+            let mut store = open_store(dir.path()).unwrap().store;
+            store.write(&vote_batch(4, None)).unwrap();
             store.write(&suite::batch_of(4, 1..=100)).unwrap();
             store.close().unwrap();
-            rewrite(dir.path(), |db, rows| {
+            edit_database(dir.path(), |db, rows| {
                 let configuration = three.clone();
                 let forced = crate::format::records::ForcedConfiguration {
                     through: LogIndex(through),
@@ -424,7 +431,7 @@ fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
             });
             dir
         };
-        let configurations = |dir: &Path| open(dir).unwrap().recovered.configurations;
+        let configurations = |dir: &Path| open_store(dir).unwrap().recovered.configurations;
 
         let dir = forced(100);
         assert_eq!(configurations(dir.path()), [(LogIndex(100), three.clone())]);
@@ -437,15 +444,15 @@ fn a_forced_configuration_ends_at_the_entries_of_the_recovered_cluster() {
         );
         let mut batch = truncate_and_append(5, 91..=94);
         batch.push(None, None, [change].into());
-        open(dir.path()).unwrap().store.write(&batch).unwrap();
+        open_store(dir.path()).unwrap().store.write(&batch).unwrap();
         let expected = [(LogIndex(90), three.clone()), (LogIndex(95), five)];
         assert_eq!(configurations(dir.path()), expected);
 
         let dir = forced(100);
-        let mut store = open(dir.path()).unwrap().store;
-        take(&*store, id(5, 95));
+        let mut store = open_store(dir.path()).unwrap().store;
+        write_snapshot(&*store, log_id(5, 95));
         store
-            .write(&snapshot_batch(id(5, 95), id(5, 95), true))
+            .write(&snapshot_batch(log_id(5, 95), log_id(5, 95), true))
             .unwrap();
         store.write(&suite::batch_of(5, 96..=120)).unwrap();
         drop(store);

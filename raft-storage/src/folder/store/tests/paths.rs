@@ -1,4 +1,4 @@
-//! Paths at which no data folder can be created. The error names the cause, and what to do about it.
+//! Tests with paths at which no data folder can be created. The error must name the cause, and say what to do.
 
 use std::os::unix::fs::symlink;
 
@@ -41,7 +41,7 @@ fn a_path_that_cannot_be_a_data_folder_is_refused_with_the_cause() {
             "File name too long (os error 36); use a shorter path".to_owned(),
         ),
     ] {
-        let error = open(&path(dir)).unwrap_err().to_string();
+        let error = open_store(&path(dir)).unwrap_err().to_string();
         let expected = format!("cannot create {}: {words}", path(named).display());
         assert!(error.starts_with(&expected), "{error}");
     }
@@ -50,7 +50,7 @@ fn a_path_that_cannot_be_a_data_folder_is_refused_with_the_cause() {
 
 #[test]
 fn an_empty_path_is_refused() {
-    let error = open(Path::new("")).unwrap_err();
+    let error = open_store(Path::new("")).unwrap_err();
     assert!(matches!(error, OpenError::EmptyPath), "{error}");
     let words = "the path of the data folder is empty: use the path of a folder";
     assert!(error.to_string().starts_with(words), "{error}");

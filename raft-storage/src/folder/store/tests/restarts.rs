@@ -1,4 +1,4 @@
-//! The effects of many restarts, each with a few entries in the write-ahead log.
+//! Tests that many restarts, each with a few entries in the write-ahead log, do not accumulate table files.
 
 use std::{
     thread,
@@ -7,11 +7,12 @@ use std::{
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-/// The expected maximum: eight small tables, which trigger a merge, plus the tables of the other records.
-const MAX_TABLES: usize = 12;
+const MERGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The expected maximum number of table files: eight small files with log entries, which trigger a merge, plus the
+/// files with the other records.
+const MAX_TABLE_FILES: usize = 12;
 
-fn tables(dir: &Path) -> usize {
+fn count_table_files(dir: &Path) -> usize {
     let files = fs::read_dir(dir.join("db")).unwrap();
     let paths = files.map(|file| file.unwrap().path());
     paths
@@ -22,25 +23,28 @@ fn tables(dir: &Path) -> usize {
 #[test]
 fn restarts_do_not_accumulate_table_files() {
     let dir = tempfile::tempdir().unwrap();
-    open(dir.path())
+    open_store(dir.path())
         .unwrap()
         .store
-        .write(&vote(3, Some(1)))
+        .write(&vote_batch(3, Some(1)))
         .unwrap();
     let count = 60;
     for index in 1..=count {
-        let mut store = open(dir.path()).unwrap().store;
+        let mut store = open_store(dir.path()).unwrap().store;
         store.write(&suite::batch_of(3, index..=index)).unwrap();
-        // The tables are merged while the node is running.
+        // The table files are merged in the background while the store is open, so wait for the merge.
         let began = Instant::now();
-        while tables(dir.path()) > MAX_TABLES {
-            let tables = tables(dir.path());
-            assert!(began.elapsed() < TIMEOUT, "{tables} after {index} starts");
+        while count_table_files(dir.path()) > MAX_TABLE_FILES {
+            let tables = count_table_files(dir.path());
+            assert!(
+                began.elapsed() < MERGE_TIMEOUT,
+                "{tables} after {index} starts"
+            );
             thread::sleep(Duration::from_millis(5));
         }
     }
-    let opened = open(dir.path()).unwrap();
-    assert_eq!(opened.recovered.last, id(3, count));
+    let opened = open_store(dir.path()).unwrap();
+    assert_eq!(opened.recovered.last, log_id(3, count));
     let reader = opened.store.reader();
     let entries = reader.read(LogIndex(1), LogIndex(count), usize::MAX);
     assert_eq!(entries.unwrap().len() as u64, count);

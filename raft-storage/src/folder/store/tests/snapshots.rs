@@ -4,31 +4,31 @@ use super::*;
 
 #[test]
 fn a_crash_around_an_installed_snapshot_leaves_the_old_log_or_the_new_one() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         for (point, last) in [
-            (CrashPoint::MarkLowered, id(3, 50)),
-            (CrashPoint::BatchWritten, id(4, 20)),
+            (CrashPoint::MarkPositionLowered, log_id(3, 50)),
+            (CrashPoint::BatchWritten, log_id(4, 20)),
         ] {
-            let dir = folder();
-            let mut store = open(dir.path()).unwrap().store;
-            take(&*store, id(4, 20));
-            crash_point::stop_at(point);
+            let dir = populated_folder();
+            let mut store = open_store(dir.path()).unwrap().store;
+            write_snapshot(&*store, log_id(4, 20));
+            crash_point::request_crash_at(point);
             let error = store
-                .write(&snapshot_batch(id(4, 20), id(4, 20), true))
+                .write(&snapshot_batch(log_id(4, 20), log_id(4, 20), true))
                 .unwrap_err();
             assert!(matches!(error, StorageError::Injected), "{error}");
             let killed = copy_as_after_kill(dir.path());
             drop(store);
-            let recovered = open(killed.path()).unwrap().recovered;
+            let recovered = open_store(killed.path()).unwrap().recovered;
             assert_eq!(recovered.last, last, "{point:?}");
-            assert_eq!(recovered.snapshot.is_some(), last == id(4, 20));
+            assert_eq!(recovered.snapshot.is_some(), last == log_id(4, 20));
         }
     }
 }
 
 #[test]
-fn incomplete_snapshots_are_deleted_at_the_start() {
-    for _ in each_store() {
+fn incomplete_snapshots_are_deleted_on_startup() {
+    for _ in each_store_kind() {
         let (dir, file) = folder_with_snapshot();
         let snapshots = dir.path().join("snapshots");
         let part = snapshots.join("00000000000000000045-3.part-0");
@@ -36,24 +36,24 @@ fn incomplete_snapshots_are_deleted_at_the_start() {
         fs::write(&part, "half").unwrap();
         fs::copy(&file, &whole).unwrap();
         fs::write(snapshots.join("notes.txt"), "an operator's").unwrap();
-        let opened = open(dir.path()).unwrap();
+        let opened = open_store(dir.path()).unwrap();
         assert!(!part.exists() && !whole.exists());
         assert!(file.exists() && snapshots.join("notes.txt").exists());
-        assert_eq!(opened.recovered.log_start, id(3, 40));
+        assert_eq!(opened.recovered.log_start, log_id(3, 40));
     }
 }
 
 #[test]
 fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let damages: [fn(&Path); 5] = [
             |file| fs::remove_file(file).unwrap(),
             |file| truncate_file_end(file, 1),
             |file| truncate_file_end(file, 270_000),
-            |file| change_from(file, 30, |bytes| bytes[0] ^= 1),
+            |file| edit_file_from_offset(file, 30, |bytes| bytes[0] ^= 1),
             |file| {
                 let end = file.metadata().unwrap().len() - 1;
-                change_from(file, end, |bytes| bytes[0] ^= 1);
+                edit_file_from_offset(file, end, |bytes| bytes[0] ^= 1);
             },
         ];
         for (number, damage) in damages.into_iter().enumerate() {
@@ -67,12 +67,12 @@ fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
 
 #[test]
 fn a_damaged_chunk_of_a_snapshot_is_reported_when_it_is_read() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let (dir, file) = folder_with_snapshot();
         let middle = file.metadata().unwrap().len() - 10_000;
-        change_from(&file, middle, |bytes| bytes[0] ^= 1);
-        let store = open(dir.path()).unwrap().store;
-        let source = store.snapshots().open(id(3, 40)).unwrap();
+        edit_file_from_offset(&file, middle, |bytes| bytes[0] ^= 1);
+        let store = open_store(dir.path()).unwrap().store;
+        let source = store.snapshots().open(log_id(3, 40)).unwrap();
         source.read_chunk(0).unwrap();
         let error = source.read_chunk(1).unwrap_err();
         assert!(
@@ -91,12 +91,15 @@ fn a_damaged_chunk_of_a_snapshot_is_reported_when_it_is_read() {
 
 #[test]
 fn a_snapshot_that_cannot_be_written_does_not_affect_the_log() {
-    for _ in each_store() {
-        let dir = folder();
-        let mut store = open(dir.path()).unwrap().store;
-        // Create a file where the snapshot folder belongs.
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let mut store = open_store(dir.path()).unwrap().store;
+        // Make snapshot creation fail by putting a regular file at the path of the snapshot folder.
         fs::write(dir.path().join("snapshots"), "").unwrap();
-        let refused = store.snapshots().create(&meta(id(3, 40))).map(drop);
+        let refused = store
+            .snapshots()
+            .create(&snapshot_meta(log_id(3, 40)))
+            .map(drop);
         assert!(matches!(refused, Err(StorageError::Io { .. })));
         store.write(&suite::batch_of(3, 51..=51)).unwrap();
     }
@@ -106,13 +109,13 @@ fn a_snapshot_that_cannot_be_written_does_not_affect_the_log() {
 #[test]
 fn disk_space_before_the_start_of_the_log_is_freed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = open(dir.path()).unwrap().store;
+    let mut store = open_store(dir.path()).unwrap().store;
     let size = || -> u64 {
         let files = fs::read_dir(dir.path().join("db")).unwrap();
         let tables = files.map(|file| file.unwrap());
         tables
             .filter(|file| file.file_name().to_string_lossy().ends_with(".sst"))
-            // A listed file may have been deleted since.
+            // Skip files that were deleted after the folder was listed.
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum()
     };
@@ -131,9 +134,9 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
         store.write(&batch).unwrap();
     }
     let full = size();
-    take(&*store, id(1, 310));
+    write_snapshot(&*store, log_id(1, 310));
     store
-        .write(&snapshot_batch(id(1, 310), id(1, 300), false))
+        .write(&snapshot_batch(log_id(1, 310), log_id(1, 300), false))
         .unwrap();
     let given_back = (0..6_000).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(10));
@@ -145,23 +148,27 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
     assert_eq!(entries.unwrap().len(), 20);
 }
 
-/// Without the check on startup, RocksDB would find this damage in a compaction, after the folder was modified.
+/// Damage in compacted entries must be found on startup. Otherwise, RocksDB would find it in a later compaction, after
+/// the folder was modified.
 #[cfg(feature = "rocksdb")]
 #[test]
-fn damage_before_the_start_of_the_log_is_refused_without_a_change() {
+fn a_folder_with_damaged_compacted_entries_is_refused_unchanged() {
     let (dir, _) = folder_with_snapshot();
-    rewrite(dir.path(), |_, change| {
-        change.put_run(LogIndex(7), b"\x01not a run")
+    edit_database(dir.path(), |_, change| {
+        change.put_encoded_entries(LogIndex(7), b"\x01not a run")
     });
-    let before = files(dir.path());
+    let before = file_contents(dir.path());
     let error = open_error(dir.path()).to_string();
     assert!(error.contains("the entries from 7 on"), "{error}");
-    assert!(before == files(dir.path()), "the folder was changed");
+    assert!(
+        before == file_contents(dir.path()),
+        "the folder was changed"
+    );
 }
 
 #[test]
 fn a_snapshot_of_another_folder_is_refused() {
-    for _ in each_store() {
+    for _ in each_store_kind() {
         let ((dir, file), (_other, others)) = (folder_with_snapshot(), folder_with_snapshot());
         fs::copy(others, file).unwrap();
         let error = open_error(dir.path()).to_string();
@@ -170,37 +177,43 @@ fn a_snapshot_of_another_folder_is_refused() {
 }
 
 #[test]
-fn unfinished_snapshots_of_a_closed_store_do_no_harm() {
-    for _ in each_store() {
-        let dir = folder();
-        let old = open(dir.path()).unwrap().store;
-        let mut begun = old.snapshots().create(&meta(id(3, 40))).unwrap();
+fn unfinished_snapshots_of_a_closed_store_have_no_effect() {
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let old = open_store(dir.path()).unwrap().store;
+        let mut begun = old
+            .snapshots()
+            .create(&snapshot_meta(log_id(3, 40)))
+            .unwrap();
         begun.write(&[1; 300_000]).unwrap();
         drop(old);
-        let store = open(dir.path()).unwrap().store;
-        let mut sink = store.snapshots().create(&meta(id(3, 40))).unwrap();
+        let store = open_store(dir.path()).unwrap().store;
+        let mut sink = store
+            .snapshots()
+            .create(&snapshot_meta(log_id(3, 40)))
+            .unwrap();
         sink.write(&[2; 300_000]).unwrap();
         drop(begun);
         sink.finish().unwrap();
-        let source = store.snapshots().open(id(3, 40)).unwrap();
+        let source = store.snapshots().open(log_id(3, 40)).unwrap();
         assert!(source.read_chunk(1).unwrap().iter().all(|byte| *byte == 2));
     }
 }
 
 #[test]
 fn a_snapshot_that_a_write_will_refer_to_is_not_removed() {
-    for _ in each_store() {
-        let dir = folder();
-        let mut store = open(dir.path()).unwrap().store;
-        take(&*store, id(3, 40));
+    for _ in each_store_kind() {
+        let dir = populated_folder();
+        let mut store = open_store(dir.path()).unwrap().store;
+        write_snapshot(&*store, log_id(3, 40));
         let snapshots = store.snapshots();
-        crash_point::stop_at(CrashPoint::BatchWritten);
+        crash_point::request_crash_at(CrashPoint::BatchWritten);
         store
-            .write(&snapshot_batch(id(3, 40), id(3, 40), false))
+            .write(&snapshot_batch(log_id(3, 40), log_id(3, 40), false))
             .unwrap_err();
-        snapshots.remove(id(3, 40)).unwrap();
+        snapshots.remove(log_id(3, 40)).unwrap();
         drop((store, snapshots));
-        let recovered = open(dir.path()).unwrap().recovered;
-        assert_eq!(recovered.snapshot.unwrap().last, id(3, 40));
+        let recovered = open_store(dir.path()).unwrap().recovered;
+        assert_eq!(recovered.snapshot.unwrap().last, log_id(3, 40));
     }
 }

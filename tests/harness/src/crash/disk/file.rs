@@ -1,17 +1,17 @@
-//! One file on the disk: its written contents and its synced contents.
+//! A file on the simulated disk. It keeps both its current contents and its contents as of the last sync.
 //!
 //! Invariant: all bytes beyond a file's size are zero, so growing it again exposes no old data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Loss, PAGE};
+use super::{DataLoss, PAGE_BYTES};
 use crate::random::Random;
 
 /// The number of bytes that a disk writes atomically.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
-type Page = Arc<[u8; PAGE]>;
+type Page = Arc<[u8; PAGE_BYTES]>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
@@ -19,9 +19,9 @@ pub(super) struct File {
     size: u64,
     synced_pages: BTreeMap<u64, Page>,
     synced_size: u64,
-    dirty: BTreeSet<u64>,
+    dirty_pages: BTreeSet<u64>,
     /// The resizes since the last sync, each as (position in the journal, new size).
-    resized: Vec<(usize, u64)>,
+    unsynced_resizes: Vec<(usize, u64)>,
 }
 
 impl File {
@@ -30,8 +30,8 @@ impl File {
     }
 
     /// The number of unsynced pages.
-    pub(super) fn dirty(&self) -> usize {
-        self.dirty.len()
+    pub(super) fn dirty_page_count(&self) -> usize {
+        self.dirty_pages.len()
     }
 
     pub(super) fn read(&self, offset: u64, length: usize) -> Vec<u8> {
@@ -39,8 +39,8 @@ impl File {
         let mut bytes = vec![0; end.saturating_sub(offset) as usize];
         let mut done = 0;
         while done < bytes.len() {
-            let (page, at) = locate(offset + done as u64);
-            let piece = (PAGE - at).min(bytes.len() - done);
+            let (page, at) = page_and_offset(offset + done as u64);
+            let piece = (PAGE_BYTES - at).min(bytes.len() - done);
             if let Some(page) = self.pages.get(&page) {
                 bytes[done..done + piece].copy_from_slice(&page[at..at + piece]);
             }
@@ -52,11 +52,11 @@ impl File {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut done = 0;
         while done < bytes.len() {
-            let (number, at) = locate(offset + done as u64);
-            let piece = (PAGE - at).min(bytes.len() - done);
-            let page = self.pages.entry(number).or_insert_with(empty);
+            let (number, at) = page_and_offset(offset + done as u64);
+            let piece = (PAGE_BYTES - at).min(bytes.len() - done);
+            let page = self.pages.entry(number).or_insert_with(zeroed_page);
             Arc::make_mut(page)[at..at + piece].copy_from_slice(&bytes[done..done + piece]);
-            self.dirty.insert(number);
+            self.dirty_pages.insert(number);
             done += piece;
         }
         self.size = self.size.max(offset + bytes.len() as u64);
@@ -66,52 +66,52 @@ impl File {
     pub(super) fn resize(&mut self, at: usize, size: u64) {
         if size < self.size {
             truncate(&mut self.pages, size);
-            let (last, _) = locate(size);
-            self.dirty.retain(|page| *page <= last);
+            let (last, _) = page_and_offset(size);
+            self.dirty_pages.retain(|page| *page <= last);
             if self.pages.contains_key(&last) {
-                self.dirty.insert(last);
+                self.dirty_pages.insert(last);
             }
         }
         self.size = size;
-        self.resized.push((at, size));
+        self.unsynced_resizes.push((at, size));
     }
 
     pub(super) fn sync(&mut self) {
         if self.size < self.synced_size {
             truncate(&mut self.synced_pages, self.size);
         }
-        for number in std::mem::take(&mut self.dirty) {
+        for number in std::mem::take(&mut self.dirty_pages) {
             if let Some(page) = self.pages.get(&number) {
                 self.synced_pages.insert(number, Arc::clone(page));
             }
         }
         self.synced_size = self.size;
-        self.resized.clear();
+        self.unsynced_resizes.clear();
     }
 
-    /// Marks the dirty pages as clean, without writing them.
+    /// Simulates a failed sync: marks the dirty pages as clean without making them durable.
     pub(super) fn fail_sync(&mut self) {
-        self.dirty.clear();
+        self.dirty_pages.clear();
     }
 
     /// Applies a power loss in which the first `durable` journal records survive. Returns the number of pages that
     /// were lost or torn.
     pub(super) fn apply_power_loss(
         &mut self,
-        loss: Loss,
+        loss: DataLoss,
         durable: usize,
         random: &mut Random,
     ) -> usize {
         let mut pages = std::mem::take(&mut self.synced_pages);
         let mut size = self.synced_size;
-        for (_, given) in self.resized.iter().filter(|(at, _)| *at < durable) {
+        for (_, given) in self.unsynced_resizes.iter().filter(|(at, _)| *at < durable) {
             truncate(&mut pages, *given);
             size = *given;
         }
-        let dirty = std::mem::take(&mut self.dirty);
+        let dirty = std::mem::take(&mut self.dirty_pages);
         let whole = match loss {
-            Loss::Nothing => dirty.len(),
-            Loss::Suffix => random.below(dirty.len() as u64 + 1) as usize,
+            DataLoss::Nothing => dirty.len(),
+            DataLoss::TrailingPages => random.below(dirty.len() as u64 + 1) as usize,
             _ => 0,
         };
         // The share of surviving pages or sectors varies from 10% to 90%.
@@ -123,29 +123,30 @@ impl File {
             };
             let sectors = match loss {
                 _ if nth < whole => u8::MAX,
-                Loss::Pages if random.below(10) < of_ten => u8::MAX,
-                Loss::Sectors => (0..8).fold(0, |bits, at| {
+                DataLoss::RandomPages if random.below(10) < of_ten => u8::MAX,
+                DataLoss::RandomSectors => (0..8).fold(0, |bits, at| {
                     bits | u8::from(random.below(10) < of_ten) << at
                 }),
                 _ => 0,
             };
             lost += usize::from(sectors != u8::MAX);
             let mut reaches = 0;
-            for sector in (0..PAGE / SECTOR).filter(|sector| sectors >> sector & 1 == 1) {
-                let (from, to) = (sector * SECTOR, (sector + 1) * SECTOR);
-                let page = pages.entry(number).or_insert_with(empty);
+            for sector in (0..PAGE_BYTES / SECTOR_BYTES).filter(|sector| sectors >> sector & 1 == 1)
+            {
+                let (from, to) = (sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES);
+                let page = pages.entry(number).or_insert_with(zeroed_page);
                 Arc::make_mut(page)[from..to].copy_from_slice(&written[from..to]);
                 reaches = to;
             }
             if reaches > 0 {
-                let end = number * PAGE as u64 + reaches as u64;
+                let end = number * PAGE_BYTES as u64 + reaches as u64;
                 size = size.max(end.min(self.size));
             }
         }
         // The new size may have reached the disk without the data.
         let grown = match loss {
-            Loss::All => false,
-            Loss::Nothing => true,
+            DataLoss::All => false,
+            DataLoss::Nothing => true,
             _ => random.below(2) == 0,
         };
         if grown {
@@ -165,18 +166,18 @@ impl File {
 
 /// Discards all bytes from offset `size` on.
 fn truncate(pages: &mut BTreeMap<u64, Page>, size: u64) {
-    let (last, at) = locate(size);
+    let (last, at) = page_and_offset(size);
     pages.split_off(&(last + u64::from(at > 0)));
     if let Some(page) = pages.get_mut(&last).filter(|_| at > 0) {
         Arc::make_mut(page)[at..].fill(0);
     }
 }
 
-fn locate(offset: u64) -> (u64, usize) {
-    let page = PAGE as u64;
+fn page_and_offset(offset: u64) -> (u64, usize) {
+    let page = PAGE_BYTES as u64;
     (offset / page, (offset % page) as usize)
 }
 
-fn empty() -> Page {
-    Arc::new([0; PAGE])
+fn zeroed_page() -> Page {
+    Arc::new([0; PAGE_BYTES])
 }

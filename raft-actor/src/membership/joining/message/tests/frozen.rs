@@ -2,37 +2,37 @@
 
 use super::*;
 
-const FROZEN: &str = include_str!("../../../../../fixtures/visit.hex");
+const RELEASED_ENCODINGS: &str = include_str!("../../../../../fixtures/visit.hex");
 
-const FOLDER: Incarnation = Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
+const FOLDER_ID: Incarnation = Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
-fn requests() -> Vec<(&'static str, InquiryRequest)> {
+fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
     let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
-    let voter = JoinRequest::new(FOLDER, address.clone(), String::new(), false, None);
-    let learner = JoinRequest::new(FOLDER, address.clone(), name, true, Some(NodeId(300)));
+    let voter = JoinRequest::new(FOLDER_ID, address.clone(), String::new(), false, None);
+    let learner = JoinRequest::new(FOLDER_ID, address.clone(), name, true, Some(NodeId(300)));
     vec![
         ("join", InquiryRequest::Join(voter)),
         ("join_as_learner", InquiryRequest::Join(learner)),
-        ("reach", InquiryRequest::reach(FOLDER)),
+        ("reach", InquiryRequest::reach(FOLDER_ID)),
         (
             "invite",
             InquiryRequest::Invite {
-                cluster: number(u128::MAX),
+                cluster: encode_id(u128::MAX),
                 addresses: vec![address, "10.0.0.3:7001".to_owned()],
                 learner: true,
                 replacing: u64::MAX,
             },
         ),
         ("who", InquiryRequest::find_nodes(ClusterId(9))),
-        ("reach_upgraded", InquiryRequest::reach_upgraded(FOLDER)),
+        ("reach_upgraded", InquiryRequest::reach_upgraded(FOLDER_ID)),
     ]
 }
 
-fn answers() -> Vec<(&'static str, InquiryAnswer)> {
+fn sample_answers() -> Vec<(&'static str, InquiryAnswer)> {
     let address = "10.0.0.2:7001".to_owned();
     let mut configuration = Configuration::of([1, 2].map(NodeId));
     let member = Member {
-        incarnation: Some(FOLDER),
+        incarnation: Some(FOLDER_ID),
         address: address.clone(),
         tls_name: "two.example".to_owned(),
     };
@@ -46,8 +46,8 @@ fn answers() -> Vec<(&'static str, InquiryAnswer)> {
                 addresses: vec![address.clone()],
             },
         ),
-        ("wait", InquiryAnswer::wait(500, "later")),
-        ("here", InquiryAnswer::here(FOLDER)),
+        ("wait", InquiryAnswer::retry_after(500, "later")),
+        ("here", InquiryAnswer::confirm(FOLDER_ID)),
         ("not_here", InquiryAnswer::NotHere),
         ("other", InquiryAnswer::Other),
         (
@@ -60,15 +60,18 @@ fn answers() -> Vec<(&'static str, InquiryAnswer)> {
 #[test]
 fn the_encoding_of_join_requests_does_not_change() {
     let mut now = String::new();
-    for (name, question) in requests() {
+    for (name, question) in sample_requests() {
         let bytes = question.encode();
         assert_eq!(InquiryRequest::decode(&bytes), Some(question), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
-    for (name, answer) in answers() {
+    for (name, answer) in sample_answers() {
         let bytes = answer.encode();
         assert_eq!(InquiryAnswer::decode(&bytes), Some(answer), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
-    assert!(now == FROZEN, "the format has changed to:\n{now}");
+    assert!(
+        now == RELEASED_ENCODINGS,
+        "the format has changed to:\n{now}"
+    );
 }

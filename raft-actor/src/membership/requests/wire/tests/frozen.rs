@@ -3,9 +3,9 @@
 
 use super::*;
 
-const FROZEN: &str = include_str!("../../../../../fixtures/manage.hex");
+const RELEASED_ENCODINGS: &str = include_str!("../../../../../fixtures/manage.hex");
 
-fn requests() -> Vec<(&'static str, Op)> {
+fn sample_requests() -> Vec<(&'static str, Op)> {
     let change = |steps, forced| Op::Change { steps, forced };
     vec![
         ("change_nothing", change(Vec::new(), false)),
@@ -21,19 +21,19 @@ fn requests() -> Vec<(&'static str, Op)> {
                 true,
             ),
         ),
-        ("transfer", Op::Transfer { to: None }),
+        ("transfer", Op::Transfer { target: None }),
         (
             "transfer_to",
             Op::Transfer {
-                to: Some(NodeId(200)),
+                target: Some(NodeId(200)),
             },
         ),
-        ("members", Op::Members),
+        ("members", Op::GetMembers),
     ]
 }
 
-fn answers() -> Vec<(&'static str, LeaderAnswer)> {
-    let mut configuration = Configuration::of(ids([1, 2, 3]));
+fn sample_answers() -> Vec<(&'static str, LeaderAnswer)> {
+    let mut configuration = Configuration::of(node_ids([1, 2, 3]));
     configuration.last_id = NodeId(7);
     let changed = |index, catching_up| {
         LeaderAnswer::Success(Response::Changed(MembershipChanged {
@@ -43,7 +43,7 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
         }))
     };
     vec![
-        ("changed", changed(Some(LogIndex(70_000)), ids([3]))),
+        ("changed", changed(Some(LogIndex(70_000)), node_ids([3]))),
         ("changed_nothing", changed(None, Vec::new())),
         (
             "transferred",
@@ -52,21 +52,21 @@ fn answers() -> Vec<(&'static str, LeaderAnswer)> {
         ("not_leader", LeaderAnswer::NotLeader),
         (
             "told_members",
-            LeaderAnswer::Success(Response::Members(members())),
+            LeaderAnswer::Success(Response::Members(sample_members())),
         ),
         (
             "told_members_without_tolerance",
             LeaderAnswer::Success(Response::Members(Members {
                 members: Vec::new(),
                 tolerance: None,
-                ..members()
+                ..sample_members()
             })),
         ),
     ]
 }
 
-/// Members in every role and state.
-fn members() -> Members {
+/// Returns a member list that has members in every role and state.
+fn sample_members() -> Members {
     let member = |id, role, healthy: Option<bool>, state: Option<PeerState>| MemberStatus {
         id: NodeId(id),
         address: format!("node-{id}.example:7001"),
@@ -126,7 +126,7 @@ fn members() -> Members {
     }
 }
 
-fn errors() -> Vec<(&'static str, MembershipError)> {
+fn sample_errors() -> Vec<(&'static str, MembershipError)> {
     let id = NodeId(4);
     vec![
         ("not_a_member", MembershipError::NotAMember(id)),
@@ -134,8 +134,8 @@ fn errors() -> Vec<(&'static str, MembershipError)> {
         (
             "no_healthy_quorum",
             MembershipError::NoHealthyQuorum {
-                voters: ids([1, 2, 3]),
-                healthy: ids([1]),
+                voters: node_ids([1, 2, 3]),
+                healthy: node_ids([1]),
             },
         ),
         ("last_voter", MembershipError::LastVoter),
@@ -169,17 +169,20 @@ fn errors() -> Vec<(&'static str, MembershipError)> {
 #[test]
 fn the_encoding_of_administrative_requests_does_not_change() {
     let mut now = String::new();
-    for (name, op) in requests() {
+    for (name, op) in sample_requests() {
         let bytes = op.encode().unwrap();
         assert_eq!(Op::decode(&bytes), Ok(op), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
-    let errors = errors().into_iter();
+    let errors = sample_errors().into_iter();
     let errors = errors.map(|(name, error)| (name, LeaderAnswer::Error(error)));
-    for (name, outcome) in answers().into_iter().chain(errors) {
+    for (name, outcome) in sample_answers().into_iter().chain(errors) {
         let bytes = outcome.encode().unwrap().unwrap();
         assert_eq!(LeaderAnswer::decode(&bytes), Ok(outcome), "{name}");
         now += &format!("{name} {bytes:x}\n");
     }
-    assert!(now == FROZEN, "the format has changed to:\n{now}");
+    assert!(
+        now == RELEASED_ENCODINGS,
+        "the format has changed to:\n{now}"
+    );
 }

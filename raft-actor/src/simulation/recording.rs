@@ -24,27 +24,28 @@ thread_local! {
 
 /// A recording of what a node has done. [`Tape::record`] starts it, and [`Tape::stop`] returns it.
 #[derive(Default)]
-pub struct Tape(Vec<Entry>);
+pub struct Tape(Vec<Action>);
 
-/// One recorded action of a part of the node, or one frame that the node sent.
-pub(crate) enum Entry {
-    Created(Now),
+/// One recorded action of a component of the node, or one frame that the node sent.
+pub(crate) enum Action {
+    NodeCreated(Now),
     Event(Now, RecordedEvent),
     Propose(Instant, Propose),
     /// The applier has handled a message, or continued with postponed work.
-    Applier(Now, Work),
-    Sweep(Now),
-    Synced(Now),
-    Sent(NodeId, Frame),
+    ApplierWork(Now, Work),
+    DeadlineCheck(Now),
+    DiskSynced(Now),
+    FrameSent(NodeId, Frame),
 }
 
-/// What is needed to replay an event of the group.
+/// The data that is needed to replay an event that the node's Raft group has handled.
 pub(crate) enum RecordedEvent {
     /// An event from outside the node.
     External(Box<Event>),
-    /// An event from another part of the node. In the replay, the same part creates it again.
+    /// An event from another component of the node. Only its kind is recorded, because that component creates the event
+    /// again in the replay.
     Internal(Discriminant<Event>),
-    /// An event that changes nothing.
+    /// An event that does not change the node's state, and is not replayed.
     Ignored,
 }
 
@@ -63,7 +64,7 @@ impl Tape {
     /// How many frames the node has sent.
     #[must_use]
     pub fn frames(&self) -> usize {
-        let sent = |entry: &&Entry| matches!(entry, Entry::Sent(..));
+        let sent = |entry: &&Action| matches!(entry, Action::FrameSent(..));
         self.0.iter().filter(sent).count()
     }
 
@@ -79,7 +80,7 @@ impl Tape {
         cluster: u128,
     ) -> Result<(), String> {
         let first = self.0.iter().find_map(|entry| match entry {
-            Entry::Created(now) => Some(*now),
+            Action::NodeCreated(now) => Some(*now),
             _ => None,
         });
         let first = first.ok_or("nothing was recorded")?;
@@ -91,23 +92,23 @@ impl Tape {
         for (number, entry) in self.0.into_iter().enumerate() {
             let error = |text: String| Err(format!("entry {number}: {text}"));
             match entry {
-                Entry::Created(_) => {}
-                Entry::Event(now, event) => {
+                Action::NodeCreated(_) => {}
+                Action::Event(now, event) => {
                     if let Err(text) = node.replay_event(now, event) {
                         return error(text);
                     }
                 }
-                Entry::Propose(now, message) => drop(node.propose_at(now, message)),
-                Entry::Applier(now, work) => {
+                Action::Propose(now, message) => drop(node.propose_at(now, message)),
+                Action::ApplierWork(now, work) => {
                     node.applier_ports_mut().now = now;
-                    node.run_at(work, now);
+                    node.run_work_at(work, now);
                 }
-                Entry::Sweep(now) => {
+                Action::DeadlineCheck(now) => {
                     node.applier_ports_mut().now = now;
-                    node.sweep();
+                    node.check_deadlines();
                 }
-                Entry::Synced(now) => node.run_at(Work::Sync, now),
-                Entry::Sent(to, frame) => match sent.pop_front() {
+                Action::DiskSynced(now) => node.run_work_at(Work::Sync, now),
+                Action::FrameSent(to, frame) => match sent.pop_front() {
                     Some(other) if other == (to, frame.clone()) => {}
                     other => {
                         let text = format!("recorded: {frame:?} to node {to}, replayed: {other:?}");
@@ -142,7 +143,7 @@ impl Node {
         Ok(())
     }
 
-    /// Removes and returns the next event of this kind that another part of the node has created.
+    /// Removes and returns the next queued event of this kind that another component of the node has created.
     fn take_internal_event(&mut self, kind: Discriminant<Event>) -> Result<Event, String> {
         loop {
             let mut events = self.group.ports.queues.events();
@@ -156,13 +157,13 @@ impl Node {
                     "no part of the node has made an event of kind {kind:?}"
                 ));
             }
-            self.end_task();
+            self.run_next_task();
         }
     }
 }
 
 impl RecordedEvent {
-    fn of(event: &Event) -> Self {
+    fn from_event(event: &Event) -> Self {
         Self::External(Box::new(match event {
             Event::Started => Event::Started,
             Event::Tick => Event::Tick,
@@ -216,8 +217,8 @@ fn copy_without_reason(change: &PeerEvent) -> Option<PeerEvent> {
     })
 }
 
-/// Adds an entry if this node is being recorded.
-fn record_entry(node: NodeId, entry: impl FnOnce() -> Entry) {
+/// Adds an action to the recording, if `node` is being recorded.
+fn record_action(node: NodeId, entry: impl FnOnce() -> Action) {
     TAPE.with_borrow_mut(|tape| {
         if let Some((recorded, tape)) = tape
             && *recorded == node
@@ -227,30 +228,32 @@ fn record_entry(node: NodeId, entry: impl FnOnce() -> Entry) {
     });
 }
 
-pub(crate) fn created(node: NodeId, now: Now) {
-    record_entry(node, || Entry::Created(now));
+pub(crate) fn record_creation(node: NodeId, now: Now) {
+    record_action(node, || Action::NodeCreated(now));
 }
 
-pub(crate) fn event(node: NodeId, now: Now, event: &Event) {
-    record_entry(node, || Entry::Event(now, RecordedEvent::of(event)));
+pub(crate) fn record_event(node: NodeId, now: Now, event: &Event) {
+    record_action(node, || {
+        Action::Event(now, RecordedEvent::from_event(event))
+    });
 }
 
 pub(crate) fn propose(node: NodeId, message: &Propose) {
-    record_entry(node, || Entry::Propose(Instant::now(), message.clone()));
+    record_action(node, || Action::Propose(Instant::now(), message.clone()));
 }
 
-pub(crate) fn applier(node: NodeId, work: Work) {
-    record_entry(node, || Entry::Applier(Now::read(), work));
+pub(crate) fn record_applier_work(node: NodeId, work: Work) {
+    record_action(node, || Action::ApplierWork(Now::read(), work));
 }
 
-pub(crate) fn sweep(node: NodeId) {
-    record_entry(node, || Entry::Sweep(Now::read()));
+pub(crate) fn record_deadline_check(node: NodeId) {
+    record_action(node, || Action::DeadlineCheck(Now::read()));
 }
 
-pub(crate) fn synced(node: NodeId) {
-    record_entry(node, || Entry::Synced(Now::read()));
+pub(crate) fn record_sync(node: NodeId) {
+    record_action(node, || Action::DiskSynced(Now::read()));
 }
 
-pub(crate) fn sent(node: NodeId, to: NodeId, frame: &Frame) {
-    record_entry(node, || Entry::Sent(to, frame.clone()));
+pub(crate) fn record_sent_frame(node: NodeId, to: NodeId, frame: &Frame) {
+    record_action(node, || Action::FrameSent(to, frame.clone()));
 }

@@ -11,44 +11,45 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 
 use crate::events::{Counts, Event};
-use crate::run::{Outcome, run};
+use crate::run::{Outcome, run_seed};
 use crate::violation::Violation;
 
-/// The number of consecutive seeds that a thread runs as one batch. Each finished batch is one line of the state file.
+/// The number of consecutive seeds that a thread runs as one batch. Each finished batch is saved as one line of the
+/// file from which an interrupted run resumes.
 const SEEDS_PER_BATCH: u64 = 25;
 
 /// A range of seeds to run, with the options for running them.
 #[derive(Clone, Debug)]
 pub struct SeedRunner {
     /// The first seed.
-    pub from: u64,
+    pub first_seed: u64,
     /// The number of seeds.
-    pub seeds: u64,
+    pub seed_count: u64,
     /// The number of worker threads.
-    pub threads: usize,
+    pub thread_count: usize,
     /// The folder in which finished batches of seeds are recorded, so that a later process can resume.
-    pub state: Option<PathBuf>,
+    pub resume_folder: Option<PathBuf>,
     /// Whether to stop at the first violation.
-    pub stop_at_first: bool,
+    pub stops_at_first_violation: bool,
     /// Whether each seed is run twice and must give the same digest.
-    pub twice: bool,
+    pub runs_seeds_twice: bool,
     /// Whether progress is printed.
-    pub progress: bool,
+    pub prints_progress: bool,
 }
 
 /// The results for a range of seeds, or for one batch of those seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The number of seeds that were run, including those that an earlier, interrupted process finished.
-    pub seeds: u64,
-    /// The total number of steps of those seeds.
-    pub steps: u64,
+    pub seed_count: u64,
+    /// The total number of simulation steps over all seeds in this report.
+    pub total_steps: u64,
     /// The lowest number of steps of any seed without a violation.
     pub min_steps: u64,
-    /// The number of steps since this process started.
-    pub steps_since_start: u64,
+    /// The number of simulation steps that this process has run, excluding those of an earlier, interrupted process.
+    pub steps_in_this_process: u64,
     /// The time that this process spent running seeds, in seconds.
-    pub seconds: f64,
+    pub elapsed_seconds: f64,
     /// How often each event happened, summed over all seeds.
     pub counts: Counts,
     /// The first violation of each failed seed.
@@ -66,14 +67,14 @@ impl SeedRunner {
             min_steps: u64::MAX,
             ..Report::default()
         };
-        let (mut file, done) = self.open_state(&mut report)?;
-        let end = self.from + self.seeds;
-        let starts = (self.from..end).step_by(SEEDS_PER_BATCH as usize);
+        let (mut file, done) = self.open_resume_file(&mut report)?;
+        let end = self.first_seed + self.seed_count;
+        let starts = (self.first_seed..end).step_by(SEEDS_PER_BATCH as usize);
         let starts: Vec<u64> = starts.filter(|start| !done.contains(start)).collect();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
         let (gathered, failure) = (Mutex::new((&mut report, &mut file)), Mutex::new(None));
         std::thread::scope(|scope| {
-            for _ in 0..self.threads.max(1) {
+            for _ in 0..self.thread_count.max(1) {
                 scope.spawn(|| {
                     while !stop.load(Ordering::Relaxed) {
                         let at = next.fetch_add(1, Ordering::Relaxed) as usize;
@@ -97,7 +98,7 @@ impl SeedRunner {
                 });
             }
         });
-        report.seconds = begun.elapsed().as_secs_f64();
+        report.elapsed_seconds = begun.elapsed().as_secs_f64();
         match failure.into_inner() {
             Ok(Some(error)) => Err(error),
             _ => Ok(report),
@@ -115,14 +116,14 @@ impl SeedRunner {
                 return None;
             }
             let outcome = self.run_seed(seed);
-            batch.seeds += 1;
-            batch.steps += outcome.steps;
+            batch.seed_count += 1;
+            batch.total_steps += outcome.step_count;
             batch.counts.merge(&outcome.counts);
             match outcome.violation {
-                None => batch.min_steps = batch.min_steps.min(outcome.steps),
+                None => batch.min_steps = batch.min_steps.min(outcome.step_count),
                 Some(violation) => {
                     batch.violations.insert(seed, violation);
-                    if self.stop_at_first {
+                    if self.stops_at_first_violation {
                         stop.store(true, Ordering::Relaxed);
                         break;
                     }
@@ -133,9 +134,9 @@ impl SeedRunner {
     }
 
     fn run_seed(&self, seed: u64) -> Outcome {
-        let mut outcome = run(seed);
-        if self.twice {
-            let second = run(seed);
+        let mut outcome = run_seed(seed);
+        if self.runs_seeds_twice {
+            let second = run_seed(seed);
             if outcome.digest != second.digest {
                 outcome.violation = Some(Violation {
                     invariant: "same-seed-same-run",
@@ -158,29 +159,29 @@ impl SeedRunner {
         {
             writeln!(file, "{}", format_batch(start, &batch)).context("cannot write the state")?;
         }
-        report.steps_since_start += batch.steps;
+        report.steps_in_this_process += batch.total_steps;
         let seconds = begun.elapsed().as_secs_f64();
         report.merge(batch);
-        if self.progress {
+        if self.prints_progress {
             eprintln!(
                 "{} of {} seeds, {} violations, {:.0} steps per second",
-                report.seeds,
-                self.seeds,
+                report.seed_count,
+                self.seed_count,
                 report.violations.len(),
-                report.steps_since_start as f64 / seconds.max(0.001)
+                report.steps_in_this_process as f64 / seconds.max(0.001)
             );
         }
         Ok(())
     }
 
-    fn open_state(&self, report: &mut Report) -> Result<(Option<File>, BTreeSet<u64>)> {
+    fn open_resume_file(&self, report: &mut Report) -> Result<(Option<File>, BTreeSet<u64>)> {
         let mut done = BTreeSet::new();
-        let Some(folder) = &self.state else {
+        let Some(folder) = &self.resume_folder else {
             return Ok((None, done));
         };
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
-        let path = folder.join(format!("seeds-{}-{}.txt", self.from, self.seeds));
+        let path = folder.join(format!("seeds-{}-{}.txt", self.first_seed, self.seed_count));
         for text in read_lines(&path)? {
             let Some((start, batch)) = parse_batch(&text) else {
                 bail!(
@@ -200,8 +201,8 @@ impl SeedRunner {
 
 impl Report {
     fn merge(&mut self, batch: Self) {
-        self.seeds += batch.seeds;
-        self.steps += batch.steps;
+        self.seed_count += batch.seed_count;
+        self.total_steps += batch.total_steps;
         self.min_steps = self.min_steps.min(batch.min_steps);
         self.counts.merge(&batch.counts);
         self.violations.extend(batch.violations);
@@ -210,7 +211,7 @@ impl Report {
     /// Returns the throughput of all threads together.
     #[must_use]
     pub fn steps_per_second(&self) -> u64 {
-        (self.steps_since_start as f64 / self.seconds.max(0.001)) as u64
+        (self.steps_in_this_process as f64 / self.elapsed_seconds.max(0.001)) as u64
     }
 }
 
@@ -227,10 +228,11 @@ fn read_lines(path: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// Formats a batch for the state file: version, first seed, seed count, total steps, fewest steps and event counts.
+/// Formats a finished batch of seeds as one line of the state file: the hash of the event table, first seed, seed
+/// count, total steps, fewest steps and event counts.
 fn format_batch(start: u64, batch: &Report) -> String {
     let counts = batch.counts.0.map(|count| count.to_string());
-    let (seeds, steps, least) = (batch.seeds, batch.steps, batch.min_steps);
+    let (seeds, steps, least) = (batch.seed_count, batch.total_steps, batch.min_steps);
     format!(
         "{} {start} {seeds} {steps} {least} {}",
         event_table_hash(),
@@ -247,8 +249,8 @@ fn parse_batch(text: &str) -> Option<(u64, Report)> {
     let mut numbers = numbers.ok()?;
     let counts = Counts(numbers.split_off(4).try_into().ok()?);
     let batch = Report {
-        seeds: numbers[1],
-        steps: numbers[2],
+        seed_count: numbers[1],
+        total_steps: numbers[2],
         min_steps: numbers[3],
         counts,
         ..Report::default()
@@ -256,11 +258,12 @@ fn parse_batch(text: &str) -> Option<(u64, Report)> {
     Some((numbers[0], batch))
 }
 
-/// Returns a hash of the table of events, so that a state file with other events is rejected.
+/// Returns a hash of all event descriptions, so that saved progress from a simulation with different events is
+/// rejected.
 fn event_table_hash() -> String {
     let words = Event::ALL.iter().map(|event| event.description());
     let bytes = words.flat_map(str::bytes);
-    let sum = bytes.fold(7, |sum, byte| crate::machine::chain(sum, u64::from(byte)));
+    let sum = bytes.fold(7, |sum, byte| crate::machine::mix(sum, u64::from(byte)));
     format!("{:08x}", sum as u32)
 }
 
@@ -271,13 +274,13 @@ mod tests {
     #[test]
     fn a_state_file_line_round_trips() {
         let mut batch = Report {
-            seeds: 25,
-            steps: 7,
+            seed_count: 25,
+            total_steps: 7,
             ..Report::default()
         };
         batch.counts.add(Event::VoteSplit);
         let (start, read) = parse_batch(&format_batch(50, &batch)).unwrap();
-        assert_eq!((start, read.seeds, read.steps), (50, 25, 7));
+        assert_eq!((start, read.seed_count, read.total_steps), (50, 25, 7));
         assert_eq!(read.counts, batch.counts);
         assert!(parse_batch("00000000 1 2 3 4").is_none());
     }

@@ -9,10 +9,10 @@ use anyhow::{Context as _, Result};
 
 use crate::random::Random;
 
-const PAGE: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 
-/// The ways in which the last record of a log can be torn.
-pub const TEAR_KINDS: [&str; 6] = [
+/// Descriptions of the simulated torn (partial) writes of a log's last record.
+pub const TORN_WRITE_KINDS: [&str; 6] = [
     "cut",
     "zeros to its end",
     "zeros to the file's end",
@@ -21,8 +21,9 @@ pub const TEAR_KINDS: [&str; 6] = [
     "leftovers of an older record to its end",
 ];
 
-/// Tears the record in `range` as `TEAR_KINDS[kind]` says. Returns a description, or `None` if no byte changed.
-pub fn tear(
+/// Simulates the torn write `TORN_WRITE_KINDS[kind]` on the record in `range`. Returns a description of the damage, or
+/// `None` if no byte changed.
+pub fn simulate_torn_write(
     file: &Path,
     range: &Range<usize>,
     kind: usize,
@@ -37,13 +38,13 @@ pub fn tear(
         2 => bytes[at..].fill(0),
         3 => {
             // Zero only the part of the page that belongs to the record.
-            let page = at / PAGE * PAGE;
-            let end = (page + PAGE).min(range.end);
+            let page = at / PAGE_BYTES * PAGE_BYTES;
+            let end = (page + PAGE_BYTES).min(range.end);
             bytes[page.max(range.start)..end].fill(0);
         }
         4 => {
             for byte in &mut bytes[at..range.end] {
-                *byte = random.number() as u8;
+                *byte = random.next_u64() as u8;
             }
         }
         _ => {
@@ -55,17 +56,17 @@ pub fn tear(
     if bytes == before {
         return Ok(None);
     }
-    rewrite(file, &bytes)?;
+    replace_file(file, &bytes)?;
     Ok(Some(format!(
         "{} at byte {at} of {} (record starts at {})",
-        TEAR_KINDS[kind],
+        TORN_WRITE_KINDS[kind],
         before.len(),
         range.start
     )))
 }
 
 /// Damages or removes a file at random. Returns a description, or `None` if no byte changed.
-pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
+pub fn damage_file(file: &Path, random: &mut Random) -> Result<Option<String>> {
     let before = fs::read(file).with_context(|| format!("read {}", file.display()))?;
     if before.is_empty() || random.below(10) == 0 {
         fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
@@ -73,7 +74,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     }
     let mut bytes = before.clone();
     let length = bytes.len();
-    // Most of a segment can consist of preallocated zeros.
+    // Choose an offset in the used part of the file, because most of a segment can be preallocated zeros.
     let used = bytes.iter().rposition(|byte| *byte != 0);
     let used = used.map_or(length, |last| length.min(last + 100));
     let at = random_offset(used, random);
@@ -105,7 +106,7 @@ pub fn damage(file: &Path, random: &mut Random) -> Result<Option<String>> {
     if bytes == before {
         return Ok(None);
     }
-    rewrite(file, &bytes)?;
+    replace_file(file, &bytes)?;
     Ok(Some(format!("{how} (of {length})")))
 }
 
@@ -120,19 +121,19 @@ fn random_offset(length: usize, random: &mut Random) -> usize {
 }
 
 /// Replaces the file with a new inode, so that other hard links keep the old contents.
-fn rewrite(file: &Path, bytes: &[u8]) -> Result<()> {
+fn replace_file(file: &Path, bytes: &[u8]) -> Result<()> {
     fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
     fs::write(file, bytes).with_context(|| format!("write {}", file.display()))
 }
 
 /// Copies a stopped node's folder. Table files are immutable, so they are hard-linked.
-pub fn copy(from: &Path, to: &Path) -> Result<()> {
+pub fn copy_data_folder(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     for file in fs::read_dir(from).with_context(|| format!("list {}", from.display()))? {
         let file = file?;
         let (source, target) = (file.path(), to.join(file.file_name()));
         if file.file_type()?.is_dir() {
-            copy(&source, &target)?;
+            copy_data_folder(&source, &target)?;
         } else if source.extension().is_some_and(|ending| ending == "sst") {
             fs::hard_link(&source, &target)
                 .with_context(|| format!("link {}", target.display()))?;
@@ -144,12 +145,12 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Lists the files below a folder recursively, sorted by path.
-pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+pub fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for file in fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
         let file = file?;
         if file.file_type()?.is_dir() {
-            found.extend(files(&file.path())?);
+            found.extend(list_files(&file.path())?);
         } else {
             found.push(file.path());
         }
@@ -160,9 +161,9 @@ pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns the length and checksum of each file below a folder, for detecting changes. Empty files, which serve as
 /// locks, are left out.
-pub fn fingerprint(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
+pub fn file_checksums(dir: &Path) -> Result<BTreeMap<PathBuf, (usize, u32)>> {
     let mut found = BTreeMap::new();
-    for file in files(dir)? {
+    for file in list_files(dir)? {
         let bytes = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
         if !bytes.is_empty() {
             found.insert(file, (bytes.len(), crc32c::crc32c(&bytes)));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::membership::Configuration;
 use raft_core::{NodeId, PeerState, Raft, Role, Status};
 
-use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, tolerance};
+use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, compute_tolerance};
 use crate::view::{GroupView, Link};
 use crate::{MemberRole, MemberStatus, Members};
 
@@ -18,7 +18,7 @@ pub(crate) const MAX_REASON_BYTES: usize = 200;
 impl<L: Link> GroupView<L> {
     /// Returns why node `id` is unhealthy, or `None` if it is healthy. `status` is this leader's Raft status.
     pub(crate) fn unhealthy_reason(&self, id: NodeId, status: &Status) -> Option<UnhealthyReason> {
-        let unapplied = || UnhealthyReason::Behind(self.unapplied_by(id));
+        let unapplied = || UnhealthyReason::Behind(self.unapplied_count(id));
         let cannot_serve = (!self.can_serve(id)).then(unapplied);
         if id == self.id {
             return cannot_serve;
@@ -26,7 +26,7 @@ impl<L: Link> GroupView<L> {
         let peer = self.peers.get(&id);
         let timeout = 2 * self.core_config.election_timeout_ticks_min;
         let is_overdue = || {
-            let overdue = self.leading().and_then(|raft| raft.overdue_ticks(id));
+            let overdue = self.as_leader().and_then(|raft| raft.overdue_ticks(id));
             overdue.is_some_and(|ticks| ticks >= timeout)
         };
         let trouble = || truncate_reason(&self.disconnect_reason_of(id)).to_owned();
@@ -57,8 +57,9 @@ impl<L: Link> GroupView<L> {
         }
     }
 
-    /// The healthy voter that should take over from this leader, among those that are `eligible`.
-    pub(crate) fn successor(
+    /// Returns the healthy voter that is best suited to take over from this leader, among those for which `eligible`
+    /// returns true.
+    pub(crate) fn best_successor(
         &self,
         raft: &Raft,
         eligible: impl Fn(NodeId) -> bool,
@@ -80,23 +81,23 @@ impl<L: Link> GroupView<L> {
     /// time to answer.
     pub(crate) fn knows_peer_health(&self) -> bool {
         let enough = self.offline_timeout();
-        self.leads_since
+        self.leader_since
             .is_some_and(|since| self.now.instant.saturating_duration_since(since) >= enough)
     }
 
     /// How many more voters may fail. `None` if this node is not the leader, or was elected too recently to know.
-    pub(crate) fn tolerance(&self) -> Option<FailureTolerance> {
-        self.tolerance_of(&self.leading()?.status())
+    pub(crate) fn failure_tolerance(&self) -> Option<FailureTolerance> {
+        self.failure_tolerance_from(&self.as_leader()?.status())
     }
 
-    /// Like [`Self::tolerance`], for a `status` that the caller already has.
-    pub(crate) fn tolerance_of(&self, status: &Status) -> Option<FailureTolerance> {
+    /// Like [`Self::failure_tolerance`], but uses a Raft `status` that the caller already has.
+    pub(crate) fn failure_tolerance_from(&self, status: &Status) -> Option<FailureTolerance> {
         let members = status.configuration.members();
         let unhealthy = members.into_iter();
         let unhealthy = unhealthy.filter_map(|id| Some((id, self.unhealthy_reason(id, status)?)));
         let unhealthy: BTreeMap<NodeId, UnhealthyReason> = unhealthy.collect();
         let known = unhealthy.is_empty() || self.knows_peer_health();
-        known.then(|| tolerance(&status.configuration, &unhealthy))
+        known.then(|| compute_tolerance(&status.configuration, &unhealthy))
     }
 
     /// Returns the status of each member, and of each other node to which this node connects.
@@ -121,7 +122,7 @@ impl<L: Link> GroupView<L> {
                 false => about.and_then(|about| about.incarnation),
             };
             // Only the leader knows whether a node has caught up.
-            let raft = self.leading();
+            let raft = self.as_leader();
             let catches_up =
                 raft.filter(|raft| raft.is_promotion_pending(id) || !raft.has_caught_up(id));
             let rounds = progress
@@ -145,7 +146,7 @@ impl<L: Link> GroupView<L> {
 
     /// The response to [`GetMembers`](crate::GetMembers), or `None` if this node is not the leader.
     pub(crate) fn members_as_leader(&self) -> Option<Members> {
-        let raft = self.leading()?;
+        let raft = self.as_leader()?;
         let status = raft.status();
         let mut members = self.member_statuses(Some(&status));
         members.retain(|member| member.role.is_some());
@@ -158,7 +159,7 @@ impl<L: Link> GroupView<L> {
             index: status.configuration_index,
             committed: status.configuration_index <= status.commit,
             joint: status.configuration.is_joint(),
-            tolerance: self.tolerance_of(&status),
+            tolerance: self.failure_tolerance_from(&status),
             members,
         })
     }

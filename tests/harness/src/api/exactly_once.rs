@@ -11,62 +11,62 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::replicas;
+use super::create_replicas;
 use crate::random::Random;
-use crate::replicas::client::{RequestError, ReservedName, Session, propose};
+use crate::replicas::client::{RequestError, ReservedSequence, Session, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
-use crate::replicas::faults::{Fault, fail_leader};
+use crate::replicas::faults::{NodeFault, fail_leader};
 use crate::replicas::machine::Command;
-use crate::replicas::protocol::{ProposalName, Request};
+use crate::replicas::protocol::{ProposalKey, Request};
 use crate::report::Report;
 
-/// The maximum number of runs without sessions.
-const MAX_RUNS: u64 = 6;
-const CLIENTS: u64 = 3;
+/// The maximum number of times that the test runs without client sessions while it tries to provoke a duplicate.
+const MAX_SESSIONLESS_RUNS: u64 = 6;
+const CLIENT_COUNT: u64 = 3;
 const IN_FLIGHT_PER_CLIENT: u64 = 8;
 /// The number of increments in a run without sessions. It is high enough that some are applied twice.
 const SESSIONLESS_INCREMENTS: u64 = 2_000;
 /// The timeout for one increment, including all retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(crate) fn run(report: &mut Report, mut random: Random) -> Result<()> {
+pub(crate) fn test_exactly_once(report: &mut Report, mut random: Random) -> Result<()> {
     let (increments, faults) = report.full_or_quick((10_000, 50), (1_000, 6));
     let totals = run_clients(report, increments, faults, true, &mut random)?;
-    if totals.final_count != increments {
-        report.fault(&format!(
+    if totals.final_counter_value != increments {
+        report.record_fault(&format!(
             "{increments} increments counted as {}",
-            totals.final_count
+            totals.final_counter_value
         ));
     }
-    let figures = &mut report.figures;
+    let figures = &mut report.metrics;
     figures.add_exactly("once_increments", increments, "count", increments);
     figures.add_exactly("once_strikes", faults, "count", faults);
-    let wrong = totals.final_count.abs_diff(increments);
+    let wrong = totals.final_counter_value.abs_diff(increments);
     figures.add_exactly("once_lost_or_twice", wrong, "count", 0);
     figures.add_at_least("once_attempts_repeated", totals.retries, "count", faults);
 
     // Duplicates occur by chance, so there must be enough increments that some are in flight at each fault.
     let (increments, faults) = (SESSIONLESS_INCREMENTS, faults.div_ceil(3));
     let mut loose = run_clients(report, increments, faults, false, &mut random)?;
-    for _ in 1..MAX_RUNS {
-        if loose.final_count > increments {
+    for _ in 1..MAX_SESSIONLESS_RUNS {
+        if loose.final_counter_value > increments {
             break;
         }
         loose = run_clients(report, increments, faults, false, &mut random)?;
     }
-    report.print(&format!(
+    report.print_progress(&format!(
         "without sessions, {increments} increments counted as {}",
-        loose.final_count
+        loose.final_counter_value
     ));
-    let differs = u64::from(loose.final_count > increments);
+    let differs = u64::from(loose.final_counter_value > increments);
     report
-        .figures
+        .metrics
         .add_exactly("without_sessions_differs", differs, "bool", 1);
     Ok(())
 }
 
-struct Totals {
-    final_count: u64,
+struct IncrementTotals {
+    final_counter_value: u64,
     /// The total number of retries across all increments.
     retries: u64,
 }
@@ -77,11 +77,11 @@ fn run_clients(
     faults: u64,
     sessions: bool,
     random: &mut Random,
-) -> Result<Totals> {
-    let replicas = replicas(report, if sessions { "sessions" } else { "none" }, &[])?;
+) -> Result<IncrementTotals> {
+    let replicas = create_replicas(report, if sessions { "sessions" } else { "none" }, &[])?;
     replicas.start_all()?;
-    let opened: Vec<_> = (0..CLIENTS)
-        .map(|_| Session::open(&replicas.links(), RECOVERY_TIMEOUT))
+    let opened: Vec<_> = (0..CLIENT_COUNT)
+        .map(|_| Session::open(&replicas.clients(), RECOVERY_TIMEOUT))
         .collect::<Result<_>>()?;
     let (taken, allowed, attempts) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let (replicas, taken, allowed, attempts) = (&replicas, &taken, &allowed, &attempts);
@@ -89,19 +89,19 @@ fn run_clients(
         let mut workers = Vec::new();
         for session in &opened {
             for _ in 0..IN_FLIGHT_PER_CLIENT {
-                let mut random = Random::new(random.number());
+                let mut random = Random::new(random.next_u64());
                 workers.push(scope.spawn(move || -> Result<()> {
                     loop {
                         let number = taken.fetch_add(1, Ordering::Relaxed);
                         if number >= increments {
                             return Ok(());
                         }
-                        // Release the increments in batches, so that some are in flight at each fault.
+                        // Increments are allowed to start in batches, so that some are in flight at each fault.
                         while number >= allowed.load(Ordering::Relaxed) {
                             thread::sleep(Duration::from_millis(1));
                         }
-                        let named = sessions.then(|| session.name());
-                        increment(replicas, named.as_ref(), &mut random, attempts)?;
+                        let named = sessions.then(|| session.reserve());
+                        increment_with_retries(replicas, named.as_ref(), &mut random, attempts)?;
                     }
                 }));
             }
@@ -110,10 +110,10 @@ fn run_clients(
             let mut longest = Duration::ZERO;
             for fault in 0..faults {
                 allowed.store(increments * (fault + 1) / (faults + 1), Ordering::Relaxed);
-                let without = fail_leader(replicas, Fault::number(fault), random)?;
+                let without = fail_leader(replicas, NodeFault::for_round(fault), random)?;
                 longest = longest.max(without);
                 if (fault + 1) % 10 == 0 || fault + 1 == faults {
-                    report.print(&format!(
+                    report.print_progress(&format!(
                         "{} of {faults} leaders failed, at most {} ms without one; {} attempts for {} increments",
                         fault + 1,
                         longest.as_millis(),
@@ -136,26 +136,26 @@ fn run_clients(
         }
         Ok(())
     })?;
-    let final_count = read_counter(replicas)?;
+    let final_counter_value = read_counter(replicas)?;
     let retries = attempts.load(Ordering::Relaxed) - increments;
-    Ok(Totals {
-        final_count,
+    Ok(IncrementTotals {
+        final_counter_value,
         retries,
     })
 }
 
 /// Retries one increment on random nodes until one confirms that it is applied.
-fn increment(
+fn increment_with_retries(
     replicas: &Replicas,
-    named: Option<&ReservedName<'_>>,
+    named: Option<&ReservedSequence<'_>>,
     random: &mut Random,
     attempts: &AtomicU64,
 ) -> Result<()> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         attempts.fetch_add(1, Ordering::Relaxed);
-        let link = replicas.link(1 + random.below(3));
-        let name = named.map_or(ProposalName::Nothing, ReservedName::now);
+        let link = replicas.client(1 + random.below(3));
+        let name = named.map_or(ProposalKey::Nothing, ReservedSequence::to_id);
         let timeout = Duration::from_millis(40 + random.below(400));
         let trouble = match propose(&link, &Command::Add(1), name, timeout) {
             Ok(_) => return Ok(()),
@@ -179,12 +179,12 @@ fn increment(
 /// Reads the counter on all nodes, and checks that they agree.
 fn read_counter(replicas: &Replicas) -> Result<u64> {
     replicas.wait_leader()?;
-    replicas.converge(RECOVERY_TIMEOUT)?;
+    replicas.wait_all_applied(RECOVERY_TIMEOUT)?;
     let mut final_count = Vec::new();
     for id in replicas.ids() {
         for stale in [false, true] {
             let ask = Request::Counter { stale };
-            final_count.push(replicas.link(id).value(ask, Duration::from_secs(10))?);
+            final_count.push(replicas.client(id).call_u64(ask, Duration::from_secs(10))?);
         }
     }
     let first = final_count[0];

@@ -10,12 +10,12 @@ use super::admission::{ADMISSION_QUEUE_TIMEOUT, Admissions};
 use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::membership::changes::{Goal, Origin};
+use crate::membership::changes::{Action, Origin};
 use crate::view::{GroupView, Lifecycle, Link};
 
-/// How often a leader checks the members.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between two changes that record new addresses.
+/// How often a leader checks whether members have new addresses or must be removed.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between two membership changes that record new addresses of members.
 const ADDRESS_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of catch-up rounds between two warnings about a node that is too slow.
 const ROUNDS_PER_WARNING: u32 = 10;
@@ -26,16 +26,16 @@ const MAX_SILENT_LEARNERS: usize = 8;
 impl<P: Ports> Group<P> {
     /// Once a second, searches for unreachable members, and queues the leader's own changes. If such a change fails,
     /// the next check repeats it.
-    pub(crate) fn check_members(&mut self) {
-        if self.view.now.instant - self.admissions.last_check < CHECK_INTERVAL {
+    pub(crate) fn maintain_members(&mut self) {
+        if self.view.now.instant - self.admissions.last_member_check < MEMBER_CHECK_INTERVAL {
             return;
         }
-        self.admissions.last_check = self.view.now.instant;
+        self.admissions.last_member_check = self.view.now.instant;
         self.search_members();
         for (what, steps) in self.admissions.maintenance_changes(&self.view) {
             self.changes.enqueue(
                 Origin::Maintenance(what),
-                Goal::Maintenance(steps),
+                Action::Maintenance(steps),
                 ADMISSION_QUEUE_TIMEOUT,
                 &self.view,
             );
@@ -86,8 +86,9 @@ impl Admissions {
                 Some(peer) if peer.connected => peer.link.address(),
                 _ => continue,
             };
-            // An address that is configured on this node may be valid only here.
-            let listed = view.known_members.listed.get(id) == Some(&address);
+            // An address from this node's own settings may be valid only on this node, so it is not recorded for the
+            // cluster.
+            let listed = view.known_members.configured_addresses.get(id) == Some(&address);
             if !address.is_empty() && address != about.address && !listed {
                 tracing::info!(peer = %id, "node {id} has moved to {address}");
                 let about = about.clone();
@@ -148,7 +149,7 @@ impl Admissions {
     }
 
     /// Calls the test hook for those steps of a join that are visible as configuration changes.
-    pub(crate) fn report_steps<L>(&mut self, view: &GroupView<L>) {
+    pub(crate) fn report_join_steps<L>(&mut self, view: &GroupView<L>) {
         if view.config.steps.0.is_none() {
             return;
         }
@@ -170,13 +171,13 @@ impl Admissions {
         let (named, first) = (*named, before.members().is_empty());
         self.last_configuration = (now.clone(), names);
         if names && !named && !now.voters.contains(&view.id) {
-            steps.at(Step::Joined);
+            steps.reach(Step::Joined);
         }
         if leads && !first && more {
-            steps.at(Step::HostAppended);
+            steps.reach(Step::HostAppended);
         }
         if leads && !first && votes {
-            steps.at(Step::Promoting);
+            steps.reach(Step::Promoting);
         }
     }
 }

@@ -13,10 +13,10 @@ use raft_net::Frame;
 use sim::Random;
 
 use crate::events::{Counts, Event};
-use crate::history::{Command, SharedHistory};
+use crate::history::{CommandId, SharedHistory};
 use crate::hosts::Host;
 use crate::links::{Link, LinkId};
-use crate::queue::Queue;
+use crate::queue::EventQueue;
 
 /// The time from the start of the run until all faults are healed, in milliseconds.
 const FAULT_PHASE_MS: u64 = 8_000;
@@ -30,7 +30,7 @@ pub struct Options {
     /// A bug to inject into all nodes.
     pub bug: Option<Bug>,
     /// Whether to print what happens.
-    pub trace: bool,
+    pub prints_trace: bool,
     /// The names of the checks whose violations are ignored.
     pub skip: Vec<String>,
 }
@@ -38,52 +38,52 @@ pub struct Options {
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// A violation, if there was one.
+    /// A description of the first invariant violation, if there was one.
     pub violation: Option<String>,
     /// How often each event happened.
     pub counts: Counts,
     /// A digest of the run. Each run of the same seed has the same digest.
     pub digest: u64,
     /// How many events the nodes have handled.
-    pub steps: u64,
+    pub step_count: u64,
 }
 
 /// A scheduled event. An event addressed to a process has no effect after that process has exited.
 pub(crate) enum SimEvent {
     Tick {
-        at: usize,
+        host_index: usize,
         process_id: u64,
-        count: u64,
+        tick_count: u64,
     },
-    Work {
-        at: usize,
+    RunWork {
+        host_index: usize,
         process_id: u64,
         work: Work,
     },
-    Deliver {
+    DeliverFrame {
         link_id: LinkId,
-        number: u64,
+        connection_id: u64,
         frame: Frame,
     },
-    Other(Box<dyn FnOnce(&mut World)>),
+    Callback(Box<dyn FnOnce(&mut World)>),
 }
 
 /// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) random: Random,
-    pub(crate) base: Instant,
-    pub(crate) queue: Queue<SimEvent>,
+    pub(crate) start_instant: Instant,
+    pub(crate) queue: EventQueue<SimEvent>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) links: BTreeMap<LinkId, Link>,
     /// The host that is cut off from all others.
-    pub(crate) isolated: Option<usize>,
+    pub(crate) isolated_host: Option<usize>,
     /// The last id that was assigned to a connection, a series of dial attempts or a disk.
     pub(crate) last_id: u64,
 
-    // Parameters drawn from the seed.
+    // The following parameters are chosen randomly from the seed.
     /// The number of nodes in the initial peer list, or 0 if a single node created the cluster.
     pub(crate) initial_peer_count: usize,
-    pub(crate) has_leases: bool,
+    pub(crate) uses_lease_reads: bool,
     /// Selects how this run loses members. If `true`, operators demote and remove voters. If `false`, a member may lose
     /// its disk instead. A run never does both, because that could destroy the quorum.
     pub(crate) removes_voters: bool,
@@ -91,57 +91,57 @@ pub(crate) struct World {
     pub(crate) old_version: u32,
     pub(crate) is_upgrade_automatic: bool,
     pub(crate) bug: Option<Bug>,
-    pub(crate) trace: bool,
+    pub(crate) prints_trace: bool,
 
     // The observed state of the cluster.
     pub(crate) history: SharedHistory,
     pub(crate) leader: Option<usize>,
     /// The highest term that has had a leader.
-    pub(crate) term: u64,
+    pub(crate) highest_leader_term: u64,
     pub(crate) past_leaders: Vec<NodeId>,
-    /// The highest commit index of any node. `members` is the configuration at that index.
+    /// The highest commit index of any node. The field `members` is the configuration at that index.
     pub(crate) commit: LogIndex,
     pub(crate) members: Configuration,
     /// The member that has lost its disk.
     pub(crate) lost_member: Option<NodeId>,
-    /// The version of the state machine at the last check.
-    pub(crate) version: u32,
+    /// The highest state machine version that was in use when the versions were last checked.
+    pub(crate) last_checked_version: u32,
     pub(crate) is_upgrade_allowed: bool,
     pub(crate) is_first_version_checked: bool,
 
-    // The state of the callers.
+    // The state of the simulated applications that send proposals and reads.
     pub(crate) callers_stop_at: Duration,
-    /// The number of clients with a session that have not finished.
-    pub(crate) clients: usize,
+    /// The number of session clients that are still running.
+    pub(crate) active_client_count: usize,
     /// The number of commands that a caller knows to be applied. Every later read must see them.
     pub(crate) min_read_count: u64,
     /// Commands whose outcome is unknown to their callers.
-    pub(crate) unknown_outcomes: Vec<Command>,
+    pub(crate) unknown_outcomes: Vec<CommandId>,
 
     pub(crate) counts: Counts,
-    pub(crate) digest: u64,
-    pub(crate) steps: u64,
-    pub(crate) is_healed: bool,
-    pub(crate) is_over: bool,
+    pub(crate) run_digest: u64,
+    pub(crate) step_count: u64,
+    pub(crate) are_faults_healed: bool,
+    pub(crate) is_finished: bool,
 }
 
-/// Runs one seed.
+/// Runs the simulation with one seed, and returns the outcome.
 ///
 /// # Panics
 /// If no Tokio runtime can be created.
 #[must_use]
-pub fn run(seed: u64, options: &Options) -> Outcome {
+pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     // The real actors create timers, which need a runtime. The runtime is never driven, so the timers never fire.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();
     let runtime = runtime.expect("a runtime without I/O");
     let _entered = runtime.enter();
-    let mut world = World::new(seed, options.bug, options.trace);
-    world.history.get().skipped.clone_from(&options.skip);
+    let mut world = World::new(seed, options.bug, options.prints_trace);
+    world.history.lock().skipped.clone_from(&options.skip);
     world.schedule_run();
     world.run_events();
-    let history = world.history.get();
+    let history = world.history.lock();
     for command in &world.unknown_outcomes {
         if history.position_of(*command).is_some() {
             world.counts.add(Event::UnknownApplied);
@@ -150,14 +150,14 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     Outcome {
         violation: history.violation().map(str::to_owned),
         counts: world.counts.clone(),
-        digest: world.digest ^ history.digest(),
-        steps: world.steps,
+        digest: world.run_digest ^ history.digest(),
+        step_count: world.step_count,
     }
 }
 
 macro_rules! trace {
     ($world:expr, $($words:tt)+) => {
-        if $world.trace {
+        if $world.prints_trace {
             println!("{:12.6}  {}", $world.queue.now().as_secs_f64(), format!($($words)+));
         }
     };
@@ -165,97 +165,102 @@ macro_rules! trace {
 
 pub(crate) use trace;
 
-pub(crate) fn address_of(at: usize) -> String {
+pub(crate) fn host_address(at: usize) -> String {
     format!("n{at}:7001")
 }
 
-pub(crate) fn host_at(address: &str) -> usize {
-    let found = (0..HOST_COUNT).find(|at| address_of(*at) == address);
+pub(crate) fn find_host(address: &str) -> usize {
+    let found = (0..HOST_COUNT).find(|at| host_address(*at) == address);
     found.expect("nodes know only the addresses of hosts")
 }
 
 impl World {
-    fn new(seed: u64, bug: Option<Bug>, trace: bool) -> Self {
+    fn new(seed: u64, bug: Option<Bug>, prints_trace: bool) -> Self {
         let mut random = Random::new(seed);
         let is_upgrade_automatic = random.permille(850);
         Self {
             initial_peer_count: random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
-            has_leases: random.permille(300),
+            uses_lease_reads: random.permille(300),
             removes_voters: random.permille(600),
             old_version: random.pick(&[0, 1]),
             callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,
             random,
-            base: Instant::now(),
-            queue: Queue::new(),
+            start_instant: Instant::now(),
+            queue: EventQueue::new(),
             hosts: (0..HOST_COUNT).map(|_| Host::default()).collect(),
             links: BTreeMap::new(),
-            isolated: None,
+            isolated_host: None,
             last_id: seed << 20,
             bug,
-            trace,
+            prints_trace,
             history: SharedHistory::default(),
             leader: None,
-            term: 0,
+            highest_leader_term: 0,
             past_leaders: Vec::new(),
             commit: LogIndex::ZERO,
             members: Configuration::default(),
             lost_member: None,
-            version: 0,
+            last_checked_version: 0,
             is_first_version_checked: false,
-            clients: 2,
+            active_client_count: 2,
             min_read_count: 0,
             unknown_outcomes: Vec::new(),
             counts: Counts::default(),
-            digest: seed,
-            steps: 0,
-            is_healed: false,
-            is_over: false,
+            run_digest: seed,
+            step_count: 0,
+            are_faults_healed: false,
+            is_finished: false,
         }
     }
 
     /// Schedules the start of the nodes, the callers, the faults and the recovery.
     fn schedule_run(&mut self) {
         for at in 0..HOST_COUNT {
-            self.wipe(at);
+            self.wipe_host(at);
         }
         for at in 0..self.initial_peer_count.max(1) {
             let host = &mut self.hosts[at];
             (host.is_used, host.is_initial_peer) = (true, self.initial_peer_count > 0);
-            host.id = Some(NodeId(at as u64 + 1));
-            host.version = self.old_version + u32::from(at > 0 && self.random.permille(500));
+            host.node_id = Some(NodeId(at as u64 + 1));
+            host.supported_version =
+                self.old_version + u32::from(at > 0 && self.random.permille(500));
             let delay = self.random.below(300);
-            self.after(delay, move |world| world.start(at));
+            self.after(delay, move |world| world.start_node(at));
         }
         if self.initial_peer_count == 0 {
             let host = &self.hosts[0];
-            if let Err(error) = joining::lead(&self.config(0), &host.disk, host.folder()) {
+            if let Err(error) =
+                joining::lead(&self.node_config(0), &host.disk, host.disk_incarnation())
+            {
                 self.fail(format!("starts: n0 cannot lead: {error}"));
             }
             for _ in 0..self.random.pick(&[0, 2, 2, 3, 4]) {
                 self.add_node(None);
             }
         }
-        self.keep_calling();
-        for _ in 0..self.clients {
+        self.keep_sending_requests();
+        for _ in 0..self.active_client_count {
             self.open_session();
         }
         let first = self.random.between(300, 1_500);
         self.after(first, Self::keep_injecting_faults);
-        self.after(FAULT_PHASE_MS, |world| world.heal(Self::run_trial));
+        self.after(FAULT_PHASE_MS, |world| {
+            world.heal_faults(Self::run_persistent_fault)
+        });
     }
 
-    fn keep_calling(&mut self) {
+    fn keep_sending_requests(&mut self) {
         if self.queue.now() < self.callers_stop_at {
             self.propose_or_read();
             let pause = Duration::from_micros(self.random.between(200, 40_000));
-            self.at(self.queue.now() + pause, Self::keep_calling);
+            self.run_at(self.queue.now() + pause, Self::keep_sending_requests);
         }
     }
 
     fn keep_injecting_faults(&mut self) {
-        if !self.is_healed {
+        if !self.are_faults_healed {
             self.inject_fault();
             let pause = self.random.between(10, 700);
             self.after(pause, Self::keep_injecting_faults);
@@ -263,51 +268,55 @@ impl World {
     }
 
     fn run_events(&mut self) {
-        while let Some(happening) = self.queue.next() {
-            if self.is_over || self.history.get().violation().is_some() {
+        while let Some(happening) = self.queue.pop_next() {
+            if self.is_finished || self.history.lock().violation().is_some() {
                 return trace!(self, "=== the run ends");
             }
             match happening {
                 SimEvent::Tick {
-                    at,
+                    host_index,
                     process_id,
-                    count,
-                } => self.tick(at, process_id, count),
-                SimEvent::Work {
-                    at,
+                    tick_count,
+                } => self.tick(host_index, process_id, tick_count),
+                SimEvent::RunWork {
+                    host_index,
                     process_id,
                     work,
-                } => self.work(at, process_id, work),
-                SimEvent::Deliver {
+                } => self.run_work(host_index, process_id, work),
+                SimEvent::DeliverFrame {
                     link_id,
-                    number,
+                    connection_id,
                     frame,
-                } => self.arrive(link_id, number, frame),
-                SimEvent::Other(action) => action(self),
+                } => self.deliver_frame(link_id, connection_id, frame),
+                SimEvent::Callback(action) => action(self),
             }
         }
     }
 
-    pub(crate) fn at(&mut self, due: Duration, action: impl FnOnce(&mut Self) + 'static) {
-        self.queue.at(due, SimEvent::Other(Box::new(action)));
+    pub(crate) fn run_at(&mut self, due: Duration, action: impl FnOnce(&mut Self) + 'static) {
+        self.queue.push(due, SimEvent::Callback(Box::new(action)));
     }
 
     pub(crate) fn after(&mut self, ms: u64, action: impl FnOnce(&mut Self) + 'static) {
-        self.at(self.queue.now() + Duration::from_millis(ms), action);
+        self.run_at(self.queue.now() + Duration::from_millis(ms), action);
     }
 
     /// Calls `action` every `ms` milliseconds until it returns `false`.
-    pub(crate) fn every(&mut self, ms: u64, mut action: impl FnMut(&mut Self) -> bool + 'static) {
+    pub(crate) fn every_ms(
+        &mut self,
+        ms: u64,
+        mut action: impl FnMut(&mut Self) -> bool + 'static,
+    ) {
         self.after(ms, move |world| {
             if action(world) {
-                world.every(ms, action);
+                world.every_ms(ms, action);
             }
         });
     }
 
     /// Records a violation, which ends the run.
     pub(crate) fn fail(&self, what: String) {
-        self.history.get().record_violation(what);
+        self.history.lock().record_violation(what);
     }
 
     /// The hosts that have a node.
@@ -322,6 +331,6 @@ impl World {
     }
 
     pub(crate) fn host_of(&self, id: NodeId) -> Option<usize> {
-        self.hosts.iter().position(|host| host.id == Some(id))
+        self.hosts.iter().position(|host| host.node_id == Some(id))
     }
 }

@@ -21,40 +21,43 @@ use std::time::{Duration, Instant};
 use raft_core::Raft;
 
 use crate::group::Group;
-use crate::group::ports::{Ports, Wake};
+use crate::group::ports::{Ports, WakeReason};
 
-/// The maximum number of proposals that are held back.
+/// The maximum number of proposals that the leader holds back to form a larger batch.
 pub(crate) const MAX_HELD: usize = 256;
-/// The maximum total size of the proposals that are held back, in bytes.
+/// The maximum total size of the proposals that the leader holds back to form a larger batch, in bytes.
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
 /// How long to wait for the next proposals of callers that were just answered.
 pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
-/// When callers have proposed again at once this many times in a row, they are expected to continue.
-const STEADY_ROUNDS: u32 = 64;
-/// For how many batches the pacer is paused after holding proposals back did not help. The pause doubles each time.
+/// After callers have proposed again immediately after this many batches in a row, the leader expects them to keep
+/// doing so.
+const STEADY_ROUND_THRESHOLD: u32 = 64;
+/// For how many batches the leader stops delaying proposals after a delay has failed to enlarge a batch. The pause
+/// doubles with each further failure.
 const INITIAL_PAUSE_BATCHES: u32 = 64;
 const MAX_PAUSE_BATCHES: u32 = 4_096;
 
-/// See the [module](self).
+/// Decides whether the leader appends proposals at once, or delays them to form a larger batch. See the [module
+/// documentation](self).
 #[derive(Debug)]
 pub(crate) struct BatchPacer {
     /// The number of batches left in the current pause, during which no proposals are held back.
     pause_batches_left: u32,
     pause: u32,
     phase: Phase,
-    /// How many times in a row the callers have proposed again at once.
+    /// How many times in a row the callers have sent new proposals immediately after receiving their answers.
     steady_rounds: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Nothing is held back.
+    /// No proposals are being held back.
     Idle,
-    /// A batch is in the log but not committed. Proposals have been held back since `held`.
-    Uncommitted { held: Option<Instant> },
-    /// The batch is committed, and the leader waits until `until` for its `count` callers to propose again.
+    /// A batch is in the log but not committed. New proposals have been held back since `held_at`.
+    Uncommitted { held_at: Option<Instant> },
+    /// The batch is committed, and the leader waits until `deadline` for `count` callers to propose again.
     AwaitingCallers { count: usize, until: Instant },
 }
 
@@ -70,7 +73,7 @@ impl BatchPacer {
 
     /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries.
     /// `outstanding` is the number of callers awaiting an answer. Returns how many proposals to wait for, if any.
-    pub(crate) fn advance(
+    pub(crate) fn update_phase(
         &mut self,
         has_uncommitted: bool,
         outstanding: usize,
@@ -78,7 +81,7 @@ impl BatchPacer {
     ) -> Option<usize> {
         match (self.phase, has_uncommitted) {
             (Phase::Idle | Phase::AwaitingCallers { .. }, true) if self.pause_batches_left == 0 => {
-                self.phase = Phase::Uncommitted { held: None };
+                self.phase = Phase::Uncommitted { held_at: None };
             }
             (Phase::Uncommitted { .. }, false) => {
                 let count = outstanding.min(MAX_HELD);
@@ -101,11 +104,11 @@ impl BatchPacer {
             _ if queued_len >= MAX_HELD => {}
             Phase::Idle => {}
             Phase::Uncommitted { .. } if queued_len == 0 => return true,
-            Phase::Uncommitted { held } => {
-                if now < *held.get_or_insert(now) + MAX_HOLD_TIME {
+            Phase::Uncommitted { held_at } => {
+                if now < *held_at.get_or_insert(now) + MAX_HOLD_TIME {
                     return true;
                 }
-                self.back_off();
+                self.pause_holding();
             }
             Phase::AwaitingCallers { count, until } if queued_len >= *count => {
                 self.pause = INITIAL_PAUSE_BATCHES;
@@ -117,16 +120,16 @@ impl BatchPacer {
                 };
             }
             Phase::AwaitingCallers { until, .. } if now < *until => return true,
-            // No proposal has arrived, so holding back has cost nothing.
+            // No proposal has arrived, so none was delayed, and batching does not need to be paused.
             Phase::AwaitingCallers { .. } if queued_len == 0 => self.steady_rounds = 0,
-            Phase::AwaitingCallers { .. } => self.back_off(),
+            Phase::AwaitingCallers { .. } => self.pause_holding(),
         }
         self.phase = Phase::Idle;
         false
     }
 
     /// Stops holding proposals back.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn stop_holding(&mut self) {
         self.phase = Phase::Idle;
     }
 
@@ -136,18 +139,18 @@ impl BatchPacer {
     }
 
     /// Whether the next batch is expected soon, because the callers proposed again at once after the last one.
-    pub(crate) fn expects_more(&self, now: Instant) -> bool {
+    pub(crate) fn expects_next_batch(&self, now: Instant) -> bool {
         self.steady_rounds > 0
             && matches!(self.phase, Phase::AwaitingCallers { until, .. } if now < until)
     }
 
-    /// Whether callers have proposed again at once so consistently that setting a timer is not worth its cost. If they
-    /// stop, the next tick releases the held proposals.
+    /// Whether callers have proposed again immediately for so many batches that a timer for releasing held proposals is
+    /// not worth its cost. If the callers stop, the next tick releases the proposals.
     pub(crate) fn is_steady(&self) -> bool {
-        self.steady_rounds >= STEADY_ROUNDS
+        self.steady_rounds >= STEADY_ROUND_THRESHOLD
     }
 
-    fn back_off(&mut self) {
+    fn pause_holding(&mut self) {
         self.steady_rounds = 0;
         self.pause_batches_left = self.pause;
         self.pause = (self.pause * 2).min(MAX_PAUSE_BATCHES);
@@ -155,21 +158,21 @@ impl BatchPacer {
 }
 
 impl<P: Ports> Group<P> {
-    /// Whether the proposals of this leader are held back for now.
+    /// Whether this leader delays the queued proposals for now, to form a larger batch.
     pub(super) fn should_hold_proposals(&mut self) -> bool {
         let queued_len = self.queued_count();
         let router = &mut self.router;
         let should_hold_proposals = self.view.leads()
             && self.queue.waiting_bytes() < MAX_HELD_BYTES
-            && router.rhythm.should_hold(queued_len, self.view.now.instant);
+            && router.pacer.should_hold(queued_len, self.view.now.instant);
         if should_hold_proposals {
-            if router.rhythm.has_uncommitted_batch() {
+            if router.pacer.has_uncommitted_batch() {
                 // The hold time starts with the first queued proposal.
                 self.queue
-                    .notify_at(if queued_len > 0 { MAX_HELD } else { 1 });
+                    .notify_at_len(if queued_len > 0 { MAX_HELD } else { 1 });
             }
         } else {
-            router.rhythm.release();
+            router.pacer.stop_holding();
             if std::mem::take(&mut router.is_hold_timer_set) {
                 self.ports.set_batch_timer(None);
             }
@@ -177,44 +180,44 @@ impl<P: Ports> Group<P> {
         should_hold_proposals
     }
 
-    /// Decides at the end of a turn whether to wait for further proposals, because callers that were just answered may
+    /// Decides after each event whether to wait for further proposals, because callers that were just answered may
     /// propose again at once.
     pub(crate) fn update_pacer(&mut self) {
         let is_uncommitted = |raft: &Raft| raft.last().index > raft.commit();
         let has_uncommitted = self.view.leads() && self.view.raft().is_some_and(is_uncommitted);
         let outstanding = self.queue.waiting_count();
         let queued_len = self.queued_count();
-        let rhythm = &mut self.router.rhythm;
-        let Some(count) = rhythm.advance(has_uncommitted, outstanding, self.view.now.instant)
+        let rhythm = &mut self.router.pacer;
+        let Some(count) = rhythm.update_phase(has_uncommitted, outstanding, self.view.now.instant)
         else {
             return;
         };
         if queued_len >= count {
-            // No other caller is expected.
-            rhythm.release();
-            self.queue.notify_at(1);
+            // All expected callers have already proposed again, so there is no reason to wait.
+            rhythm.stop_holding();
+            self.queue.notify_at_len(1);
             if queued_len > 0 {
-                self.ports.wake(Wake::Proposals);
+                self.ports.wake(WakeReason::Proposals);
             }
             return;
         }
-        self.queue.notify_at(count);
+        self.queue.notify_at_len(count);
         let alone = count <= 1;
-        if !alone || !self.turn.held_back.is_empty() && !rhythm.is_steady() {
+        if !alone || !self.outbox.delayed.is_empty() && !rhythm.is_steady() {
             self.router.is_hold_timer_set = true;
             self.ports.set_batch_timer(Some(MAX_CALLER_WAIT));
         }
     }
 
-    /// The number of proposals that the next flush would handle.
+    /// The number of proposals that are ready to be appended or forwarded.
     pub(super) fn queued_count(&self) -> usize {
         self.queue.len() + self.router.len()
     }
 
-    /// Like [`flush`](Self::flush), but holds no proposals back.
-    pub(crate) fn flush_everything(&mut self) {
-        self.router.rhythm.release();
-        self.flush();
+    /// Like [`flush_proposals`](Self::flush_proposals), but holds no proposals back for batching.
+    pub(crate) fn flush_all_proposals(&mut self) {
+        self.router.pacer.stop_holding();
+        self.flush_proposals();
     }
 }
 
@@ -231,32 +234,32 @@ mod tests {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
         for _ in 0..100 {
             assert!(!rhythm.should_hold(1, start));
-            assert_eq!(rhythm.advance(true, 1, start), None);
-            assert_eq!(rhythm.advance(false, 1, start), Some(1));
+            assert_eq!(rhythm.update_phase(true, 1, start), None);
+            assert_eq!(rhythm.update_phase(false, 1, start), Some(1));
         }
-        assert!(rhythm.expects_more(start) && !rhythm.should_hold(1, start));
+        assert!(rhythm.expects_next_batch(start) && !rhythm.should_hold(1, start));
     }
 
     #[test]
     fn two_caller_groups_merge_into_one_batch() {
         let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
         assert!(!rhythm.should_hold(30, now));
-        rhythm.advance(true, 30, now);
+        rhythm.update_phase(true, 30, now);
         assert!(rhythm.should_hold(1, now), "a batch is on its way");
-        // The other 34 callers have already queued their proposals when the batch is committed.
-        assert_eq!(rhythm.advance(false, 64, now), Some(64));
+        // The second group of 34 callers has already queued its proposals when the first group's batch is committed.
+        assert_eq!(rhythm.update_phase(false, 64, now), Some(64));
         assert!(rhythm.should_hold(34, now) && rhythm.should_hold(63, now));
         assert!(!rhythm.should_hold(64, now));
-        rhythm.advance(true, 64, now);
-        assert_eq!(rhythm.advance(false, 64, now), Some(64));
-        assert!(rhythm.expects_more(now));
+        rhythm.update_phase(true, 64, now);
+        assert_eq!(rhythm.update_phase(false, 64, now), Some(64));
+        assert!(rhythm.expects_next_batch(now));
     }
 
     #[test]
     fn pacer_pauses_if_callers_do_not_propose_again() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.advance(true, 8, start);
-        rhythm.advance(false, 8, start);
+        rhythm.update_phase(true, 8, start);
+        rhythm.update_phase(false, 8, start);
         assert!(rhythm.should_hold(1, start));
         assert!(
             !rhythm.should_hold(1, start + MAX_CALLER_WAIT),
@@ -264,12 +267,12 @@ mod tests {
         );
         let mut pauses = [0, 0];
         for pause in &mut pauses {
-            rhythm.advance(true, 8, start);
+            rhythm.update_phase(true, 8, start);
             while !rhythm.should_hold(1, start) {
-                rhythm.advance(true, 8, start);
+                rhythm.update_phase(true, 8, start);
                 *pause += 1;
             }
-            rhythm.advance(false, 8, start);
+            rhythm.update_phase(false, 8, start);
             assert!(!rhythm.should_hold(1, start + MAX_CALLER_WAIT));
         }
         assert_eq!(pauses, [INITIAL_PAUSE_BATCHES, 2 * INITIAL_PAUSE_BATCHES]);
@@ -278,7 +281,7 @@ mod tests {
     #[test]
     fn proposals_are_released_after_the_max_hold_time() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.advance(true, 8, start);
+        rhythm.update_phase(true, 8, start);
         assert!(rhythm.should_hold(0, start), "no proposal is held yet");
         assert!(rhythm.should_hold(1, ms_after(start, 5)));
         assert!(rhythm.should_hold(2, ms_after(start, 14)));
@@ -288,37 +291,39 @@ mod tests {
     #[test]
     fn a_full_batch_is_not_held_back() {
         let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
-        rhythm.advance(true, 1_000, now);
+        rhythm.update_phase(true, 1_000, now);
         assert!(!rhythm.should_hold(MAX_HELD, now));
-        rhythm.advance(true, 1_000, now);
-        assert_eq!(rhythm.advance(false, 1_000, now), Some(MAX_HELD));
+        rhythm.update_phase(true, 1_000, now);
+        assert_eq!(rhythm.update_phase(false, 1_000, now), Some(MAX_HELD));
     }
 
     #[test]
     fn no_batch_is_expected_after_callers_stop_proposing() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.advance(true, 1, start);
-        rhythm.advance(false, 1, start);
+        rhythm.update_phase(true, 1, start);
+        rhythm.update_phase(false, 1, start);
         assert!(!rhythm.should_hold(1, start));
-        rhythm.advance(true, 1, start);
-        rhythm.advance(false, 1, start);
-        assert!(rhythm.expects_more(start) && !rhythm.expects_more(start + MAX_CALLER_WAIT));
-        assert!(!rhythm.should_hold(0, start + MAX_CALLER_WAIT));
-        rhythm.advance(true, 1, start);
-        rhythm.advance(false, 1, start);
+        rhythm.update_phase(true, 1, start);
+        rhythm.update_phase(false, 1, start);
         assert!(
-            !rhythm.expects_more(start),
+            rhythm.expects_next_batch(start) && !rhythm.expects_next_batch(start + MAX_CALLER_WAIT)
+        );
+        assert!(!rhythm.should_hold(0, start + MAX_CALLER_WAIT));
+        rhythm.update_phase(true, 1, start);
+        rhythm.update_phase(false, 1, start);
+        assert!(
+            !rhythm.expects_next_batch(start),
             "until a caller has proposed again"
         );
     }
 
     #[test]
-    fn a_late_proposal_resets_the_steady_state() {
+    fn a_late_proposal_resets_the_count_of_steady_rounds() {
         let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
         let mut commit = |proposed_at: Instant| {
-            rhythm.advance(true, 1, start);
-            rhythm.advance(false, 1, start);
-            let expected = rhythm.expects_more(start);
+            rhythm.update_phase(true, 1, start);
+            rhythm.update_phase(false, 1, start);
+            let expected = rhythm.expects_next_batch(start);
             assert!(
                 !rhythm.should_hold(1, proposed_at),
                 "alone, it does not wait"
@@ -326,7 +331,7 @@ mod tests {
             (expected, rhythm.is_steady())
         };
         assert_eq!(commit(start), (false, false));
-        for _ in 2..STEADY_ROUNDS {
+        for _ in 2..STEADY_ROUND_THRESHOLD {
             assert_eq!(commit(start), (true, false));
         }
         assert_eq!(commit(start), (true, true));

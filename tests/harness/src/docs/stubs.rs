@@ -1,4 +1,5 @@
-//! Stand-ins for `make` and `cargo` in the documents' shells. They use the repository and its existing build.
+//! Stubs that replace `make` and `cargo` while the documents' commands run. They use the repository and its existing
+//! build.
 //!
 //! - `make X` is refused unless X is a target. It runs the quick variant in the repository, with the build profile of
 //!   the harness. Targets that `make test` already runs are skipped.
@@ -16,21 +17,22 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::document::target_of;
+use super::document::parse_make_target;
 use crate::programs;
 
-/// The environment variable that passes the original PATH, without the stand-ins, to the real programs.
-const PATH_VARIABLE: &str = "DOCS_PATH";
+/// The environment variable that holds the original PATH, without the `make` and `cargo` stubs. The stubs run the real
+/// programs with that PATH.
+const ORIGINAL_PATH_ENV: &str = "DOCS_PATH";
 /// The environment variable that passes the first port of this run to `make demo`.
-const PORT_VARIABLE: &str = "DOCS_PORT";
+const FIRST_PORT_ENV: &str = "DOCS_PORT";
 
-/// The checkout and its built programs.
+/// The checked-out repository, and the programs that were built from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Repository {
     pub(crate) root: PathBuf,
     /// The folder with this executable and the other built programs.
-    pub(crate) programs: PathBuf,
-    makefile: String,
+    pub(crate) programs_dir: PathBuf,
+    makefile_text: String,
 }
 
 impl Repository {
@@ -40,22 +42,22 @@ impl Repository {
             .nth(2)
             .context("the workspace")?
             .to_path_buf();
-        let makefile = fs::read_to_string(root.join("Makefile")).context("the Makefile")?;
+        let makefile_text = fs::read_to_string(root.join("Makefile")).context("the Makefile")?;
         Ok(Self {
             root,
-            programs: programs::folder()?,
-            makefile,
+            programs_dir: programs::programs_dir()?,
+            makefile_text,
         })
     }
 
     /// Cargo's target folder.
-    pub(crate) fn target(&self) -> &Path {
-        self.programs.parent().unwrap_or(&self.programs)
+    pub(crate) fn cargo_target_dir(&self) -> &Path {
+        self.programs_dir.parent().unwrap_or(&self.programs_dir)
     }
 
     /// The targets of the Makefile.
-    pub(crate) fn targets(&self) -> BTreeSet<&str> {
-        let names = self.makefile.lines().filter_map(|line| {
+    pub(crate) fn make_targets(&self) -> BTreeSet<&str> {
+        let names = self.makefile_text.lines().filter_map(|line| {
             let (name, _) = line.split_once(':')?;
             let is_name = |c: char| c.is_ascii_lowercase() || c == '-';
             (!name.is_empty() && name.chars().all(is_name)).then_some(name)
@@ -63,9 +65,10 @@ impl Repository {
         names.collect()
     }
 
-    /// Returns `test`, `verify`, and all targets that `verify` runs.
-    pub(crate) fn tested_targets(&self) -> BTreeSet<&str> {
-        let mut lines = self.makefile.lines();
+    /// Returns the make targets that the test suite already covers: `test`, `verify`, and all targets that `verify`
+    /// runs.
+    pub(crate) fn tested_make_targets(&self) -> BTreeSet<&str> {
+        let mut lines = self.makefile_text.lines();
         let tools = lines.find_map(|line| line.strip_prefix("VERIFY := "));
         let tools = tools.into_iter().flat_map(str::split_whitespace);
         tools.chain(["test", "verify"]).collect()
@@ -80,18 +83,19 @@ impl Repository {
         })
     }
 
-    fn profile(&self) -> &str {
-        match self.programs.file_name().and_then(|name| name.to_str()) {
+    fn cargo_profile(&self) -> &str {
+        match self.programs_dir.file_name().and_then(|name| name.to_str()) {
             Some("debug") | None => "dev",
             Some(name) => name,
         }
     }
 
-    /// Builds the shell command for a document. The stand-ins come first in PATH. The built programs come last, because
-    /// one of them is called `tail`. Variables that configure nodes or make are removed from the environment.
-    pub(crate) fn shell(&self, stand_ins: &Path, first_port: u16) -> Result<Command> {
+    /// Builds the shell command for a document. The `make` and `cargo` stubs come first in PATH. The built programs
+    /// come last, because one of them is called `tail`. Variables that configure nodes or make are removed from the
+    /// environment.
+    pub(crate) fn shell_command(&self, stand_ins: &Path, first_port: u16) -> Result<Command> {
         let path = env::var("PATH").context("PATH")?;
-        // A background job may inherit SIGINT and SIGQUIT as ignored, which bash cannot undo.
+        // Reset SIGINT and SIGQUIT with `env`. A background job may inherit them as ignored, and bash cannot undo that.
         let mut command = Command::new("env");
         command.args(["--default-signal=INT,QUIT", "bash"]);
         command.args(["--norc", "--noprofile"]);
@@ -103,21 +107,21 @@ impl Repository {
                 command.env_remove(&*name);
             }
         }
-        let programs = self.programs.display();
+        let programs = self.programs_dir.display();
         command
             .env("PATH", format!("{}:{path}:{programs}", stand_ins.display()))
-            .env(PATH_VARIABLE, path)
-            .env(PORT_VARIABLE, first_port.to_string())
-            .env("CARGO_TARGET_DIR", self.target());
+            .env(ORIGINAL_PATH_ENV, path)
+            .env(FIRST_PORT_ENV, first_port.to_string())
+            .env("CARGO_TARGET_DIR", self.cargo_target_dir());
         Ok(command)
     }
 
-    /// Writes the stand-ins into a folder.
-    pub(crate) fn write_stand_ins(&self, folder: &Path) -> Result<()> {
+    /// Writes the stub scripts that replace `make` and `cargo` into `folder`.
+    pub(crate) fn write_stubs(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)?;
         for name in ["make", "cargo"] {
             let file = folder.join(name);
-            let this = programs::harness()?;
+            let this = programs::harness_path()?;
             let script = format!(
                 "#!/bin/sh\nexec '{}' stand-in {name} \"$@\"\n",
                 this.display()
@@ -128,27 +132,28 @@ impl Repository {
         Ok(())
     }
 
-    /// Replaces this process with the real command. Returns only on an error, or if there is nothing to run.
-    pub(crate) fn stand_in(&self, name: &str, arguments: &[String]) -> Result<()> {
+    /// Acts as the stub for `make` or `cargo`: replaces this process with the real command. Returns only on an error,
+    /// or if there is nothing to run.
+    pub(crate) fn run_stub(&self, name: &str, arguments: &[String]) -> Result<()> {
         let command = match name {
-            "make" => self.make(arguments)?,
-            "cargo" => self.cargo(arguments)?,
+            "make" => self.translate_make_command(arguments)?,
+            "cargo" => self.translate_cargo_command(arguments)?,
             _ => bail!("there is no stand-in for {name}"),
         };
         let Some(mut command) = command else {
             return Ok(());
         };
-        Err(command.env("PATH", env::var(PATH_VARIABLE)?).exec()).context("cannot be run")
+        Err(command.env("PATH", env::var(ORIGINAL_PATH_ENV)?).exec()).context("cannot be run")
     }
 
-    fn make(&self, arguments: &[String]) -> Result<Option<Command>> {
+    fn translate_make_command(&self, arguments: &[String]) -> Result<Option<Command>> {
         let line = format!("make {}", arguments.join(" "));
-        let target = target_of(&line).with_context(|| format!("{line}: no target"))?;
+        let target = parse_make_target(&line).with_context(|| format!("{line}: no target"))?;
         ensure!(
-            self.targets().contains(target),
+            self.make_targets().contains(target),
             "{target} is not a make target"
         );
-        if self.tested_targets().contains(target) {
+        if self.tested_make_targets().contains(target) {
             println!("docs: make {target} is run by make test");
             return Ok(None);
         }
@@ -167,12 +172,12 @@ impl Repository {
             .arg("-C")
             .arg(&self.root)
             .args(arguments)
-            .args(["QUICK=1", &format!("PROFILE={}", self.profile())])
-            .arg(format!("PORT={}", env::var(PORT_VARIABLE)?));
+            .args(["QUICK=1", &format!("PROFILE={}", self.cargo_profile())])
+            .arg(format!("PORT={}", env::var(FIRST_PORT_ENV)?));
         Ok(Some(command))
     }
 
-    fn cargo(&self, arguments: &[String]) -> Result<Option<Command>> {
+    fn translate_cargo_command(&self, arguments: &[String]) -> Result<Option<Command>> {
         match arguments {
             [new, name] if new == "new" => return Ok(fs::create_dir(name).map(|()| None)?),
             [add, ..] if add == "add" => return Ok(None),
@@ -195,7 +200,7 @@ impl Repository {
         match own.first().map(String::as_str) {
             Some("build") => Ok(None),
             Some("run") => {
-                let program = self.programs.join(value_of("--bin").unwrap_or(package));
+                let program = self.programs_dir.join(value_of("--bin").unwrap_or(package));
                 ensure!(program.is_file(), "{} is not built", program.display());
                 let mut command = Command::new(program);
                 command.args(handed_on);

@@ -13,7 +13,7 @@ use crate::network::Network;
 use crate::node::{Lifecycle, Node};
 use crate::params::{RunParams, TICK};
 use crate::random::Random;
-use crate::sets::{MAX_IDS, NodeSet, possible_quorums};
+use crate::sets::{MAX_NODE_IDS, NodeSet, possible_voter_sets};
 use crate::time::{EventQueue, Frame, SimEvent};
 use crate::violation::{Check, Violation};
 
@@ -32,23 +32,23 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) counts: Counts,
     /// The total number of steps of all nodes.
-    pub(crate) steps: u64,
+    pub(crate) step_count: u64,
     /// A hash of all inputs and effects so far.
-    pub(crate) digest: u64,
-    pub(crate) trace: bool,
+    pub(crate) run_digest: u64,
+    pub(crate) prints_trace: bool,
     /// Whether the run is in its first phase, in which faults are injected and clients start new operations.
     pub(crate) in_fault_phase: bool,
     /// The nodes that stay down in the final phase.
     pub(crate) permanently_down: NodeSet,
-    /// Whether leaders receive proposals in the final phase.
-    pub(crate) wants_proposals: bool,
+    /// Whether the simulation proposes commands to the leaders after fault injection has ended.
+    pub(crate) keeps_proposing: bool,
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, trace: bool) -> Result<Self, Violation> {
+    pub(crate) fn new(seed: u64, prints_trace: bool) -> Result<Self, Violation> {
         let mut random = Random::new(seed);
-        let params = RunParams::draw(&mut random);
-        let initial = Configuration::of((1..=params.nodes).map(NodeId));
+        let params = RunParams::generate(&mut random);
+        let initial = Configuration::of((1..=params.node_count).map(NodeId));
         let mut world = Self {
             clients: (0..params.clients).map(Client::new).collect(),
             random,
@@ -58,28 +58,32 @@ impl World {
             network: Network::new(),
             history: History::new(initial.clone()),
             counts: Counts::default(),
-            steps: 0,
-            digest: 0,
-            trace,
+            step_count: 0,
+            run_digest: 0,
+            prints_trace,
             in_fault_phase: true,
             permanently_down: NodeSet::default(),
-            wants_proposals: false,
+            keeps_proposing: false,
             params,
         };
-        if trace {
-            println!("theme {:?}, {:#?}", world.params.theme, world.params);
+        if prints_trace {
+            println!("theme {:?}, {:#?}", world.params.profile, world.params);
         }
-        for _ in 0..world.params.nodes {
+        for _ in 0..world.params.node_count {
             let node = world.add_node(initial.clone());
-            world.start(node)?;
+            world.start_node(node)?;
         }
-        for client in 0..world.clients.len() {
+        for client_index in 0..world.clients.len() {
             let at = world.random.below(20 * TICK);
-            world
-                .queue
-                .at(at, SimEvent::ClientTimer { client, attempt: 0 });
+            world.queue.push(
+                at,
+                SimEvent::ClientTimer {
+                    client_index,
+                    attempt_id: 0,
+                },
+            );
         }
-        world.queue.at(TICK, SimEvent::InjectFaults);
+        world.queue.push(TICK, SimEvent::InjectFaults);
         Ok(world)
     }
 
@@ -87,7 +91,7 @@ impl World {
     pub(crate) fn add_node(&mut self, initial: Configuration) -> usize {
         let id = NodeId(self.nodes.len() as u64 + 1);
         let seed = self.random.next();
-        let (slowest, fastest) = self.params.clock_rates;
+        let (slowest, fastest) = self.params.clock_rate_range;
         let rate = match self.params.provokes_stale_reads {
             true => self.random.pick(&[slowest, fastest, fastest]),
             false => self.random.between(slowest, fastest),
@@ -101,11 +105,11 @@ impl World {
             lifecycle: Lifecycle::Alive,
             disk: Default::default(),
             files: Vec::new(),
-            machine_disk: machine_disk.then(Default::default),
+            persisted_machine: machine_disk.then(Default::default),
             process: None,
-            rate,
-            stalled_until: 0,
-            fsync_fails: false,
+            clock_rate_permille: rate,
+            disk_stalled_until: 0,
+            will_fsync_fail: false,
             is_disk_full: false,
             paused_until: None,
             deferred_events: Default::default(),
@@ -120,7 +124,7 @@ impl World {
             .nodes
             .iter()
             .filter(|node| node.lifecycle == Lifecycle::Alive);
-        alive.count() < MAX_NODES && self.nodes.len() < MAX_IDS
+        alive.count() < MAX_NODES && self.nodes.len() < MAX_NODE_IDS
     }
 
     pub(crate) fn count(&mut self, event: Event) {
@@ -128,7 +132,7 @@ impl World {
         self.trace_line(format_args!("* {}", event.description()));
     }
 
-    pub(crate) fn count_if(&mut self, happened: bool, event: Event) {
+    pub(crate) fn count_event_if(&mut self, happened: bool, event: Event) {
         if happened {
             self.count(event);
         }
@@ -136,7 +140,7 @@ impl World {
 
     /// Prints a line of the trace, if tracing is on.
     pub(crate) fn trace_line(&self, words: std::fmt::Arguments<'_>) {
-        if self.trace {
+        if self.prints_trace {
             println!("{:9.3}  {words}", self.now as f64 / TICK as f64);
         }
     }
@@ -148,13 +152,20 @@ impl World {
         node: usize,
         call: impl FnOnce(&mut Self) -> Check + 'static,
     ) {
-        let (start, call) = (self.nodes[node].config.start, Box::new(call));
-        self.queue.at(at, SimEvent::Call { node, start, call });
+        let (start_count, call) = (self.nodes[node].config.start, Box::new(call));
+        self.queue.push(
+            at,
+            SimEvent::Call {
+                node,
+                start_count,
+                callback: call,
+            },
+        );
     }
 
     /// Advances the time to the next scheduled event and handles it.
     pub(crate) fn run_next_event(&mut self) -> Check {
-        let Some((at, what)) = self.queue.next() else {
+        let Some((at, what)) = self.queue.pop_next() else {
             return Ok(());
         };
         self.now = at;
@@ -177,90 +188,96 @@ impl World {
             return Ok(());
         }
         match what {
-            SimEvent::Tick { node, clock, .. } => self.tick(node, clock),
-            SimEvent::Arrive(frame) => self.arrive(*frame),
-            SimEvent::Call { call, .. } => call(self),
+            SimEvent::Tick {
+                node, tick_number, ..
+            } => self.tick(node, tick_number),
+            SimEvent::MessageArrives(frame) => self.deliver_message(*frame),
+            SimEvent::Call { callback: call, .. } => call(self),
             SimEvent::SnapshotArrives(transfer) => self.on_snapshot_arrived(transfer),
             SimEvent::SnapshotStored(transfer) => self.on_snapshot_stored(*transfer),
             SimEvent::Resume { node, .. } => self.resume(node),
-            SimEvent::Start { node } => self.start(node),
+            SimEvent::StartNode { node } => self.start_node(node),
             SimEvent::Request {
                 node,
-                client,
-                attempt,
-            } => self.request(node, client, attempt),
-            SimEvent::ClientTimer { client, attempt } => self.on_client_timer(client, attempt),
+                client_index,
+                attempt_id,
+            } => self.deliver_request(node, client_index, attempt_id),
+            SimEvent::ClientTimer {
+                client_index,
+                attempt_id,
+            } => self.on_client_timer(client_index, attempt_id),
             SimEvent::InjectFaults => {
-                self.queue.at(self.now + TICK, SimEvent::InjectFaults);
+                self.queue.push(self.now + TICK, SimEvent::InjectFaults);
                 self.inject_faults()
             }
         }
     }
 
-    /// Whether the node is still running the process whose start count is `start`.
+    /// Whether the node is still running the process from its start number `start`, that is, whether it has not crashed
+    /// since then.
     pub(crate) fn is_same_process(&self, node: usize, start: u64) -> bool {
         self.nodes[node].is_up() && self.nodes[node].config.start == start
     }
 
     /// Puts a message on the network, which may lose it.
-    pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, message: Message) {
+    pub(crate) fn send_message(&mut self, from: NodeId, to: NodeId, message: Message) {
         if self.network.is_cut(from, to) || self.random.permille(self.params.loss_permille) {
             self.counts.add(Event::MessageLost);
             return;
         }
         let twice = self.random.permille(self.params.duplication_permille);
-        let number = {
+        let sequence = {
             let link = self.network.link(from, to);
-            link.sent += 1;
-            link.sent
+            link.sent_count += 1;
+            link.sent_count
         };
         let frame = Box::new(Frame {
             envelope: Envelope { from, to, message },
-            sender_start: self.nodes[from.0 as usize - 1].config.start,
-            receiver_start: self.nodes[to.0 as usize - 1].config.start,
-            connection: self.network.link(from, to).connection,
-            number,
+            sender_start_count: self.nodes[from.0 as usize - 1].config.start,
+            receiver_start_count: self.nodes[to.0 as usize - 1].config.start,
+            link_reset_count: self.network.link(from, to).reset_count,
+            sequence,
         });
         if twice {
             self.counts.add(Event::MessageDuplicated);
             let at = self.arrival_time(from, to);
-            self.queue.at(at, SimEvent::Arrive(frame.clone()));
+            self.queue.push(at, SimEvent::MessageArrives(frame.clone()));
         }
         let at = self.arrival_time(from, to);
-        self.queue.at(at, SimEvent::Arrive(frame));
+        self.queue.push(at, SimEvent::MessageArrives(frame));
     }
 
     fn arrival_time(&mut self, from: NodeId, to: NodeId) -> u64 {
-        let (least, most) = self.params.message_delay;
+        let (least, most) = self.params.message_delay_range;
         let mut delay = self.random.between(least, most);
         if self.random.permille(self.params.delayed_permille) {
             delay *= self.random.between(2, 10);
         }
-        let ordered = self.params.ordered;
+        let ordered = self.params.keeps_message_order;
         let at = self.now + delay;
         let link = self.network.link(from, to);
         if !ordered {
             return at;
         }
-        link.last_arrival = link.last_arrival.max(at);
-        link.last_arrival
+        link.last_arrival_time = link.last_arrival_time.max(at);
+        link.last_arrival_time
     }
 
     /// Delivers a message, unless its connection was reset or its receiver is down.
-    fn arrive(&mut self, frame: Frame) -> Check {
+    fn deliver_message(&mut self, frame: Frame) -> Check {
         let (from, to) = (frame.envelope.from, frame.envelope.to);
         let node = to.0 as usize - 1;
         let link = self.network.link(from, to);
-        if link.connection != frame.connection || !self.nodes[node].is_up() {
+        if link.reset_count != frame.link_reset_count || !self.nodes[node].is_up() {
             return Ok(());
         }
-        let overtaken = link.arrived > frame.number;
-        link.arrived = link.arrived.max(frame.number);
+        let overtaken = link.highest_arrived_sequence > frame.sequence;
+        link.highest_arrived_sequence = link.highest_arrived_sequence.max(frame.sequence);
         self.counts.add_if(overtaken, Event::MessageOvertaken);
-        if self.nodes[from.0 as usize - 1].config.start != frame.sender_start {
+        if self.nodes[from.0 as usize - 1].config.start != frame.sender_start_count {
             self.count(Event::MessageFromBeforeRestart);
         }
-        if self.nodes[node].config.start != frame.receiver_start {
+        if self.nodes[node].config.start != frame.receiver_start_count {
             self.count(Event::MessageAfterReceiverRestart);
         }
         self.receive(node, frame.envelope)
@@ -272,15 +289,15 @@ impl World {
             .nodes
             .iter()
             .filter(|node| node.lifecycle != Lifecycle::Wiped);
-        NodeSet::of(alive.map(|node| &node.id)).minus(self.permanently_down)
+        NodeSet::from_ids(alive.map(|node| &node.id)).difference(self.permanently_down)
     }
 
     /// Whether `present` is a quorum in every configuration that may take effect without an operator request.
     pub(crate) fn keeps_quorum(&self, present: NodeSet) -> bool {
         let mut all = self
             .history
-            .relevant_configurations()
-            .flat_map(possible_quorums);
+            .possible_configurations()
+            .flat_map(possible_voter_sets);
         all.all(|quorums| quorums.voters() == NodeSet::default() || quorums.is_quorum(present))
     }
 }
