@@ -28,13 +28,13 @@ impl Now {
     pub(crate) fn read() -> Self {
         Self {
             instant: Instant::now(),
-            since_boot: boot_time(),
+            since_boot: time_since_boot(),
         }
     }
 }
 
 /// The time since the machine booted, including time spent suspended. Lease expiry is measured with this clock.
-pub(crate) fn boot_time() -> Duration {
+pub(crate) fn time_since_boot() -> Duration {
     let time = clock_gettime(BOOT_CLOCK);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or(0))

@@ -116,9 +116,9 @@ impl DurableMessage {
         }
     }
 
-    /// Returns the index up to which the message claims that the sender's log is durable, or `None` if the message does
-    /// not refer to the log. If a later write of the same batch removes the entry at that index, the storage must not
-    /// send the message.
+    /// Returns the last log index that this message reports as durable on the sender, or `None` if it reports none.
+    /// The storage must drop the message if a later write in the same batch removes that entry, because the report
+    /// would then be false.
     #[must_use]
     pub fn claims_log_through(&self) -> Option<LogIndex> {
         match self {

@@ -28,13 +28,13 @@ const WARM_UP_BYTES: u64 = 100 << 20;
 /// Which nodes of a single-process cluster apply and deliver entries on a second thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum SecondThreadUse {
+pub(crate) enum SecondThreadNodes {
     None,
     Followers,
     All,
 }
 
-impl SecondThreadUse {
+impl SecondThreadNodes {
     /// Returns the fastest choice for this workload. Waking a second thread pays off only if it has enough work.
     fn for_workload(workload: &Workload) -> Self {
         match workload.concurrency() {
@@ -67,7 +67,7 @@ pub(crate) struct Setup {
     /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
     /// Which nodes of a single-process cluster apply entries on a second thread. If `None`, the workload decides.
-    pub(crate) apart: Option<SecondThreadUse>,
+    pub(crate) apart: Option<SecondThreadNodes>,
     /// Whether the nodes use TLS.
     pub(crate) tls: bool,
     /// The number of subscribers per node.
@@ -103,7 +103,7 @@ impl Setup {
     pub(crate) fn for_workload(&self, workload: &Workload) -> Self {
         let apart = self
             .apart
-            .unwrap_or(SecondThreadUse::for_workload(workload));
+            .unwrap_or(SecondThreadNodes::for_workload(workload));
         let closed_loop = workload.operation == Operation::Propose && workload.rate.is_none();
         let is_light = closed_loop && workload.concurrency() <= MAX_CLIENTS_FOR_INLINE_SYNC;
         let inline = self.sync_inline.unwrap_or(self.here && is_light);
@@ -156,7 +156,7 @@ impl Cluster {
             format!("--subscribers={}", setup.subscribers),
             format!(
                 "--apart={}",
-                setup.apart.unwrap_or(SecondThreadUse::None).name()
+                setup.apart.unwrap_or(SecondThreadNodes::None).name()
             ),
         ];
         arguments.extend((1..=setup.nodes).map(|id| format!("--addresses=memory/bench:{id}")));

@@ -18,7 +18,7 @@ use raft_actor::{
 use tokio::sync::mpsc;
 
 use crate::clients;
-use crate::cluster::SecondThreadUse;
+use crate::cluster::SecondThreadNodes;
 use crate::command_counter::CommandCounter;
 use crate::protocol::{NodeState, Request, Response, WriteCounts};
 use crate::subscribers;
@@ -62,7 +62,7 @@ pub(crate) struct ClusterOptions {
     subscribers: usize,
     /// Which nodes apply entries on a second thread.
     #[arg(long)]
-    apart: SecondThreadUse,
+    apart: SecondThreadNodes,
 }
 
 /// Runs a node until the parent stops it.
@@ -98,7 +98,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
     let subscribers = options.subscribers;
     let apart = options.apart;
     System::new().block_on(async move {
-        let second_thread = (apart != SecondThreadUse::None).then(|| Arbiter::new().handle());
+        let second_thread = (apart != SecondThreadNodes::None).then(|| Arbiter::new().handle());
         let mut members = Vec::new();
         for (id, _) in &peers {
             let mut config = Config::new(*id)
@@ -107,7 +107,7 @@ pub(crate) fn run_cluster(options: &ClusterOptions) -> Result<()> {
                 .current_thread()
                 .retention(RETAINED_ENTRIES);
             let mut thread = Arbiter::current();
-            let is_moved = apart == SecondThreadUse::All || *id != LEADER;
+            let is_moved = apart == SecondThreadNodes::All || *id != LEADER;
             if let Some(second_thread) = second_thread.as_ref().filter(|_| is_moved) {
                 config = config.delivery_arbiter(second_thread.clone());
                 thread = second_thread.clone();
@@ -194,7 +194,7 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 let states = try_join_all(members.iter().map(LocalNode::state));
                 Ok(Response::States(states.await?))
             }
-            Request::WriteCounts => write_counts(&members).await,
+            Request::WriteCounts => query_write_counts(&members).await,
             Request::Measure {
                 node,
                 load: workload,
@@ -244,14 +244,14 @@ async fn measure_workload(
     for boundary in [window.start, window.end] {
         tokio::time::sleep_until(boundary.into()).await;
         send_response(&Response::WindowBoundary)?;
-        send_response(&write_counts(members).await?)?;
+        send_response(&query_write_counts(members).await?)?;
     }
     let responses = clients.await.context("the clients failed")??;
     Ok(responses.summarize(window.end - window.start, workload.rate))
 }
 
 /// Returns the total number of log writes and syncs of all nodes, taken from their metrics.
-async fn write_counts(members: &[LocalNode]) -> Result<Response> {
+async fn query_write_counts(members: &[LocalNode]) -> Result<Response> {
     let mut counts = WriteCounts::default();
     for member in members {
         let metrics = member.raft.send(GetMetrics).await.context(NO_RESPONSE)?;

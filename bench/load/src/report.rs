@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cluster::{
     MAX_CLIENTS_FOR_INLINE_SYNC, MIN_CLIENTS_FOR_FOLLOWER_THREAD, MIN_CLIENTS_FOR_LEADER_THREAD,
-    SecondThreadUse, Setup,
+    SecondThreadNodes, Setup,
 };
 
 /// The results of all workloads on one kind of cluster.
@@ -43,9 +43,9 @@ impl Report {
                     "; followers apply on a second thread from {MIN_CLIENTS_FOR_FOLLOWER_THREAD} clients, \
                      all nodes from {MIN_CLIENTS_FOR_LEADER_THREAD}"
                 ),
-                Some(SecondThreadUse::None) => "",
-                Some(SecondThreadUse::Followers) => ", followers apply on a second thread",
-                Some(SecondThreadUse::All) => ", all nodes apply on a second thread",
+                Some(SecondThreadNodes::None) => "",
+                Some(SecondThreadNodes::Followers) => ", followers apply on a second thread",
+                Some(SecondThreadNodes::All) => ", all nodes apply on a second thread",
             };
             format!(
                 "{nodes} nodes in one process on one thread{threads}, logs in memory, no network"

@@ -10,7 +10,7 @@ use clap::builder::RangedU64ValueParser;
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
-use crate::cluster::{SecondThreadUse, Setup};
+use crate::cluster::{SecondThreadNodes, Setup};
 use crate::clusters::ClusterCache;
 use crate::report::Report;
 
@@ -70,7 +70,7 @@ pub(crate) struct Options {
     /// With `--memory`, which nodes apply and deliver entries on a second thread [default: none; followers with 64 or
     /// more clients; all with 1,024 or more].
     #[arg(long, requires = "memory")]
-    apart: Option<SecondThreadUse>,
+    apart: Option<SecondThreadNodes>,
     /// Seconds per measurement, after a warm-up that is a third as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,

@@ -20,8 +20,7 @@ use parts::protocol::ProtocolBench;
 use parts::storage::StorageBench;
 use raft_storage::StoreKind;
 
-/// The batch sizes to benchmark: a single command, the number of commands that a store packs into one value, and a
-/// typical batch with many clients.
+/// Commands per batch: 1 is the minimum, 64 fill one value in the log store, and 1024 are typical with many clients.
 const BATCH_SIZES: [usize; 3] = [1, 64, 1024];
 
 /// Times `run` on the component that `make` creates. Each sample uses a new component, because a component's state

@@ -46,10 +46,10 @@ impl Codec {
         Ok(())
     }
 
-    /// Like [`run_append_entries`](Self::run_append_entries), but without decoding.
+    /// Encodes `batches` AppendEntries messages of `size` entries, once for each of two followers.
     ///
     /// # Errors
-    /// A frame could not be encoded or decoded.
+    /// A frame could not be encoded.
     pub fn encode(&mut self, batches: usize, size: usize) -> Result<()> {
         for _ in 0..batches {
             let frame = self.next_append_entries(size);

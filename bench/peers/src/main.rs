@@ -29,7 +29,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    run: run::Options,
+    run_options: run::Options,
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,7 +45,7 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        None => run::run_comparison(&arguments.run),
+        None => run::run_comparison(&arguments.run_options),
         Some(Command::Load { job }) => run_job(&job).map(|()| true),
     };
     bench_common::exit_code("peers", result)

@@ -25,8 +25,7 @@ enum Metric {
 }
 
 impl Metric {
-    /// Returns the text that identifies this metric in a reported name, between the system's name and the number of
-    /// clients.
+    /// Returns this metric's part of a result's name, such as `_cpu` in `<system>_cpu_<clients>`.
     fn name_infix(self) -> &'static str {
         match self {
             Throughput => "",
@@ -36,8 +35,8 @@ impl Metric {
         }
     }
 
-    /// Returns the modes in which raft-actor is measured for this comparison with `system`.
-    fn modes(self, system: &str, stores: &[StoreKind]) -> Vec<RunMode> {
+    /// Returns the ways to run raft-actor when comparing this metric with `system`: in memory, or once per store.
+    fn our_run_modes(self, system: &str, stores: &[StoreKind]) -> Vec<RunMode> {
         match self {
             _ if system == "openraft_memory" => vec![RunMode::Memory],
             SeparateClientThroughput => stores.iter().copied().map(RunMode::Outside).collect(),
@@ -87,7 +86,7 @@ const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 17] = [
 pub(crate) fn compared_modes(system: &str, stores: &[StoreKind]) -> Vec<RunMode> {
     let mut modes = Vec::new();
     let goals = COMPARISONS.iter().filter(|(name, ..)| *name == system);
-    for mode in goals.flat_map(|(_, metric, ..)| metric.modes(system, stores)) {
+    for mode in goals.flat_map(|(_, metric, ..)| metric.our_run_modes(system, stores)) {
         if !modes.contains(&mode) {
             modes.push(mode);
         }
@@ -116,7 +115,7 @@ pub(crate) struct Ratio {
 pub(crate) fn compute_ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec<Ratio> {
     let mut ratios = Vec::new();
     for (system, metric, clients, floor, target) in COMPARISONS {
-        for mode in metric.modes(system, &[StoreKind::Rocksdb, StoreKind::Segments]) {
+        for mode in metric.our_run_modes(system, &[StoreKind::Rocksdb, StoreKind::Segments]) {
             let ours = group_name(system, Some(mode));
             if !measured_clients.contains(&clients) || rounds.find_trial(0, &ours).is_none() {
                 continue;

@@ -56,7 +56,7 @@ pub(crate) trait ApplierPorts {
 
     fn now(&self) -> Instant;
     /// The current time, on the same clock as [`Now::since_boot`](crate::view::Now::since_boot).
-    fn boot_time(&self) -> Duration;
+    fn time_since_boot(&self) -> Duration;
     fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), SendFailure>;
     fn send_to_node(&mut self, message: FromDelivery);
     /// Reports a failure after which no more entries can be applied.
@@ -285,7 +285,7 @@ impl<P: ApplierPorts> Applier<P> {
         let ports = &mut self.ports;
         let (again, has_more) = self
             .waiting_reads
-            .run_ready_reads(&self.replica.borrow(), || ports.boot_time());
+            .run_ready_reads(&self.replica.borrow(), || ports.time_since_boot());
         if !again.is_empty() {
             self.ports.send_to_node(FromDelivery::StaleReads(again));
         }

@@ -30,7 +30,7 @@ use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
-use crate::clocks::boot_time;
+use crate::clocks::time_since_boot;
 use crate::delivery::lag::BacklogCounters;
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
@@ -136,8 +136,8 @@ impl ApplierPorts for ActorPorts {
         Instant::now()
     }
 
-    fn boot_time(&self) -> Duration {
-        boot_time()
+    fn time_since_boot(&self) -> Duration {
+        time_since_boot()
     }
 
     fn send(&mut self, to: &PeerSender, frame: Frame) -> Result<(), SendFailure> {

@@ -103,7 +103,7 @@ impl WaitingReads {
     pub(crate) fn run_ready_reads(
         &mut self,
         replica: &Replica,
-        boot_time: impl Fn() -> Duration,
+        time_since_boot: impl Fn() -> Duration,
     ) -> (Vec<ReadJob>, bool) {
         self.0.retain(|ready| !lock(&ready.jobs).is_empty());
         // If the application is too old to restore the stored state, there is nothing to read, so the reads time out.
@@ -111,7 +111,7 @@ impl WaitingReads {
             return (Vec::new(), false);
         }
         let applied = replica.last_applied().index;
-        let began = boot_time();
+        let began = time_since_boot();
         let (mut now, mut again) = (began, Vec::new());
         let is_due = |ready: &ConfirmedReads| ready.index <= applied;
         for ready in self.0.iter().filter(|ready| is_due(ready)) {
@@ -123,7 +123,7 @@ impl WaitingReads {
                     again.push(job);
                 } else {
                     (job.callback)(Ok(replica));
-                    now = boot_time();
+                    now = time_since_boot();
                 }
             }
         }

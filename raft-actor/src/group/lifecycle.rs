@@ -57,14 +57,14 @@ impl<P: Ports> Group<P> {
     fn advance_shutdown(&mut self) {
         let Lifecycle::Draining {
             deadline,
-            in_transfer,
+            is_handing_over,
             ..
         } = &self.view.life
         else {
             return;
         };
-        let (late, in_transfer) = (self.view.now.instant >= *deadline, *in_transfer);
-        if in_transfer {
+        let (late, is_handing_over) = (self.view.now.instant >= *deadline, *is_handing_over);
+        if is_handing_over {
             if late || self.has_transferred_leadership() {
                 self.close_node();
             }
@@ -74,11 +74,11 @@ impl<P: Ports> Group<P> {
             }
             if let Lifecycle::Draining {
                 deadline,
-                in_transfer,
+                is_handing_over,
                 ..
             } = &mut self.view.life
             {
-                (*deadline, *in_transfer) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
+                (*deadline, *is_handing_over) = (self.view.now.instant + HANDOVER_TIMEOUT, true);
             }
         }
     }
@@ -139,7 +139,7 @@ impl<P: Ports> Group<P> {
         let draining = |raft, deadline| Lifecycle::Draining {
             raft,
             deadline,
-            in_transfer: false,
+            is_handing_over: false,
         };
         self.view.life = match std::mem::replace(&mut self.view.life, Lifecycle::Closing) {
             Lifecycle::Running(raft) => draining(Some(raft), now + DRAIN_TIMEOUT),

@@ -112,7 +112,7 @@ struct QueuedRequest {
     action: Action,
     /// Whether this leader removes itself as a voter without transferring the leadership first, because no other node
     /// can take over or the transfer has failed.
-    skips_transfer: bool,
+    skip_handover: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -177,7 +177,7 @@ impl Changes {
             queued_at: view.now.instant,
             deadline,
             action,
-            skips_transfer: false,
+            skip_handover: false,
         };
         if !view.leads() {
             self.end_request(pending, Err(RequestFailure::NotLeader));
@@ -291,7 +291,7 @@ impl Changes {
                     tracing::warn!(
                         "node {to} did not take over the leadership: stepping down without transferring it"
                     );
-                    first.skips_transfer = true;
+                    first.skip_handover = true;
                 }
                 (Some(_), None) => {}
                 (None, _) => return !leads,
@@ -356,7 +356,7 @@ mod tests {
             queued_at: now,
             deadline: now + QUEUE_TIMEOUT,
             action: Action::Transfer { target: None },
-            skips_transfer: false,
+            skip_handover: false,
         };
         let mut changes = Changes::default();
         let later = now + 2 * QUEUE_TIMEOUT;

@@ -12,8 +12,8 @@ use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, Sessi
 /// The outcome of a committed proposal, together with the id of its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
-    /// The log entry that holds this copy of the proposal. If an earlier copy was applied, `outcome` names the entry of
-    /// that copy.
+    /// The log entry of the proposal. A retried proposal can be in the log more than once. If this entry is such a
+    /// duplicate, `outcome` refers to the earlier entry that was applied.
     pub(crate) at: LogId,
     pub(crate) outcome: EntryOutcome,
 }

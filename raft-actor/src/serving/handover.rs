@@ -61,7 +61,7 @@ impl<P: Ports> Group<P> {
         if self.view.leader().is_some() {
             self.leader_handover.leader_seen_at = now;
         }
-        let (report, (last, at)) = (self.build_report(), self.leader_handover.last_report);
+        let (report, (last, at)) = (self.status_report(), self.leader_handover.last_report);
         let has_changed = (report.serves, report.library) != (last.serves, last.library);
         if has_changed || now >= at + REPORT_INTERVAL {
             self.leader_handover.last_report = (report, now);
@@ -78,7 +78,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn build_report(&self) -> StatusReport {
+    fn status_report(&self) -> StatusReport {
         let view = &self.view;
         StatusReport {
             serves: view.can_serve(view.id),
@@ -96,7 +96,7 @@ impl<P: Ports> Group<P> {
         let learns = |id| raft.configuration().learners.contains(id);
         let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
         if understands && !(learns(&id) && learns(&self.view.id)) {
-            self.send_without_answer(id, self.build_report().encode());
+            self.send_without_answer(id, self.status_report().encode());
         }
     }
 

@@ -281,7 +281,7 @@ impl ApplierPorts for SimApplierPorts {
         self.now.instant + TIME_SPENT.get()
     }
 
-    fn boot_time(&self) -> Duration {
+    fn time_since_boot(&self) -> Duration {
         self.now.since_boot + TIME_SPENT.get()
     }
 

@@ -371,7 +371,7 @@ mod tests {
 
     use super::*;
 
-    fn install_message(term: u64, last: u64) -> InstallSnapshot {
+    fn snapshot_offer(term: u64, last: u64) -> InstallSnapshot {
         let last = LogId::new(Term(term.min(3)), LogIndex(last));
         let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
         InstallSnapshot {
@@ -394,7 +394,7 @@ mod tests {
             cluster: None,
         };
         let check_offer =
-            |from, term, last| filter.check_offer(NodeId(from), &install_message(term, last));
+            |from, term, last| filter.check_offer(NodeId(from), &snapshot_offer(term, last));
         assert_eq!(check_offer(2, 3, 101), Ok(()));
         assert_eq!(check_offer(3, 4, 101), Ok(()));
         for (from, term, last, why) in [

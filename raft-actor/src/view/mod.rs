@@ -74,7 +74,7 @@ pub(crate) enum Lifecycle {
         raft: Option<Box<Raft>>,
         deadline: Instant,
         /// Whether draining has finished, and the leadership is being transferred.
-        in_transfer: bool,
+        is_handing_over: bool,
     },
     /// The node's components, such as the storage and the applier, are stopping.
     Closing,

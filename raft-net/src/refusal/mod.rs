@@ -143,7 +143,7 @@ pub enum Refusal {
     LostAcknowledged {
         /// The node that has lost data.
         node: NodeId,
-        /// The latest term that the node had acknowledged.
+        /// The highest term that `node` had confirmed to another node before it lost the data.
         term: Term,
         /// The index of the last log entry that the node had acknowledged and that no leader can have removed since.
         acknowledged: LogIndex,

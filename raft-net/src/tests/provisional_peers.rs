@@ -167,7 +167,7 @@ async fn a_removed_provisional_peer_is_disconnected() {
     );
 }
 
-/// Two data folders were given the same id, so one of them does not belong to a member.
+/// Two nodes with different data folders claim the same id. The second is refused while the first is connected.
 #[actix_rt::test]
 async fn an_id_has_only_one_provisional_peer() {
     let mut two = Node::new(lagging_node());

@@ -110,7 +110,7 @@ impl Drop for MemorySink {
 /// Counts the chunks that a source has returned.
 #[derive(Default)]
 pub(super) struct SourceStats {
-    returned_chunks: AtomicU64,
+    chunks_read: AtomicU64,
     /// The number of returned bytes that are still in memory. `peak_bytes` is the highest value so far.
     live_bytes: AtomicI64,
     peak_bytes: AtomicI64,
@@ -158,7 +158,7 @@ impl ChunkSource for TestSource {
         assert_ne!(self.panic_at_chunk, Some(number), "on purpose");
         let start = number * CHUNK_BYTES as u64;
         let chunk = snapshot_content(start..(start + CHUNK_BYTES as u64).min(self.total_bytes));
-        self.stats.returned_chunks.fetch_add(1, Ordering::SeqCst);
+        self.stats.chunks_read.fetch_add(1, Ordering::SeqCst);
         let len = chunk.len() as i64;
         let live = self.stats.live_bytes.fetch_add(len, Ordering::SeqCst) + len;
         self.stats.peak_bytes.fetch_max(live, Ordering::SeqCst);

@@ -46,16 +46,16 @@ const ENTRY_TABLE_ROW_LEN: usize = 5;
 
 /// Returns the database key of the run of entries that starts at the index `first`.
 pub(crate) fn key(first: LogIndex) -> [u8; 16] {
-    key_in_group(GROUP, first)
+    encode_key(GROUP, first)
 }
 
 /// Returns the first key after all keys of this Raft group.
 #[cfg(any(feature = "rocksdb", test))]
 pub(crate) fn key_of_next_group() -> [u8; 16] {
-    key_in_group(GROUP + 1, LogIndex::ZERO)
+    encode_key(GROUP + 1, LogIndex::ZERO)
 }
 
-fn key_in_group(group: u64, first: LogIndex) -> [u8; 16] {
+fn encode_key(group: u64, first: LogIndex) -> [u8; 16] {
     (u128::from(group) << 64 | u128::from(first.0)).to_be_bytes()
 }
 

@@ -39,7 +39,7 @@ fn a_restart_replays_the_history() {
     let history = |node: &Arc<Node>| node.output.lock().deliveries.clone();
     let before: Vec<_> = cluster.running_nodes().iter().map(history).collect();
     cluster.stop_all().unwrap();
-    // A restarted node delivers its history only when a leader has confirmed what is committed, so start all nodes.
+    // Restart all nodes: a node replays its messages only after a leader is elected and reports the commit index.
     cluster.start_all().unwrap();
     for (node, before) in cluster.running_nodes().iter().zip(before) {
         let count = before.len();

@@ -208,7 +208,7 @@ impl World {
         self.with_node(at, |node, now| node.peer_event(now, event));
     }
 
-    /// Breaks each connection of host `at` that the node at either end has closed.
+    /// Finds the connections of host `at` that one end has closed, and breaks them so that both ends notice.
     pub(crate) fn break_closed_connections(&mut self, at: usize) {
         for link_id in self.links_of(at) {
             if self

@@ -91,7 +91,7 @@ impl History {
     }
 
     /// Returns the first command after `index`.
-    pub(crate) fn after(&self, index: LogIndex) -> Option<AppliedCommand> {
+    pub(crate) fn first_after(&self, index: LogIndex) -> Option<AppliedCommand> {
         self.log.get(self.count_through(index) as usize).copied()
     }
 

@@ -111,7 +111,7 @@ impl World {
         } else if host
             .subscribers
             .iter()
-            .any(|one| self.history.lock().after(one.last_index).is_some())
+            .any(|one| self.history.lock().first_after(one.last_index).is_some())
         {
             "has a subscriber that is behind".to_owned()
         } else if !host.pending_requests.is_empty()

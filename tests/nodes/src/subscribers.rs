@@ -34,7 +34,7 @@ impl Subscriber {
         match received {
             Received::Command(event) => {
                 let expected = history
-                    .after(through)
+                    .first_after(through)
                     .map(|next| (next.context.index, next.command));
                 let command = read_two_numbers(&mut &event.command[..]).unwrap_or_default()[0];
                 if expected != Some((event.index, command)) {
@@ -83,7 +83,7 @@ impl World {
                     Err(what) => history.record_violation(format!("delivered: on n{at}, {what}")),
                 }
             }
-            if history.after(subscriber.last_index).is_none() {
+            if history.first_after(subscriber.last_index).is_none() {
                 subscriber.last_received_at = now;
             }
             // Sometimes rewind the subscriber, so that the node must replay commands.

@@ -120,7 +120,7 @@ impl Metrics {
         floor: impl Display,
         ok: bool,
     ) {
-        // The precision `.3` has no effect on integer values.
+        // Round floats to three decimals. Integers are printed unchanged.
         let value = format!("{value:.3}");
         let value = value.strip_suffix(".000").unwrap_or(&value);
         let verdict = if ok { "ok" } else { "missed" };

@@ -35,7 +35,7 @@ impl World {
         // on leaders.
         let joint = process.raft.configuration().is_joint();
         let weight = match process.raft.role() {
-            _ if process.install_write.is_some() => 50,
+            _ if process.pending_install.is_some() => 50,
             _ if joint => 6,
             Role::Leader => 3,
             _ => 1,
@@ -96,7 +96,7 @@ impl World {
         let joint = process.raft.configuration().is_joint();
         let (leads, installs) = (
             process.raft.role() == Role::Leader,
-            process.install_write.is_some(),
+            process.pending_install.is_some(),
         );
         let pending = node.disk.pending_writes().len();
         let keep = self.random.below(pending as u64 + 1) as usize;

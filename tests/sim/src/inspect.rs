@@ -46,7 +46,7 @@ impl World {
             "node {id} did not wait for its disk, which led to {effects:?}"
         );
         self.check_pre_vote(n, info, wrote)?;
-        self.check_leader_kept(n, info, effects)?;
+        self.check_remembers_leader(n, info, effects)?;
         if self.nodes[n].is_leader() {
             self.check_leader(n, info)?;
         }
@@ -72,7 +72,7 @@ impl World {
         ensure!(
             new.log_start <= new.snapshot_index
                 && (new.snapshot_index <= new.delivered_index
-                    || process.install_write.is_some()
+                    || process.pending_install.is_some()
                     || info.kind == InputKind::Persisted)
                 && new.delivered_index <= new.commit
                 && new.commit <= last
@@ -153,7 +153,7 @@ impl World {
         Ok(())
     }
 
-    fn check_leader_kept(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
+    fn check_remembers_leader(&mut self, n: usize, info: &StepInfo, effects: &[Effect]) -> Check {
         let node = &mut self.nodes[n];
         let (id, process) = (node.id, node.process.as_mut().unwrap());
         let (before, leader) = (info.before, process.raft.leader());

@@ -112,7 +112,7 @@ pub(crate) struct Process {
     /// The followers with a snapshot transfer in progress.
     pub(crate) snapshot_receivers: NodeSet,
     /// The pending write that installs a received snapshot.
-    pub(crate) install_write: Option<WriteId>,
+    pub(crate) pending_install: Option<WriteId>,
 
     pub(crate) machine: Machine,
     pub(crate) tasks: VecDeque<ApplyTask>,
@@ -175,7 +175,7 @@ impl Process {
             last_confirmed_tick: 0,
             is_sync_scheduled: false,
             snapshot_receivers: NodeSet::default(),
-            install_write: None,
+            pending_install: None,
             machine,
             tasks: VecDeque::new(),
             is_apply_scheduled: false,

@@ -140,7 +140,7 @@ impl World {
             }
             process.shadow.apply_snapshot_write(write);
             if write.replaces_log {
-                process.install_write = Some(persist.write);
+                process.pending_install = Some(persist.write);
             }
         }
         if let Some(from) = persist.truncate_from {

@@ -286,8 +286,11 @@ impl World {
             process.unconfirmed_writes.pop_front();
             process.last_confirmed_tick = process.ticks;
         }
-        if process.install_write.is_some_and(|write| write <= through) {
-            process.install_write = None;
+        if process
+            .pending_install
+            .is_some_and(|write| write <= through)
+        {
+            process.pending_install = None;
         }
         self.step_without_origin(n, Input::Persisted { through })
     }

@@ -89,8 +89,7 @@ impl SimEvent {
         }
     }
 
-    /// Returns the index of the node that must not be paused when this event is handled. The event is deferred while
-    /// that node is paused.
+    /// Returns the index of the node whose pause delays this event, or `None` if pauses do not affect the event.
     pub(crate) fn node_to_wait_for(&self) -> Option<usize> {
         match self {
             Self::Tick { node, .. } | Self::Call { node, .. } | Self::Request { node, .. } => {

@@ -33,7 +33,7 @@ pub(super) fn run_open_loop<F>(
 where
     F: Future<Output = Result<(), String>> + Send + 'static,
 {
-    // The `in_flight` limit is split: half of the requests may wait in the channel, and `collect` polls the
+    // The `in_flight` limit is split: half of the requests may wait in the channel, and `record_all` polls the
     // other half.
     let (sent, pending) = mpsc::channel(in_flight.div_ceil(2));
     let max_outstanding = (in_flight / 2).max(1);
@@ -43,7 +43,7 @@ where
         .build()
         .context("cannot start a runtime")?;
     let mut responses = Responses::new()?;
-    runtime.block_on(collect(pending, max_outstanding, window, &mut responses));
+    runtime.block_on(record_all(pending, max_outstanding, window, &mut responses));
     let unsent = pacer.join().map_err(|_| anyhow!("the pacer panicked"))?;
     for due in unsent {
         if window.contains(due) {
@@ -104,7 +104,7 @@ fn reserve_slot<T>(sent: &mpsc::Sender<T>, until: Instant) -> Option<mpsc::Permi
     }
 }
 
-async fn collect<F>(
+async fn record_all<F>(
     mut pending: mpsc::Receiver<(Instant, F)>,
     max_outstanding: usize,
     window: MeasurementWindow,
@@ -212,7 +212,7 @@ mod tests {
         let measured = responses.summarize(Duration::from_millis(500), Some(REQUESTS_PER_SECOND));
         assert!(!measured.held, "{measured:?}");
         assert_eq!(measured.commits, 0);
-        // A thousand requests were due during the measurement, and the first ones waited until its end.
+        // The earliest requests waited for almost the whole 500 ms measurement, so their latency must show it.
         assert!(measured.max_us > 490_000, "{measured:?}");
         assert!(
             (200_000..300_000).contains(&measured.median_us),

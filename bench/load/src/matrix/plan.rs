@@ -113,7 +113,7 @@ pub(super) const SEPARATE_CLIENTS_GROUP: &str = "clients outside";
 pub(super) const TLS_GROUP: &str = "TLS";
 pub(super) const CURRENT_THREAD_GROUP: &str = "current thread";
 pub(super) const SUBSCRIBERS_GROUP: &str = "ten more subscribers";
-pub(super) const MEMORY_GROUP: &str = "memory";
+pub(super) const IN_MEMORY_GROUP: &str = "memory";
 pub(super) const REPLAY_GROUP: &str = "log";
 pub(super) const LOG_LENGTH_GROUP: &str = "length";
 pub(super) const OPEN_LOG_GROUP: &str = "opening";
@@ -136,7 +136,7 @@ pub(super) fn all_groups(quick: bool, stores: &[StoreKind]) -> Vec<BenchmarkGrou
         ..Setup::three_voters(StoreKind::default())
     };
     let memory = BenchmarkGroup {
-        name: MEMORY_GROUP.to_owned(),
+        name: IN_MEMORY_GROUP.to_owned(),
         experiment: Experiment::Workloads(memory, proposals(ClientLocation::Leader, &[1, 1024])),
     };
     groups

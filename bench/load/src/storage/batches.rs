@@ -13,7 +13,7 @@ const BATCH_SIZES_AND_COUNTS: [(usize, usize); 3] = [(1, 200), (64, 512), (1_024
 
 /// The number of time slices per round in which each writer (the store and the plain file) runs. This is enough for
 /// RocksDB to flush its memtable more than once, so the cost of flushing is included. A flush slows down both writers.
-const SLICES_PER_ROUND: usize = 16;
+const TIME_SLICES_PER_ROUND: usize = 16;
 
 /// The number of entries written before the measurement, to reach the steady state in which the store reuses its log
 /// files. The printed table also shows the performance of a new store.
@@ -62,7 +62,7 @@ fn measure_round(
     batches: usize,
 ) -> Result<(WriteStats, WriteStats)> {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for _ in 0..SLICES_PER_ROUND {
+    for _ in 0..TIME_SLICES_PER_ROUND {
         ours.extend(store.write_batches(entries, batches)?);
         theirs.extend(plain.write_batches(entries, batches)?);
     }

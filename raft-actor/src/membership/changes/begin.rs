@@ -28,21 +28,21 @@ impl<P: Ports> Group<P> {
         if is_changing || self.changes.in_progress.is_some() || !self.view.leads() {
             return false;
         }
-        let (forced, skips_transfer) = (
+        let (forced, skip_handover) = (
             matches!(first.action, Action::Change { forced: true, .. }),
-            first.skips_transfer,
+            first.skip_handover,
         );
         let result = match &first.action {
             Action::Transfer { target } => self.begin_transfer(*target, first.queued_at),
             Action::Change { steps, .. } => validate_steps(steps, raft.configuration())
-                .and_then(|steps| self.begin_change(steps, forced, skips_transfer)),
-            Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skips_transfer),
+                .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
+            Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skip_handover),
             Action::Admit(request, certificate) => self
                 .admissions
                 .admission_steps(request, certificate.as_ref(), &self.view, |id| {
                     self.addresses_of(id)
                 })
-                .and_then(|steps| self.begin_change(steps, forced, skips_transfer)),
+                .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
         };
         result.unwrap_or_else(|error| {
             self.changes.end_first_request(Err(error.into()));
@@ -50,12 +50,12 @@ impl<P: Ports> Group<P> {
         })
     }
 
-    /// Begins a change. With `skips_transfer`, this leader gives up its vote without transferring the leadership first.
+    /// Begins a change. With `skip_handover`, this leader gives up its vote without transferring the leadership first.
     fn begin_change(
         &mut self,
         steps: Vec<MemberChange>,
         forced: bool,
-        skips_transfer: bool,
+        skip_handover: bool,
     ) -> BeginResult {
         let (view, change) = (&self.view, Change::Auto(steps));
         let Some(raft) = view.raft() else {
@@ -98,7 +98,7 @@ impl<P: Ports> Group<P> {
         }
         let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
         if loses_vote
-            && !skips_transfer
+            && !skip_handover
             && let Some(to) = view.best_successor(raft, |id| target.voters.contains(&id))
         {
             return Ok(self.transfer_before_change(to));
@@ -133,7 +133,7 @@ impl<P: Ports> Group<P> {
         match (answer, self.changes.queue.front_mut()) {
             (None, Some(_)) => self.changes.in_progress = Some(InProgress::TransferBeforeChange),
             (Some(Proposed::Rejected(Rejection::NoCandidate(_))), Some(first)) => {
-                first.skips_transfer = true
+                first.skip_handover = true
             }
             _ => return false,
         }

@@ -80,7 +80,7 @@ async fn an_interrupted_transfer_is_resumed() {
     for broken in 0..=INTERRUPTION_COUNT {
         let returned = one.offer_snapshot(&sender, NODE_2, address, SNAPSHOT_BYTES);
         let result = one.next_transfer_result().await;
-        returned_out += returned.returned_chunks.load(Ordering::SeqCst);
+        returned_out += returned.chunks_read.load(Ordering::SeqCst);
         match result {
             Err(TransferError::Lost(_)) if broken < INTERRUPTION_COUNT => {}
             Ok(()) if broken == INTERRUPTION_COUNT => {}
@@ -290,12 +290,12 @@ async fn a_slow_disk_delays_the_sender_and_memory_stays_bounded() {
     let mut before = u64::MAX;
     loop {
         sleep(Duration::from_millis(100)).await;
-        let now = returned.returned_chunks.load(Ordering::SeqCst);
+        let now = returned.chunks_read.load(Ordering::SeqCst);
         if now > 0 && now == std::mem::replace(&mut before, now) {
             break;
         }
     }
-    let sent = returned.returned_chunks.load(Ordering::SeqCst) * CHUNK_BYTES as u64;
+    let sent = returned.chunks_read.load(Ordering::SeqCst) * CHUNK_BYTES as u64;
     assert!(sent < 32 << 20, "{sent} bytes are on their way");
     assert!(returned.peak_bytes.load(Ordering::SeqCst) <= CHUNK_BYTES as i64);
     sender.stop();

@@ -95,7 +95,8 @@ impl Header {
     }
 }
 
-/// Encodes `change` in place as the frame with the sequence number `number`, and returns the frame's bytes.
+/// Pads the buffer of `change`, fills in its frame header, and returns the finished frame. `log` is the id of the log,
+/// `number` is the frame's sequence number, and `at` is the position where the frame will be written.
 pub(crate) fn encode(change: &mut Change, log: u64, number: u64, at: Position) -> &[u8] {
     let frame = &mut change.bytes;
     frame.resize(frame.len().next_multiple_of(SECTOR_BYTES), 0);

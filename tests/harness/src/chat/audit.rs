@@ -26,7 +26,7 @@ const VIOLATION_KINDS: [&str; 7] = [
 
 /// Collects the output of all processes of a cluster, and then checks it for lost, duplicated or reordered messages.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub(crate) struct DeliveryAudit {
     /// The longest sequence of deliveries of any process so far.
     history: Vec<Delivery>,
     /// The recorded input and output of each exited process. The flag is true if the process was killed, and so may
@@ -49,7 +49,7 @@ pub(crate) struct AuditResult {
     delivered_count: usize,
 }
 
-impl Audit {
+impl DeliveryAudit {
     /// Adds the input and output of a process that has exited. If the process was `killed`, it may have left messages
     /// unanswered.
     pub(crate) fn add_transcript(&mut self, mut transcript: Transcript, killed: bool) {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     fn audit(transcripts: Vec<Transcript>) -> AuditResult {
-        let mut audit = Audit::default();
+        let mut audit = DeliveryAudit::default();
         for transcript in transcripts {
             audit.add_transcript(transcript, false);
         }

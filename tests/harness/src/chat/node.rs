@@ -24,9 +24,8 @@ pub struct NodeArgs {
     pub sender_name: String,
     /// All nodes as comma-separated `id=address` pairs (`--peers`).
     pub peers: String,
-    /// If set, this is used instead of `--id` and `--peers`. It holds the node's own address (`--at`) and the members
-    /// to join. If the members are `None`, the node creates a cluster. If they are an empty string, the node waits
-    /// until a member adds it.
+    /// The node's own address (`--at`) and its join list, which replace `--id` and `--peers`. Without a list, the node
+    /// creates a cluster. With an empty list, it waits to be added. Otherwise, it joins through the listed members.
     pub address_and_join_list: Option<(String, Option<String>)>,
     /// The data folder (`--data`).
     pub data_folder: PathBuf,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use processes::wait_for;
 
-use crate::chat::audit::Audit;
+use crate::chat::audit::DeliveryAudit;
 use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
 use crate::chat::node::Node;
 use crate::chat::output::Outcome;
@@ -34,7 +34,7 @@ pub(crate) struct SendLimits {
 pub(crate) struct LoadedCluster<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) random: Random,
-    audit: Audit,
+    audit: DeliveryAudit,
     /// The send limits for all processes. If `None`, each process gets random limits.
     send_limits: Option<SendLimits>,
     /// The number of messages to send to each node.
@@ -62,7 +62,7 @@ impl<'a> LoadedCluster<'a> {
         let mut load = Self {
             cluster,
             random,
-            audit: Audit::default(),
+            audit: DeliveryAudit::default(),
             send_limits,
             messages_per_node: count,
             last_message_numbers: BTreeMap::new(),
@@ -184,7 +184,7 @@ impl<'a> LoadedCluster<'a> {
 
     /// Stops sending, waits until the nodes have caught up, and shuts them down. Each node must have delivered the
     /// complete history.
-    pub(crate) fn finish(mut self) -> Result<Audit> {
+    pub(crate) fn finish(mut self) -> Result<DeliveryAudit> {
         self.sender_threads.clear();
         for node in self.cluster.running_nodes() {
             let sent = node.sent_count();
@@ -204,7 +204,7 @@ impl<'a> LoadedCluster<'a> {
 }
 
 /// Starts all nodes once more, and compares what each delivers from its own log with what was delivered before.
-pub(crate) fn check_replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<()> {
+pub(crate) fn check_replay(cluster: &mut Cluster, audit: &mut DeliveryAudit) -> Result<()> {
     let total = audit.delivered_count();
     cluster.start_all()?;
     for node in cluster.running_nodes() {
@@ -218,7 +218,7 @@ pub(crate) fn check_replay(cluster: &mut Cluster, audit: &mut Audit) -> Result<(
 
 /// Shuts down all nodes, adds their output to the audit, and returns the number of nodes. Each node must have answered
 /// every message and delivered the complete history.
-fn shut_down_all(cluster: &mut Cluster, audit: &mut Audit) -> Result<usize> {
+fn shut_down_all(cluster: &mut Cluster, audit: &mut DeliveryAudit) -> Result<usize> {
     let mut delivered = Vec::new();
     for transcript in cluster.stop_all()? {
         delivered.push((transcript.sender_name.clone(), transcript.deliveries.len()));

@@ -192,8 +192,8 @@ fn run_and_kill_writer(
     })
 }
 
-/// Opens a copy of the folder after `damage_log` has torn its log file, and returns whether the result is correct.
-/// If `is_marked_durable` is true, the copy gets the durability mark file that records the last write as synced.
+/// Copies the data folder, damages its log with `damage_log`, and returns whether the store handles that correctly.
+/// `is_marked_durable` says whether the copy's mark file records the damaged write as synced.
 fn check_torn(
     report: &mut Report,
     killed: &KilledWriterFolder,

@@ -128,7 +128,7 @@ impl<'r> PowerLossTest<'r> {
         let within = match self.random.below(3) {
             0 => 60,
             1 => 500,
-            // With full batches, cut the power late enough that the store has reused log files.
+            // Allow more calls before the power loss, so that the large writes make the store reuse old log files.
             _ if self.uses_full_batches => 20_000,
             _ => 5000,
         };

@@ -132,7 +132,7 @@ impl Terminal {
         keeps_running: bool,
         within: Duration,
     ) -> Result<()> {
-        self.wait_for_program()?;
+        self.wait_for_exit()?;
         let from = self.output_end_offset();
         let code = self.start_script(script, exit == 0)?;
         if keeps_running {
@@ -148,7 +148,7 @@ impl Terminal {
 
     /// Runs `script` repeatedly until the terminal shows `text`. Exit codes are ignored.
     pub(crate) fn repeat_until_output(&mut self, script: &str, text: &str) -> Result<()> {
-        self.wait_for_program()?;
+        self.wait_for_exit()?;
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
         loop {
             let from = self.output_end_offset();
@@ -208,11 +208,11 @@ impl Terminal {
             let child = child.parse().ok().and_then(Pid::from_raw);
             kill_process(child.context("a process id")?, signal)?;
         }
-        self.wait_for_program()
+        self.wait_for_exit()
     }
 
     /// Waits for the running program to exit, if there is one, and checks its exit code.
-    pub(crate) fn wait_for_program(&mut self) -> Result<()> {
+    pub(crate) fn wait_for_exit(&mut self) -> Result<()> {
         match self.running.take() {
             None => Ok(()),
             Some((code, exit)) => self.expect_exit_code(&code, exit, EXIT_TIMEOUT),
@@ -222,7 +222,7 @@ impl Terminal {
     /// Checks the exit code of the last program if it has already exited.
     pub(crate) fn check_if_exited(&mut self) -> Result<()> {
         match self.running.clone() {
-            Some((code, _)) if self.poll_exit_code(&code)?.is_some() => self.wait_for_program(),
+            Some((code, _)) if self.poll_exit_code(&code)?.is_some() => self.wait_for_exit(),
             _ => Ok(()),
         }
     }

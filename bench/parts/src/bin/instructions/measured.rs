@@ -21,7 +21,7 @@ pub(crate) const MEASURED_COMMITS: u64 = (MEASURED_BATCHES * BATCH_SIZE) as u64;
 
 /// The names of the benchmarked components, in the order in which they are run.
 pub(crate) const COMPONENTS: [&str; 7] = [
-    // This benchmark runs three Raft instances, each of which commits every command.
+    // This benchmark measures the Raft protocol alone: a cluster of three nodes replicates and commits each batch.
     "protocol",
     // This benchmark encodes and decodes the frame that carries a batch to two followers.
     "append_entries",
