@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use bench_common::{Machine, Row, Series};
-use processes::Metrics;
+use processes::Measurements;
 use serde::Serialize;
 
 use crate::cluster::{
@@ -118,8 +118,8 @@ impl Report {
     }
 
     /// Returns the reported metrics. Only the number of errors is checked against a limit.
-    pub(crate) fn metrics(&self) -> Metrics {
-        let mut figures = Metrics::new("bench");
+    pub(crate) fn metrics(&self) -> Measurements {
+        let mut figures = Measurements::new("bench");
         for row in &self.rows {
             let (n, m) = (self.metric_suffix(row), &row.measured);
             let rate = row.commits_per_s as f64;

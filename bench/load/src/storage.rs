@@ -20,7 +20,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use bench_common::{Machine, create_data_folder, current_executable, target_folder};
-use processes::{Metrics, Outcome, write_measurements};
+use processes::{Measurements, Outcome, write_measurements};
 use raft_storage::StoreKind;
 
 pub(crate) use opening::{FillOptions, fill_store, measure_growth, open_and_print_cost};
@@ -87,7 +87,7 @@ pub(crate) fn run_storage_benchmarks(options: &Options) -> Result<bool> {
     let (mut text, mut ok) = (String::new(), true);
     for &store in &options.store {
         println!("{store}, one thread ({machine}), entries of {PAYLOAD_BYTES} random bytes");
-        let mut figures = Metrics::new(&format!("storage.{store}"));
+        let mut figures = Measurements::new(&format!("storage.{store}"));
         for part in &options.parts {
             let path = folder.path().join(part);
             let folder = Folder { path, store };
@@ -104,7 +104,7 @@ pub(crate) fn run_storage_benchmarks(options: &Options) -> Result<bool> {
     Ok(ok)
 }
 
-fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+fn measure(part: &str, folder: &Folder, quick: bool, figures: &mut Measurements) -> Result<()> {
     std::fs::create_dir(&folder.path)?;
     match part {
         "batches" => batches::measure(folder, quick, figures),

@@ -4,7 +4,7 @@
 //! it. The reported value is the median of these ratios.
 
 use bench_common::{Rounds, Row, median};
-use processes::Metrics;
+use processes::Measurements;
 use serde::Serialize;
 
 use crate::ours::{RunMode, StoreKind};
@@ -147,8 +147,8 @@ pub(crate) fn compute_ratios(rounds: &Rounds, measured_clients: &[usize]) -> Vec
 
 /// Returns the values to report and check: one for each ratio, and one for the number of failed requests of raft-actor.
 /// Failed requests of other systems are allowed.
-pub(crate) fn checked_metrics(ratios: &[Ratio], rounds: &Rounds) -> Metrics {
-    let mut figures = Metrics::new("peers");
+pub(crate) fn checked_metrics(ratios: &[Ratio], rounds: &Rounds) -> Measurements {
+    let mut figures = Measurements::new("peers");
     for ratio in ratios {
         let value = ratio.median.unwrap_or(f64::NAN);
         figures.add_with_target(&ratio.name, value, "ratio", ratio.floor, ratio.target);

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
-use processes::{Metrics, Outcome, write_measurements};
+use processes::{Measurements, Outcome, write_measurements};
 
 use crate::crash::{corruption, mounts};
 use crate::programs;
@@ -38,7 +38,7 @@ pub(crate) struct Report {
     pub(crate) seed: u64,
     /// The value of `--rounds`, if it was given.
     pub(crate) rounds_override: Option<u64>,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: Measurements,
     /// How many bytes of the measurements' text have already been printed.
     printed_bytes: usize,
     /// The prefix of each progress line.
@@ -96,7 +96,7 @@ impl Report {
             is_quick,
             seed,
             rounds_override: None,
-            metrics: Metrics::new(area),
+            metrics: Measurements::new(area),
             printed_bytes: 0,
             title: name.to_owned(),
             measurement_prefix: if part.is_empty() {

@@ -34,13 +34,13 @@ impl Display for Outcome {
 
 /// A list of measurements whose names share a prefix.
 #[derive(Debug)]
-pub struct Metrics {
+pub struct Measurements {
     name_prefix: String,
     report_text: String,
     overall_result: Outcome,
 }
 
-impl Metrics {
+impl Measurements {
     /// Returns an empty list of measurements whose names start with the prefix `area`.
     #[must_use]
     pub fn new(area: &str) -> Self {
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn failed_takes_precedence_over_too_slow() {
-        let mut figures = Metrics::new("area");
+        let mut figures = Measurements::new("area");
         figures.add_at_most("gap", 3, "ms", 2);
         assert_eq!(figures.overall_result(), Outcome::TooSlow);
         figures.add_exactly("lost", 1, "count", 0);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn the_target_determines_the_direction_of_the_limit() {
-        let mut figures = Metrics::new("area");
+        let mut figures = Measurements::new("area");
         figures.add_with_target("more", 0.7, "ratio", 0.6, 0.8);
         figures.add_with_target("less", 1.2, "ratio", 1.35, 1.1);
         figures.add_with_target("well", 1.0, "ratio", 1.35, 1.1);
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn nan_never_meets_a_limit() {
-        let mut figures = Metrics::new("area");
+        let mut figures = Measurements::new("area");
         figures.add_with_target("none", f64::NAN, "ratio", 1.35, 1.1);
         assert_eq!(figures.overall_result(), Outcome::Failed);
     }

@@ -7,7 +7,7 @@
 //! - [`Proxy`]: the connections from one process to another, which can be blocked
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
 //! - [`CommandGenerator`]: the commands that benchmarks propose
-//! - [`Metrics`]: the measurements that decide whether a run passes, in all programs that start processes
+//! - [`Measurements`]: the measurements that decide whether a run passes, in all programs that start processes
 //!
 //! Every wait in this crate has a timeout.
 
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 pub use capture::{Capture, tail};
 pub use commands::CommandGenerator;
-pub use figures::{Metrics, Outcome, measurements_folder, write_measurements};
+pub use figures::{Measurements, Outcome, measurements_folder, write_measurements};
 pub use hosts::{DropDirection, Hosts};
 pub use ports::free_ports;
 pub use process::{CleanupProcess, Process, ProcessOutput, command, run};

@@ -6,7 +6,7 @@
 //! - A metric is omitted if no round measured it.
 
 use bench_common::{ClientLocation, Rounds, Row, Trial, median};
-use processes::Metrics;
+use processes::Measurements;
 use raft_storage::StoreKind;
 
 use super::plan::{
@@ -26,11 +26,11 @@ pub(super) const OPEN_RATIO_KEY: &str = "open_long_over_short";
 pub(super) const MEMORY_GROWTH_KEY: &str = "memory_mb_per_gb";
 
 /// Computes all metrics that `bench matrix` reports.
-pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Metrics {
+pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurements {
     let mut all = MetricsBuilder {
         rounds,
         store: None,
-        metrics: Metrics::new("bench"),
+        metrics: Measurements::new("bench"),
     };
     for store in stores {
         all.store = Some(*store);
@@ -48,7 +48,7 @@ struct MetricsBuilder<'a> {
     rounds: &'a Rounds,
     /// The log store whose metrics are being computed. Its name is added to the names of benchmark groups and metrics.
     store: Option<StoreKind>,
-    metrics: Metrics,
+    metrics: Measurements,
 }
 
 /// Returns the workload in which the given number of clients propose at the leader.
@@ -304,7 +304,7 @@ mod tests {
         rounds
     }
 
-    fn find_line(figures: &Metrics, name: &str) -> Option<String> {
+    fn find_line(figures: &Measurements, name: &str) -> Option<String> {
         let start = format!("FIGURE bench.{name} ");
         let mut lines = figures.text().lines();
         let line = lines.find_map(|line| line.strip_prefix(&start))?;

@@ -1,7 +1,7 @@
 //! Measures synced batches, alternating between the store and a plain file.
 
 use anyhow::Result;
-use processes::Metrics;
+use processes::Measurements;
 
 use super::Folder;
 use super::median;
@@ -19,7 +19,7 @@ const TIME_SLICES_PER_ROUND: usize = 16;
 /// files. The printed table also shows the performance of a new store.
 const WARM_UP_ENTRIES: u64 = 1_000_000;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Measurements) -> Result<()> {
     println!(
         "\n  batch    writer         entries/s   median µs      p99 µs   (medians of rounds; ratios: ours to plain)"
     );

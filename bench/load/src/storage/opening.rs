@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bench_common::read_proc_field;
-use processes::{Metrics, Process, run};
+use processes::{Measurements, Process, run};
 use raft_storage::open_folder;
 
 use super::writer::{NODE_ID, StoreWriter};
@@ -48,7 +48,11 @@ pub(crate) fn fill_store(options: &FillOptions) -> Result<()> {
     }
 }
 
-pub(crate) fn measure_open_time(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+pub(crate) fn measure_open_time(
+    folder: &Folder,
+    quick: bool,
+    figures: &mut Measurements,
+) -> Result<()> {
     let rounds = if quick { 3 } else { 5 };
     println!("\n  opening                                     seconds (median)   slowest");
     let mut slowest_kind: f64 = 0.0;

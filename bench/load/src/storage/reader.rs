@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use processes::Metrics;
+use processes::Measurements;
 use raft_core::LogIndex;
 use raft_storage::LogReader;
 
@@ -23,7 +23,7 @@ const SAMPLES_PER_ROUND: usize = 12;
 /// The maximum size of one read.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Measurements) -> Result<()> {
     let (rounds, before) = if quick { (3, 200_000) } else { (9, 1_000_000) };
     let mut store = StoreWriter::open(&folder.join("store"))?;
     store.fill(before, 1_024)?;

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use processes::Metrics;
+use processes::Measurements;
 use raft_core::LogId;
 
 use super::Folder;
@@ -14,7 +14,7 @@ use super::writer::{BatchWriter, StoreWriter, WriteStats, print_comparison, writ
 /// The number of entries per batch.
 const BATCH_SIZE: usize = 64;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Measurements) -> Result<()> {
     let (rounds, bytes) = if quick { (3, 64 << 20) } else { (7, 256 << 20) };
     let mut store = StoreWriter::open(&folder.join("store"))?;
     store.fill(1_000_000, 1_024)?;

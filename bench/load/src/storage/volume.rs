@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bench_common::read_proc_field;
-use processes::{Metrics, run};
+use processes::{Measurements, run};
 use raft_core::LogId;
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ const ENTRIES_PER_COMPACTION: u64 = 100_000;
 /// The size of each snapshot. It is small, so that the results reflect the cost of the log and not of the snapshots.
 const SNAPSHOT_BYTES: usize = 64 << 10;
 
-pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Metrics) -> Result<()> {
+pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Measurements) -> Result<()> {
     let entries: u64 = if quick { 1_000_000 } else { 10_000_000 };
     let mut command = folder.join("store").child_command("storage-volume")?;
     command.args(["--entries", &entries.to_string()]);

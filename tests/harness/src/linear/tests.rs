@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use porcupine_rs::{Model, check_operations};
-use processes::{Metrics, write_measurements};
+use processes::{Measurements, write_measurements};
 
 use super::*;
 use crate::random::Random;
@@ -374,7 +374,7 @@ fn the_checker_agrees_with_brute_force_and_porcupine() {
         impossible += u64::from(!ours);
     }
     assert!(explained > 0);
-    let mut figures = Metrics::new("linear");
+    let mut figures = Measurements::new("linear");
     figures.add_exactly("checkers_agreed", agreed, "count", count + count / 20);
     figures.add_at_least(
         "checkers_agreed_on_violations",
