@@ -157,7 +157,7 @@ impl MatrixRunner {
         let mut all = Trial::new(Vec::new());
         let mut clusters = ClusterCache::default();
         for spec in workloads {
-            let workload = spec.to_workload(self.window_ms);
+            let workload = spec.workload(self.window_ms);
             let cluster =
                 clusters.get_or_start(setup.for_workload(&workload), &self.data_folder)?;
             // Measure the disk and network latency before and after the workload, as the reference for a single

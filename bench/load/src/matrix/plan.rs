@@ -82,7 +82,7 @@ impl WorkloadSpec {
         }
     }
 
-    pub(super) fn to_workload(&self, window_ms: u64) -> Workload {
+    pub(super) fn workload(&self, window_ms: u64) -> Workload {
         Workload {
             operation: self.operation,
             ..Workload::proposals(self.client_count, self.payload_bytes, window_ms)
