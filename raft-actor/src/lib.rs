@@ -80,14 +80,12 @@ pub mod simulation;
 mod snapshots;
 pub mod store;
 pub mod testing;
+mod timer;
 mod upgrade;
 mod view;
 
 pub use api::actor::RaftActor;
-pub use api::handle::{
-    CommandError, CommandReceiver, CommandSender, Event, Events, NodeEnded, Position, Raft,
-    Session, TypedEvent, TypedEvents, TypedRaft,
-};
+pub use api::handle::*;
 pub use api::logged::LogEntryData;
 pub use api::metrics::GetMetrics;
 #[cfg(feature = "cli")]
@@ -112,8 +110,8 @@ pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
 pub use ledger::fuzz;
 pub use ledger::{ProposalId, SessionId};
 pub use machine::{
-    ApplyError, BytesStateMachine, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine,
-    read_snapshot, write_snapshot,
+    ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
+    StateMachine, read_snapshot, write_snapshot,
 };
 pub use membership::tolerance::{FailureTolerance, UnhealthyReason};
 pub use message::change::{

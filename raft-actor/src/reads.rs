@@ -86,7 +86,8 @@ impl ReadLimiter {
                 let replica = replica?;
                 let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
                 let machine = machine.ok_or(ReadError::NoSuchMachine)?;
-                let value = call_catching_panic(|| read(machine)).map_err(ReadError::Panicked)?;
+                let value = call_catching_panic(|| read(machine, replica.read_time_ms()))
+                    .map_err(ReadError::Panicked)?;
                 let index = replica.last_applied().index;
                 Ok(ReadValue { value, index })
             },
@@ -261,7 +262,8 @@ impl<P: Ports> Group<P> {
         self.deliver_reads(ConfirmedReads::new(ready.index, until, jobs));
     }
 
-    fn deliver_reads(&mut self, ready: ConfirmedReads) {
+    fn deliver_reads(&mut self, mut ready: ConfirmedReads) {
+        ready.log_time_ms = self.view.log_clock.read(self.view.now.instant).ms;
         self.pending_reads
             .awaiting_apply
             .push(ready.timeout_handle());

@@ -1,6 +1,6 @@
 //! `raftctl log entries`: streamed, one entry on a line.
 
-use raft_actor::{ClusterFormation, LogEntryData, ProposalId, VersionSwitch};
+use raft_actor::{ClusterFormation, LogEntryData, ProposalId, SessionId, VersionSwitch};
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogIndex};
 use raft_storage::offline::{self, EntryRange};
@@ -159,6 +159,9 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                             "session {session} is opened, and expires when it is idle for {timeout_ms} ms"
                         ),
                     )
+                }
+                (time_ms, LogEntryData::CloseSession(SessionId(0))) => {
+                    (time_ms, "a timer of the state machine is due".to_owned())
                 }
                 (time_ms, LogEntryData::CloseSession(session)) => {
                     (time_ms, format!("session {session} is closed"))

@@ -10,9 +10,11 @@
 mod adding;
 mod channels;
 mod events;
+mod leader_task;
 mod session;
 mod system;
 mod typed;
+mod updates;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,11 @@ use tokio::sync::{oneshot, watch};
 
 pub use channels::{CommandReceiver, CommandSender};
 pub use events::{Event, Events, Position};
+pub use leader_task::*;
 pub use session::Session;
 use system::NodeSystem;
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
+pub use updates::*;
 
 use crate::api::metrics::GetRegistry;
 use crate::api::unconfirmed::{GetUnconfirmed, UnconfirmedCommands};
@@ -400,7 +404,19 @@ impl Raft {
         &self,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadValue<R>, ReadError> {
-        let sent = self.addr().send(Read::new(read)).await;
+        self.read_with_time(|machine, _| read(machine)).await
+    }
+
+    /// Like [`read`](Self::read), but `read` also receives the current log time in milliseconds; see
+    /// [`Read::with_time`].
+    ///
+    /// # Errors
+    /// Those of [`read`](Self::read).
+    pub async fn read_with_time<S: 'static, R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S, u64) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        let sent = self.addr().send(Read::with_time(read)).await;
         sent.unwrap_or(Err(ReadError::NodeEnded))
     }
 

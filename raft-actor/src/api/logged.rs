@@ -21,7 +21,9 @@ pub enum LogEntryData {
         /// How long the session can be unused before it expires, in milliseconds.
         timeout_ms: u64,
     },
-    /// A request to close this session, so that the cluster forgets the outcomes of its proposals.
+    /// A request to close this session, so that the cluster forgets the outcomes of its proposals. No session has the id
+    /// 0: the leader writes such an entry to advance the log time when a
+    /// [deadline](crate::StateMachine::next_deadline) is due.
     CloseSession(SessionId),
     /// A request to cancel this proposal. It does not undo a proposal that was already applied.
     Cancel(ProposalId),

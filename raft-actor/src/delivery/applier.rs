@@ -172,6 +172,7 @@ impl<P: ApplierPorts> Applier<P> {
             }
             ToDelivery::CaptureState => self.capture_state(),
             ToDelivery::Reads(ready) => {
+                self.replica.borrow_mut().clock_ms = ready.log_time_ms;
                 self.waiting_reads.add(ready);
                 if !self.is_resume_scheduled {
                     self.answer_reads();

@@ -46,7 +46,9 @@ impl ReadJob {
 /// Reads that can run once the entry at `index` is applied.
 pub(crate) struct ConfirmedReads {
     pub(crate) index: LogIndex,
-    /// When the lease that the reads rely on expires, measured on the [`Now::since_boot`](crate::view::Now::since_boot) clock.
+    /// The log time on this node's clock when the reads were confirmed.
+    pub(crate) log_time_ms: u64,
+    /// When the lease that the reads rely on expires, on the clock of [`Now::since_boot`](crate::view::Now::since_boot).
     pub(crate) until: Option<Duration>,
     jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
@@ -58,7 +60,12 @@ pub(crate) struct ReadTimeoutHandle(Weak<Mutex<VecDeque<ReadJob>>>);
 impl ConfirmedReads {
     pub(crate) fn new(index: LogIndex, until: Option<Duration>, jobs: Vec<ReadJob>) -> Self {
         let jobs = Arc::new(Mutex::new(jobs.into()));
-        Self { index, until, jobs }
+        Self {
+            index,
+            log_time_ms: 0,
+            until,
+            jobs,
+        }
     }
 
     pub(crate) fn timeout_handle(&self) -> ReadTimeoutHandle {

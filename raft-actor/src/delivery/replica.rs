@@ -28,6 +28,10 @@ pub(crate) struct Replica {
     /// The highest versions that the application supports.
     supported: Versions,
     upgrade_stall: Stall,
+    /// The state machine's next deadline, as of the last call to the state machine.
+    deadline_ms: Option<u64>,
+    /// The log time on this node's clock when the latest read was confirmed.
+    pub(super) clock_ms: u64,
 }
 
 /// Whether applying has stopped because the application is too old, and at which point.
@@ -52,6 +56,8 @@ impl Replica {
             snapshot_cluster_id: None,
             ledger: Ledger::new(),
             upgrade_stall: Stall::NotStalled,
+            deadline_ms: None,
+            clock_ms: 0,
         }
     }
 
@@ -106,14 +112,14 @@ impl Replica {
         call: impl FnOnce(&mut dyn BytesStateMachine) -> T,
     ) -> Result<Option<T>, String> {
         let library = self.ledger.versions().library;
-        let machine = self.machine.as_mut();
-        machine
-            .map(|machine| {
-                call_catching_panic(|| {
-                    codec::with_library_version(library, || call(machine.as_mut()))
-                })
-            })
-            .transpose()
+        let Some(machine) = self.machine.as_deref_mut() else {
+            return Ok(None);
+        };
+        let call = || (call(machine), machine.next_deadline());
+        let result;
+        (result, self.deadline_ms) =
+            call_catching_panic(|| codec::with_library_version(library, call))?;
+        Ok(Some(result))
     }
 
     /// Replaces the whole state with the contents of a snapshot.
@@ -177,9 +183,21 @@ impl Replica {
             term: self.last_applied().term,
             log_time_ms: self.ledger.log_time_ms(),
             versions: self.ledger.versions(),
+            timer_due_ms: self.timer_due_ms(),
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
         }
+    }
+
+    fn timer_due_ms(&self) -> Option<u64> {
+        self.deadline_ms.map(|ms| self.ledger.timer_due_ms(ms))
+    }
+
+    /// Returns the log time that a read sees. It stays before the next deadline until that timer has fired, so that
+    /// the time agrees with the state.
+    pub(crate) fn read_time_ms(&self) -> u64 {
+        let limit = self.deadline_ms.map_or(u64::MAX, |ms| ms.saturating_sub(1));
+        self.clock_ms.min(limit).max(self.ledger.log_time_ms())
     }
 
     /// Whether the node has a state machine. Only then can a snapshot replace earlier commands.
@@ -235,7 +253,16 @@ impl Replica {
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
         let panicked = |message| NodeFailure::StateMachinePanicked { index, message };
-        match self.ledger.begin_entry(entry).map_err(bug)? {
+        let step = self.ledger.begin_entry(entry).map_err(bug)?;
+        let at = EntryContext {
+            index,
+            term: entry.id.term,
+            log_time_ms: self.ledger.log_time_ms(),
+        };
+        if self.deadline_ms.is_some() && step.is_request() {
+            self.fire_timer(at).map_err(panicked)?;
+        }
+        match step {
             ApplyStep::InternalEntry => Ok(None),
             ApplyStep::ReportOutcome(settlement) => Ok(Some(settlement)),
             ApplyStep::VersionSwitched { previous } => {
@@ -256,18 +283,31 @@ impl Replica {
                 .map_err(bug),
             ApplyStep::Run { command } => {
                 let command = entry.data.slice_ref(command);
-                let at = EntryContext {
-                    index,
-                    term: entry.id.term,
-                    log_time_ms: self.ledger.log_time_ms(),
-                };
                 let answer = self.call_machine(|machine| machine.apply(at, &command));
                 let answer = answer.map_err(panicked)?;
                 let answer = answer.unwrap_or_else(|| Ok(Bytes::new()));
+                if answer
+                    .as_ref()
+                    .is_err_and(|error| !error.was_command_applied())
+                {
+                    self.ledger.record_refusal(index);
+                }
                 let answer = answer.map_err(Into::into);
                 self.ledger.record_response(answer).map(Some).map_err(bug)
             }
         }
+    }
+
+    /// Calls the state machine for each of its deadlines that is due.
+    fn fire_timer(&mut self, at: EntryContext) -> Result<(), String> {
+        while let Some(deadline_ms) = self.deadline_ms
+            && self.ledger.is_timer_due(deadline_ms)
+        {
+            self.call_machine(|machine| machine.on_deadline(at))?;
+            self.ledger
+                .record_timer(at.index, deadline_ms, self.deadline_ms);
+        }
+        Ok(())
     }
 
     /// Lets a state machine with its own storage save what it has applied.

@@ -59,6 +59,7 @@ use crate::reads::PendingReads;
 use crate::serving::handover::HandoverState;
 use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::IncomingSnapshots;
+use crate::timer::TimerState;
 use crate::upgrade::UpgradeState;
 use crate::view::{GroupView, Lifecycle};
 
@@ -89,6 +90,7 @@ pub(crate) struct Group<P: Ports> {
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) version_upgrade: UpgradeState,
+    pub(crate) timer: TimerState,
     pub(crate) leader_handover: HandoverState,
     pub(crate) disk_loss_check: DiskLossCheck,
     pub(crate) observer: StatusPublisher,
@@ -198,6 +200,7 @@ impl<P: Ports> Group<P> {
         self.take_due_snapshot();
         self.maintain_members();
         self.check_versions();
+        self.write_timer_entry();
         self.invitations.answer_finished(&self.view);
     }
 

@@ -36,6 +36,7 @@ use crate::serving::handover::HandoverState;
 use crate::snapshots::SnapshotSchedule;
 use crate::snapshots::file::IncomingSnapshots;
 use crate::snapshots::retention::Retention;
+use crate::timer::TimerState;
 use crate::upgrade::UpgradeState;
 use crate::view::log_clock::LogClock;
 use crate::view::members::KnownMembers;
@@ -277,6 +278,7 @@ impl<L: Link> RecoveredGroup<L> {
             changes: Changes::default(),
             leave_state: LeaveState::default(),
             version_upgrade: UpgradeState::new(config),
+            timer: TimerState::default(),
             leader_handover: HandoverState::new(now.instant),
             disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),
             outbox: PendingOutput::default(),

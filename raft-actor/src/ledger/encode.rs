@@ -14,6 +14,13 @@
 //! version (u32 each), and then by the same fields as above. Releases that do not support version switches refuse such
 //! a ledger, and therefore also the snapshot or data folder that contains it.
 //!
+//! From library version 2 on, the format byte is 3, and these fields follow the sessions:
+//!
+//! ```text
+//! refused commands, then fired timers: each like `suppressed`
+//! overdue timer: 0 none | 1, deadline u64, log time of the next call u64
+//! ```
+//!
 //! Invariants:
 //! - Each ledger has exactly one encoding, and a decoded ledger continues like the original, byte for byte.
 //! - An invalid ledger is refused with a description of the error. Memory is allocated only as bytes are read, never
@@ -26,9 +33,9 @@ use raft_core::{LogId, LogIndex, Term};
 
 use super::answers::{self, MAX_STORED_RESPONSE_BYTES};
 use super::envelope::MAX_TIME_MS;
+use super::index_set::IndexSet;
 use super::sessions::{GUARANTEED_OUTCOMES, MAX_OUTCOMES, MAX_SESSIONS, Session, Sessions};
-use super::suppressed::Suppressed;
-use super::versions::Versions;
+use super::versions::{RECORDS_VERSION, Versions};
 use super::window::{OutcomeWindow, RecordedOutcome, WINDOW};
 use super::{Ledger, MachineResponse, SessionId};
 
@@ -36,6 +43,8 @@ use super::{Ledger, MachineResponse, SessionId};
 const FORMAT_INITIAL: u8 = 1;
 /// The format byte of an encoded ledger after the cluster has switched to a newer version at least once.
 const FORMAT_VERSIONED: u8 = 2;
+/// The format byte of an encoded ledger from library version [`RECORDS_VERSION`] on.
+const FORMAT_RECORDS: u8 = 3;
 
 const OUTCOME_UNKNOWN: u8 = 0;
 const OUTCOME_EMPTY_RESPONSE: u8 = 1;
@@ -49,7 +58,7 @@ const OUTCOME_CANCELLED: u8 = 5;
 pub(crate) enum CorruptLedger {
     /// A newer release wrote the ledger, in the given format.
     #[error(
-        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_VERSIONED}"
+        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_RECORDS}"
     )]
     UnsupportedFormat(u8),
     /// The input ends in the middle of the named field.
@@ -74,26 +83,39 @@ impl Ledger {
                 + 17 * sessions.outcome_count
                 + sessions.responses.memory_bytes(),
         );
-        if self.versions == Versions::default() {
-            to.push(FORMAT_INITIAL);
-        } else {
-            to.push(FORMAT_VERSIONED);
+        let format = match self.versions {
+            Versions {
+                library: RECORDS_VERSION..,
+                ..
+            } => FORMAT_RECORDS,
+            Versions {
+                library: 0,
+                machine: 0,
+            } => FORMAT_INITIAL,
+            _ => FORMAT_VERSIONED,
+        };
+        to.push(format);
+        if format != FORMAT_INITIAL {
             to.put_u32(self.versions.library);
             to.put_u32(self.versions.machine);
         }
         encode_log_id(&mut to, self.last_applied);
         to.put_u64(self.log_time_ms);
         to.put_u128(self.digest);
-        to.put_u64(self.suppressed_indexes.first_tracked.0);
-        to.put_u64(self.suppressed_indexes.ranges.len() as u64);
-        for (first, last) in &self.suppressed_indexes.ranges {
-            to.put_u64(first.0);
-            to.put_u64(last.0);
-        }
+        encode_index_set(&mut to, &self.suppressed_indexes);
         to.put_u64(sessions.iter().len() as u64);
         for (id, session) in sessions.iter() {
             to.put_u64(id.0);
             self.encode_session(&mut to, session);
+        }
+        if format == FORMAT_RECORDS {
+            encode_index_set(&mut to, &self.refused_indexes);
+            encode_index_set(&mut to, &self.timer_indexes);
+            to.push(self.overdue_timer.is_some().into());
+            if let Some((deadline_ms, retry_ms)) = self.overdue_timer {
+                to.put_u64(deadline_ms);
+                to.put_u64(retry_ms);
+            }
         }
         to
     }
@@ -136,9 +158,10 @@ impl Ledger {
     /// The bytes are not an encoded ledger, or were written by a newer release.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CorruptLedger> {
         let mut from = Reader(bytes);
-        let versions = match from.read_u8("the format")? {
+        let format = from.read_u8("the format")?;
+        let versions = match format {
             FORMAT_INITIAL => Versions::default(),
-            FORMAT_VERSIONED => from.read_versions()?,
+            FORMAT_VERSIONED | FORMAT_RECORDS => from.read_versions()?,
             newer => return Err(CorruptLedger::UnsupportedFormat(newer)),
         };
         let last_applied = from.read_log_id("the applied entry")?;
@@ -147,7 +170,7 @@ impl Ledger {
             return Err(CorruptLedger::Impossible("an impossible log time"));
         }
         let digest = u128::from_be_bytes(from.array("the digest")?);
-        let suppressed_indexes = from.suppressed(last_applied.index)?;
+        let suppressed_indexes = from.read_index_set(last_applied.index)?;
         let mut sessions = Sessions::default();
         let mut answers = Vec::new();
         let mut before = 0;
@@ -172,16 +195,32 @@ impl Ledger {
             }
         }
         store_responses(&mut sessions, &answers)?;
+        let mut ledger = Self {
+            last_applied,
+            log_time_ms,
+            digest,
+            versions,
+            suppressed_indexes,
+            sessions,
+            ..Self::new()
+        };
+        if format != FORMAT_RECORDS {
+            ledger
+                .refused_indexes
+                .forget_before(last_applied.index.next());
+        } else if versions.library < RECORDS_VERSION {
+            return Err(CorruptLedger::Impossible("records of a later version"));
+        } else {
+            ledger.refused_indexes = from.read_index_set(last_applied.index)?;
+            ledger.timer_indexes = from.read_index_set(last_applied.index)?;
+            ledger.overdue_timer = match from.read_u8("a timer")? {
+                0 => None,
+                1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),
+                _ => return Err(CorruptLedger::Impossible("an invalid timer")),
+            };
+        }
         match from.0.len() {
-            0 => Ok(Self {
-                last_applied,
-                log_time_ms,
-                digest,
-                versions,
-                suppressed_indexes,
-                sessions,
-                running: None,
-            }),
+            0 => Ok(ledger),
             more => Err(CorruptLedger::TrailingBytes(more)),
         }
     }
@@ -221,6 +260,15 @@ fn store_responses(
         }
     }
     Ok(())
+}
+
+fn encode_index_set(to: &mut Vec<u8>, set: &IndexSet) {
+    to.put_u64(set.first_tracked.0);
+    to.put_u64(set.ranges.len() as u64);
+    for (first, last) in &set.ranges {
+        to.put_u64(first.0);
+        to.put_u64(last.0);
+    }
 }
 
 fn encode_log_id(to: &mut Vec<u8>, id: LogId) {
@@ -279,21 +327,22 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    fn suppressed(&mut self, applied: LogIndex) -> Result<Suppressed, CorruptLedger> {
-        let mut suppressed = Suppressed::new();
-        suppressed.first_tracked = LogIndex(self.read_u64("the suppressed indexes")?);
+    fn read_index_set(&mut self, applied: LogIndex) -> Result<IndexSet, CorruptLedger> {
+        let what = "a set of indexes";
+        let mut set = IndexSet::new();
+        set.first_tracked = LogIndex(self.read_u64(what)?);
         // The lowest index at which the next range may begin. Adjacent ranges would have been merged into one.
-        let mut min_start = suppressed.first_tracked.max(LogIndex(1));
-        for _ in 0..self.read_u64("the suppressed indexes")? {
-            let first = LogIndex(self.read_u64("a suppressed index")?);
-            let last = LogIndex(self.read_u64("a suppressed index")?);
+        let mut min_start = set.first_tracked.max(LogIndex(1));
+        for _ in 0..self.read_u64(what)? {
+            let first = LogIndex(self.read_u64(what)?);
+            let last = LogIndex(self.read_u64(what)?);
             if first < min_start || last < first || last > applied {
-                return Err(CorruptLedger::Impossible("a suppressed index out of order"));
+                return Err(CorruptLedger::Impossible("an index out of order"));
             }
             min_start = last.next().next();
-            suppressed.ranges.push_back((first, last));
+            set.ranges.push_back((first, last));
         }
-        Ok(suppressed)
+        Ok(set)
     }
 
     fn read_outcome_window(

@@ -1,19 +1,19 @@
 //! The ledger: replicated records that give each proposal exactly one outcome, however often it is sent.
 //!
 //! The ledger receives every committed entry in log order, and decides whether the entry's command is applied. It
-//! records the sessions and the outcomes of their proposals, the log time, the digest, the suppressed commands, and the
-//! versions that are in use. It does no I/O and has no clock.
+//! records the sessions and the outcomes of their proposals, the log time, the digest, the versions that are in use,
+//! and the entries at which a command was suppressed or refused, or the timer fired. It does no I/O and has no clock.
 //!
 //! Invariants:
 //! - The ledger depends only on the log: nodes that have applied the same entries have the same ledger, even if they
-//!   restored different snapshots. Two parts are not replicated: the first index for which suppressed commands are
+//!   restored different snapshots. Two parts are not replicated: the first index for which such entries are
 //!   recorded, which depends on the node's own log, and the order of the session deadlines.
 //! - A command of a session is applied at most once while its session exists. Its outcome is final until the client
 //!   confirms it or the session ends.
 //! - The log time never decreases.
 //! - All parts are bounded: [`MAX_SESSIONS`](sessions::MAX_SESSIONS), [`WINDOW`](window::WINDOW),
 //!   [`MAX_OUTCOMES`](sessions::MAX_OUTCOMES), [`MAX_STORED_RESPONSE_BYTES`](answers::MAX_STORED_RESPONSE_BYTES). The
-//!   suppressed indexes are limited by the length of the log.
+//!   sets of indexes are limited by the length of the log.
 
 mod answers;
 mod digest;
@@ -22,8 +22,9 @@ mod envelope;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
 mod id;
+mod index_set;
 mod sessions;
-mod suppressed;
+mod timer;
 mod versions;
 mod window;
 
@@ -33,14 +34,14 @@ mod tests;
 pub(crate) use answers::MachineResponse;
 pub(crate) use envelope::{MAX_TIME_MS, MalformedEnvelope, Request};
 pub use id::{ProposalId, SessionId};
-pub(crate) use versions::{LIBRARY_VERSION, Versions};
+pub(crate) use versions::{LIBRARY_VERSION, RECORDS_VERSION, Versions};
 pub(crate) use window::WINDOW;
 
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use digest::{HashedEntry, OutcomeTag};
+use index_set::IndexSet;
 use sessions::Sessions;
-use suppressed::Suppressed;
 use window::RecordedOutcome;
 
 /// How far a node has applied the log.
@@ -51,6 +52,8 @@ pub(crate) struct ApplyProgress {
     pub(crate) term: Term,
     pub(crate) log_time_ms: u64,
     pub(crate) versions: Versions,
+    /// The log time at which the state machine's timer fires next.
+    pub(crate) timer_due_ms: Option<u64>,
     /// The highest versions that the application supports.
     pub(crate) supported: Versions,
     /// Whether applying has stopped because the application is too old for the state or for the next entry.
@@ -69,6 +72,17 @@ pub(crate) enum ApplyStep<'e> {
     /// The entry has switched the cluster to other [versions](Ledger::versions). `previous` holds the versions before
     /// the switch.
     VersionSwitched { previous: Versions },
+}
+
+impl ApplyStep<'_> {
+    /// Whether the entry holds a valid [`Request`], and therefore a log time.
+    pub(crate) fn is_request(&self) -> bool {
+        match self {
+            Self::Run { .. } => true,
+            Self::ReportOutcome(outcome) => *outcome != EntryOutcome::Malformed,
+            Self::InternalEntry | Self::VersionSwitched { .. } => false,
+        }
+    }
 }
 
 /// The outcome of an entry, as reported to the proposer.
@@ -165,7 +179,14 @@ pub(crate) struct Ledger {
     log_time_ms: u64,
     digest: u128,
     versions: Versions,
-    suppressed_indexes: Suppressed,
+    /// The entries whose commands were skipped, for example as duplicates.
+    suppressed_indexes: IndexSet,
+    /// The entries whose commands the state machine has refused.
+    refused_indexes: IndexSet,
+    /// The entries at which the state machine's timer has fired.
+    timer_indexes: IndexSet,
+    /// A deadline that was still due after its timer had fired, and the log time at which it fires again.
+    overdue_timer: Option<(u64, u64)>,
     sessions: Sessions,
     running: Option<RunningCommand>,
 }
@@ -178,7 +199,10 @@ impl Ledger {
             log_time_ms: 0,
             digest: 0,
             versions: Versions::default(),
-            suppressed_indexes: Suppressed::new(),
+            suppressed_indexes: IndexSet::new(),
+            refused_indexes: IndexSet::new(),
+            timer_indexes: IndexSet::new(),
+            overdue_timer: None,
             sessions: Sessions::default(),
             running: None,
         }
@@ -361,8 +385,22 @@ impl Ledger {
         self.suppressed_indexes.contains(index)
     }
 
-    /// Forgets which commands were skipped before `first`, the new start of the log.
+    /// Records that the state machine has refused the command at `index`.
+    pub(crate) fn record_refusal(&mut self, index: LogIndex) {
+        self.refused_indexes.push(index);
+    }
+
+    /// Whether the state machine has refused the command at `index`. `None` if this is not known, because the entry is
+    /// covered by a snapshot from before [`RECORDS_VERSION`].
+    pub(crate) fn is_refused(&self, index: LogIndex) -> Option<bool> {
+        let refused = &self.refused_indexes;
+        (index >= refused.first_tracked).then(|| refused.contains(index))
+    }
+
+    /// Forgets what happened to the entries before `first`, the new start of the log.
     pub(crate) fn forget_before(&mut self, first: LogIndex) {
         self.suppressed_indexes.forget_before(first);
+        self.refused_indexes.forget_before(first);
+        self.timer_indexes.forget_before(first);
     }
 }

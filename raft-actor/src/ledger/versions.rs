@@ -15,6 +15,8 @@ use raft_core::{Entry, EntryKind};
 /// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
 /// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested.
 pub(crate) const LIBRARY_VERSION: u32 = 2;
+/// The library version from which timers fire, and snapshots record which commands were refused.
+pub(crate) const RECORDS_VERSION: u32 = 2;
 
 /// The first data byte of a version switch, which is the log entry that upgrades the cluster to new versions.
 const VERSION_SWITCH_TAG: u8 = raft_storage::VERSION_SWITCH;

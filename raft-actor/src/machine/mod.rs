@@ -23,15 +23,18 @@ use crate::CodecError;
 
 mod check;
 pub(crate) mod codec;
+mod simple;
 pub(crate) mod stack;
 mod undecodable;
 
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
+pub use simple::SimpleStateMachine;
 pub(crate) use stack::call_catching_panic;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
-/// commands in the same order, each to its own copy of the state.
+/// commands in the same order, each to its own copy of the state. If the state can be cloned and serialized, implement
+/// [`SimpleStateMachine`] instead, which needs only `apply`.
 ///
 /// Commands and responses are encoded as MessagePack, with structs as maps keyed by field name. [`write_snapshot`]
 /// encodes a state in the same way. A value can be nested at most 1,000 levels deep, where each struct, list, map,
@@ -120,6 +123,31 @@ pub trait StateMachine: Send + 'static {
     /// ([`StartError::Restore`](crate::StartError::Restore)) or, if it was running, stops
     /// ([`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine)).
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
+
+    /// Returns the [log time](EntryContext::log_time_ms), in milliseconds, at which the node calls
+    /// [`on_deadline`](Self::on_deadline). The default is `None`: no deadline.
+    ///
+    /// The result may depend only on the state, which snapshots must therefore include. The node asks after every
+    /// command, so this method should be fast: keep many deadlines in a sorted collection, and return the first.
+    ///
+    /// Timers need [library version](crate::VersionStatus::library) 2, with which new clusters start. Adding a deadline
+    /// to a state machine that is in use requires a new [version](Self::supported_version).
+    fn next_deadline(&self) -> Option<u64> {
+        None
+    }
+
+    /// Called when the log time has reached the [next deadline](Self::next_deadline). Handle everything that is due at
+    /// `at.log_time_ms`. Like [`apply`](Self::apply), this must be deterministic, and do nothing but change the state.
+    ///
+    /// Every node calls this at the same log entry: the next one whose log time has reached the deadline. If that entry
+    /// has a command, the command is applied afterwards. If no command arrives, the leader writes an entry for the
+    /// timer.
+    ///
+    /// If the next deadline is later than the previous one and also due, the node calls this again at once. If it is
+    /// not later, the next call follows after one second, so a deadline that stays in the past cannot flood the log.
+    fn on_deadline(&mut self, at: EntryContext) {
+        let _ = at;
+    }
 
     /// Returns the highest version of the state machine that this implementation supports. The default is 0. It must
     /// also support all versions from the cluster's current version up to the returned one.
@@ -234,6 +262,16 @@ pub trait BytesStateMachine: Send + 'static {
     /// Return an error if the snapshot cannot be read, as in [`StateMachine::restore`].
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 
+    /// Returns the log time of the next timer; see [`StateMachine::next_deadline`].
+    fn next_deadline(&self) -> Option<u64> {
+        None
+    }
+
+    /// Called when the next deadline is due; see [`StateMachine::on_deadline`].
+    fn on_deadline(&mut self, at: EntryContext) {
+        let _ = at;
+    }
+
     /// Returns the highest supported version; see [`StateMachine::supported_version`].
     fn supported_version(&self) -> u32 {
         0
@@ -339,6 +377,14 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         StateMachine::restore(self, from)
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        StateMachine::next_deadline(self)
+    }
+
+    fn on_deadline(&mut self, at: EntryContext) {
+        stack::with_machine_stack(|| StateMachine::on_deadline(self, at));
     }
 
     fn supported_version(&self) -> u32 {

@@ -42,8 +42,11 @@ pub enum Consistency {
 pub struct Read<S, R> {
     pub(crate) consistency: Consistency,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) read_fn: Box<dyn FnOnce(&S) -> R + Send>,
+    pub(crate) read_fn: ReadFn<S, R>,
 }
+
+/// A closure that receives the state machine and the log time.
+type ReadFn<S, R> = Box<dyn FnOnce(&S, u64) -> R + Send>;
 
 impl<S: 'static, R: Send + 'static> Read<S, R> {
     /// Creates a linearizable read that calls `read` with the state machine. `S` is the type of the state machine; if
@@ -51,6 +54,17 @@ impl<S: 'static, R: Send + 'static> Read<S, R> {
     /// call, so it should be fast.
     #[must_use]
     pub fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> Self {
+        Self::with_time(|machine, _| read(machine))
+    }
+
+    /// Like [`new`](Self::new), but `read` also receives the current [log time](crate::EntryContext::log_time_ms) in
+    /// milliseconds, for example to compute how long a lease still lasts.
+    ///
+    /// The time comes from this node's clock, so it also advances while the cluster is idle, and can differ slightly
+    /// between nodes. It is at least the time of the last applied command, and does not reach the
+    /// [next deadline](crate::StateMachine::next_deadline) before that timer has fired.
+    #[must_use]
+    pub fn with_time(read: impl FnOnce(&S, u64) -> R + Send + 'static) -> Self {
         Self {
             consistency: Consistency::default(),
             timeout: None,

@@ -94,18 +94,18 @@ fn ledgers_that_violate_invariants_are_refused() {
         ("an impossible log position", |l| {
             l.last_applied.term = Term(u64::MAX)
         }),
-        ("a suppressed index out of order", |l| {
+        ("an index out of order", |l| {
             l.suppressed_indexes
                 .ranges
                 .push_back((LogIndex(9), LogIndex(8)));
         }),
-        ("a suppressed index out of order", |l| {
+        ("an index out of order", |l| {
             let (_, last) = *l.suppressed_indexes.ranges.back().unwrap();
             l.suppressed_indexes
                 .ranges
                 .push_back((last.next(), last.next()));
         }),
-        ("a suppressed index out of order", |l| {
+        ("an index out of order", |l| {
             l.suppressed_indexes.first_tracked = LogIndex(100);
         }),
         ("a session's window", |l| {

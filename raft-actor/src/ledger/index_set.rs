@@ -1,4 +1,4 @@
-//! Records which log entries had their commands suppressed (not applied), so that a replay skips the same commands.
+//! A set of log indexes, such as those of the commands that were skipped. It lets a replay deliver the same events.
 //!
 //! Invariant: the ranges are in ascending order, are not adjacent, and begin at `first_tracked` or later. There are
 //! never more ranges than log entries, because compacting the log also removes the ranges.
@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use raft_core::LogIndex;
 
 #[derive(Clone, Debug)]
-pub(super) struct Suppressed {
+pub(super) struct IndexSet {
     /// The first index that is still tracked.
     pub(super) first_tracked: LogIndex,
-    /// The first and last index of each range of entries whose commands were skipped, for example as duplicates.
+    /// The first and last index of each range of consecutive indexes.
     pub(super) ranges: VecDeque<(LogIndex, LogIndex)>,
 }
 
-impl Suppressed {
+impl IndexSet {
     pub(super) fn new() -> Self {
         Self {
             first_tracked: LogIndex(1),

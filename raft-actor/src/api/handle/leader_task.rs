@@ -1,0 +1,1 @@
+//! A task that runs only on the leader.

@@ -1,0 +1,1 @@
+//! Subscriptions that report what happened at each entry.
