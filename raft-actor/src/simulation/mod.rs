@@ -49,8 +49,8 @@ use crate::view::members::add_configured_addresses;
 use crate::{
     BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
     MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
-    ProposeError, Read, ReadError, ReadValue, Resolve, Role, SessionId, SnapshotError, StartError,
-    Term, TransferLeadership, VersionStatus,
+    ProposeBatch, ProposeError, Read, ReadError, ReadValue, Resolve, Role, SessionId,
+    SnapshotError, StartError, Term, TransferLeadership, VersionStatus,
 };
 
 pub use recording::Tape;
@@ -428,6 +428,15 @@ impl Node {
             self.group.ports.queues.push_event(Event::ProposalsQueued);
         }
         answer
+    }
+
+    /// Proposes several commands at once.
+    pub fn propose_batch(
+        &mut self,
+        now: Duration,
+        message: ProposeBatch,
+    ) -> Receiver<Vec<Result<Committed, ProposeError>>> {
+        self.notify_of_proposal(self.queue.propose_batch(message, || self.base + now))
     }
 
     /// Reads the state machine, which must be of type `S`.

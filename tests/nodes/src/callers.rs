@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_actor::simulation::Node;
-use raft_actor::{Committed, Propose, ProposeError, Read, ReadValue, UnknownCause};
+use raft_actor::{Committed, Propose, ProposeBatch, ProposeError, Read, ReadValue, UnknownCause};
 use tokio::sync::oneshot::Receiver;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -15,6 +15,10 @@ use crate::simulation::{TIMEOUT, World};
 
 /// The time after a request's deadline during which a node that is not paused may still answer the request.
 const ANSWER_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// The number of commands that a fast sender proposes in a row.
+const STREAM_LEN: usize = 30;
+
+type ProposeResult = Result<Committed, ProposeError>;
 
 /// A request that has no answer yet.
 pub(crate) struct PendingRequest {
@@ -92,25 +96,71 @@ impl World {
         if self.random.permille(350) {
             return self.send_read(at);
         }
-        for _ in 0..self.random.pick(&[1, 1, 1, 1, 1, 4, 4, 15]) {
-            let is_named = self.random.permille(700);
-            let (command, mut message) = self.command(Duration::ZERO);
-            if !is_named {
-                message = message.without_session();
-            }
-            self.propose(at, command, (message, TIMEOUT), move |world, result| {
-                // A node keeps resending a proposal that has an id until the proposal times out.
-                if let Err(ProposeError::Unknown { cause, .. }) = result
-                    && cause == UnknownCause::NodeEnded
-                    && is_named
-                    && world.is_up(at)
-                {
-                    world.fail(format!(
-                        "answered: the caller of command {command} was told that its node has ended, and it has not"
-                    ));
-                }
-            });
+        let count = self.random.pick(&[1, 1, 1, 1, 1, 4, 4, 15]);
+        if self.random.permille(200) {
+            return self.propose_batch(at, count);
         }
+        for _ in 0..count {
+            self.propose_random_command(at);
+        }
+    }
+
+    /// Lets a random node propose commands in quick succession, without waiting for their outcomes.
+    pub(crate) fn start_stream(&mut self) {
+        let (at, mut due) = (self.random_host(), self.queue.now());
+        let max_pause_micros = self.random.pick(&[500, 2_000, 20_000]);
+        for _ in 0..STREAM_LEN {
+            due += Duration::from_micros(self.random.below(max_pause_micros));
+            if due < self.callers_stop_at {
+                self.run_at(due, move |world| world.propose_random_command(at));
+            }
+        }
+    }
+
+    fn propose_random_command(&mut self, at: usize) {
+        let is_named = self.random.permille(700);
+        let (command, mut message) = self.command(Duration::ZERO);
+        if !is_named {
+            message = message.without_session();
+        }
+        // A short timeout leaves the outcome unknown while later commands are still in flight.
+        if self.random.permille(100) {
+            message = message.timeout(Duration::from_millis(self.random.between(1, 300)));
+        }
+        self.propose(at, command, (message, TIMEOUT), move |world, result| {
+            // A node keeps resending a proposal that has an id until the proposal times out.
+            if let Err(ProposeError::Unknown { cause, .. }) = result
+                && cause == UnknownCause::NodeEnded
+                && is_named
+                && world.is_up(at)
+            {
+                world.fail(format!(
+                    "answered: the caller of command {command} was told that its node has ended, and it has not"
+                ));
+            }
+        });
+    }
+
+    fn propose_batch(&mut self, at: usize, count: usize) {
+        let (commands, messages): (Vec<_>, Vec<_>) =
+            (0..count).map(|_| self.command(Duration::ZERO)).unzip();
+        let (history, sender) = (self.history.clone(), (at, self.hosts[at].process_id));
+        let submitted = commands.clone();
+        let request = |node: &mut Node, now| {
+            for command in submitted {
+                history.lock().order.record_submission(sender, command);
+            }
+            node.propose_batch(now, ProposeBatch(messages))
+        };
+        self.send_request(at, ("a batch", TIMEOUT), request, move |world, results| {
+            if results.len() != count {
+                world.fail(format!("answered: a batch of {count} got {results:?}"));
+            }
+            for (command, result) in commands.into_iter().zip(results) {
+                world.counts.add_if(result.is_ok(), Event::CommittedInBatch);
+                world.check_outcome(command, &result);
+            }
+        });
     }
 
     /// Creates a command whose execution takes `apply_time` on every node.
@@ -118,6 +168,20 @@ impl World {
         let command = self.history.lock().record_proposal(self.queue.now());
         let data = [command, apply_time.as_millis() as u64].map(u64::to_be_bytes);
         (command, Propose::new(Bytes::from(data.concat())))
+    }
+
+    /// Returns the call that submits a command to the node on host `at`, and records its place in that node's order.
+    pub(crate) fn submission(
+        &self,
+        at: usize,
+        command: CommandId,
+        message: Propose,
+    ) -> impl FnOnce(&mut Node, Duration) -> Receiver<ProposeResult> + use<> {
+        let (history, sender) = (self.history.clone(), (at, self.hosts[at].process_id));
+        move |node, now| {
+            history.lock().order.record_submission(sender, command);
+            node.propose(now, message)
+        }
     }
 
     /// Proposes a command once, checks the outcome, and passes the outcome to `then`.
@@ -128,38 +192,36 @@ impl World {
         (message, timeout): (Propose, Duration),
         then: impl FnOnce(&mut Self, Result<(), ProposeError>) + 'static,
     ) {
-        let leader = self.leader;
-        let request = |node: &mut Node, now| node.propose(now, message);
-        self.send_request(
-            at,
-            ("a proposal", timeout),
-            request,
-            move |world, result| {
-                match &result {
-                    Ok(committed) => {
-                        world.check_committed(command, committed);
-                        if leader.is_some_and(|leader| leader != at) {
-                            world.counts.add(Event::CommittedByFollower);
-                        }
-                        if leader.is_some() && world.leader.is_some() && leader != world.leader {
-                            world.counts.add(Event::CommittedAcrossLeaders);
-                        }
-                    }
-                    Err(error) if error.is_certainly_not_applied() => {
-                        world.history.lock().record_not_applied(command);
-                        world.counts.add(match error {
-                            ProposeError::Busy => Event::Busy,
-                            _ => Event::NotApplied,
-                        });
-                    }
-                    Err(_) => {
-                        world.unknown_outcomes.push(command);
-                        world.counts.add(Event::Unknown);
-                    }
-                }
-                then(world, result.map(drop));
-            },
-        );
+        let (leader, request) = (self.leader, self.submission(at, command, message));
+        let check = move |world: &mut Self, result: ProposeResult| {
+            world.check_outcome(command, &result);
+            if result.is_ok() && leader.is_some() {
+                let has_changed = world.leader.is_some() && leader != world.leader;
+                let counts = &mut world.counts;
+                counts.add_if(leader != Some(at), Event::CommittedByFollower);
+                counts.add_if(has_changed, Event::CommittedAcrossLeaders);
+            }
+            then(world, result.map(drop));
+        };
+        self.send_request(at, ("a proposal", timeout), request, check);
+    }
+
+    /// Checks the outcome of a command that is proposed only once.
+    fn check_outcome(&mut self, command: CommandId, result: &ProposeResult) {
+        match result {
+            Ok(committed) => self.check_committed(command, committed),
+            Err(error) if error.is_certainly_not_applied() => {
+                self.history.lock().record_not_applied(command);
+                self.counts.add(match error {
+                    ProposeError::Busy => Event::Busy,
+                    _ => Event::NotApplied,
+                });
+            }
+            Err(_) => {
+                self.unknown_outcomes.push(command);
+                self.counts.add(Event::Unknown);
+            }
+        }
     }
 
     /// Checks the index and response that a caller received for its committed command.

@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use raft_actor::{EntryContext, LogIndex};
 
+use crate::events::Counts;
 use crate::log_time::LogTimeChecker;
+use crate::order::OrderChecker;
 
 /// The unique number of a command.
 pub(crate) type CommandId = u64;
@@ -34,6 +36,9 @@ pub(crate) struct AppliedCommand {
 pub(crate) struct History {
     pub(crate) now: Duration,
     pub(crate) log_time: LogTimeChecker,
+    pub(crate) order: OrderChecker,
+    /// The events that the checks of the history have counted.
+    pub(crate) counts: Counts,
     /// The highest version that a state machine has used.
     pub(crate) highest_version: u32,
     /// When each command was first proposed.
@@ -151,6 +156,10 @@ impl History {
             self.record_violation(format!(
                 "applied-once: command {command} was applied a second time, at index {index}"
             ));
+        }
+        let term = applied.context.term;
+        if let Err(what) = self.order.check_applied(command, term, &mut self.counts) {
+            self.record_violation(format!("{what}, at index {index}"));
         }
     }
 

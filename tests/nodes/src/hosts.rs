@@ -103,7 +103,10 @@ impl World {
             .heartbeat_interval(Duration::from_millis(50))
             .election_timeout(Duration::from_millis(200), Duration::from_millis(400))
             .propose_timeout(TIMEOUT)
-            .max_pending_proposals(12, 1 << 20)
+            // The shortest timeout, so that nodes replace their own sessions.
+            .session_timeout(Duration::from_secs(10))
+            // The limits differ, so that a leader can refuse proposals that a follower has accepted.
+            .max_pending_proposals([12, 48][at % 2], 1 << 20)
             .lease_reads(self.uses_lease_reads.then_some(Duration::from_millis(10)))
             .automatic_upgrade(self.is_upgrade_automatic)
             .snapshots(snapshots)

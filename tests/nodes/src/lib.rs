@@ -4,8 +4,8 @@
 //! and are retried, how callers are answered, when reads are confirmed, and how a node starts, fails and stops.
 //!
 //! Read the modules in this order: `world` and `hosts` (a run and its nodes); `faults`, `members`, `recovery` and
-//! `trials` (what happens); `callers`, `sessions`, `subscribers`, `history` and `log_time` (what is checked);
-//! `connections`, `links` and `queue` (the network and the time); `events` (what must occur).
+//! `trials` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order` and `log_time` (what is
+//! checked); `connections`, `links` and `queue` (the network and the time); `events` (what must occur).
 
 mod callers;
 mod connections;
@@ -17,6 +17,7 @@ mod links;
 mod log_time;
 mod machine;
 mod members;
+mod order;
 mod queue;
 mod recovery;
 mod sessions;

@@ -81,8 +81,7 @@ impl World {
         };
         let asked = match kind {
             0 => {
-                let message = attempt.message.clone();
-                let request = |node: &mut Node, now| node.propose(now, message);
+                let request = self.submission(at, command, attempt.message.clone());
                 let check = move |world: &mut Self, result| match result {
                     Ok(committed) => {
                         world.check_committed(command, &committed);

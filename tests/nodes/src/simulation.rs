@@ -33,6 +33,8 @@ pub struct Options {
     pub prints_trace: bool,
     /// The names of the checks whose violations are ignored.
     pub skip: Vec<String>,
+    /// Whether a violation of `sender-order` fails the run.
+    pub checks_order: bool,
 }
 
 /// The result of a run.
@@ -139,9 +141,13 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     let _entered = runtime.enter();
     let mut world = World::new(seed, options.bug, options.prints_trace);
     world.history.lock().skipped.clone_from(&options.skip);
+    if !options.checks_order {
+        world.history.lock().skipped.push("sender-order".to_owned());
+    }
     world.schedule_run();
     world.run_events();
     let history = world.history.lock();
+    world.counts.merge(&history.counts);
     for command in &world.unknown_outcomes {
         if history.position_of(*command).is_some() {
             world.counts.add(Event::UnknownApplied);
@@ -263,6 +269,11 @@ impl World {
         if !self.are_faults_healed {
             self.inject_fault();
             let pause = self.random.between(10, 700);
+            if self.random.permille(400) {
+                // The next fault hits while this sender has many commands in flight.
+                let lead = self.random.below(10);
+                self.after(pause - lead, Self::start_stream);
+            }
             self.after(pause, Self::keep_injecting_faults);
         }
     }
