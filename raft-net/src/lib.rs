@@ -105,4 +105,6 @@ pub use tls::{
 };
 pub use transport::in_process::is_within_process;
 #[doc(hidden)]
+pub use transport::partition::set_cut_off;
+#[doc(hidden)]
 pub use util::{lock, unpoisoned};

@@ -113,7 +113,7 @@ pub(crate) async fn connect_peer(
     limits: &Limits,
     closer: &CloseHandle,
 ) -> Result<Connection, ConnectionError> {
-    let dialled = closer.run(dial(address, limits)).await;
+    let dialled = closer.run(local.dialling(dial(address, limits))).await;
     let dialled = dialled.map_err(ConnectionError::Lost)?;
     let mut stream = dialled.map_err(ConnectionError::Unreachable)?;
     let remote = match &stream {

@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::{Address, Extra, HandshakeInfo};
+use crate::transport::partition::dial_from;
 use crate::util::lock;
 use crate::util::random_u64;
 use crate::{Abilities, Tls, TlsName, TlsStats};
@@ -164,6 +165,12 @@ impl LocalNode {
     /// [`ADDRESS_LEN_MAX`](crate::ADDRESS_LEN_MAX) bytes, or an empty string.
     pub fn advertise(&self, address: impl Into<String>) {
         self.state().advertised_address = address.into();
+    }
+
+    /// Runs `work`, whose in-process connections count as those of this node if a test cuts it off.
+    #[doc(hidden)]
+    pub fn dialling<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        dial_from(self.state().advertised_address.clone(), work)
     }
 
     /// Sets the address (`host:port`) of `peer` in this node's list of peers. This address is tried first.

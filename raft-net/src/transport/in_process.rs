@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::frame::outgoing::{InProcessReceiver, InProcessSender};
 use crate::peer::queue::FastPath;
+use crate::transport::partition::RouteEnd;
 use crate::util::lock;
 
 /// The prefix of in-process addresses. No host name can begin with this prefix.
@@ -55,6 +56,7 @@ fn listeners() -> MutexGuard<'static, BTreeMap<String, mpsc::Sender<Pipe>>> {
 pub(crate) struct Pipe {
     pub(crate) bytes: DuplexStream,
     frames: Frames,
+    pub(super) route: RouteEnd,
 }
 
 #[derive(Debug)]
@@ -66,8 +68,12 @@ enum Frames {
 }
 
 impl Pipe {
-    fn new(bytes: DuplexStream, frames: Frames) -> Self {
-        Self { bytes, frames }
+    fn new(bytes: DuplexStream, frames: Frames, route: RouteEnd) -> Self {
+        Self {
+            bytes,
+            frames,
+            route,
+        }
     }
 
     /// Returns the fast path of this connection: the way to send frames without writing them to the byte stream.
@@ -127,13 +133,14 @@ impl Drop for InProcessListener {
 
 /// Connects to the listener at `address`.
 pub(crate) async fn connect(address: &str) -> io::Result<Pipe> {
+    let [near_route, far_route] = RouteEnd::pair(address)?;
     let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
     let listener = listeners().get(address).cloned().ok_or_else(refused)?;
     let (near, far) = duplex(MAX_PIPE_LEN);
     let (sender, receiver) = mpsc::unbounded_channel();
     let (near, far) = (
-        Pipe::new(near, Frames::Sender(sender)),
-        Pipe::new(far, Frames::Receiver(receiver)),
+        Pipe::new(near, Frames::Sender(sender), near_route),
+        Pipe::new(far, Frames::Receiver(receiver), far_route),
     );
     listener.send(far).await.map_err(|_| refused())?;
     Ok(near)

@@ -2,6 +2,7 @@
 
 pub(crate) mod close;
 pub(crate) mod in_process;
+pub(crate) mod partition;
 pub(crate) mod socket;
 pub(crate) mod stream;
 mod vectored;

@@ -115,7 +115,7 @@ fn detached_error() -> io::Error {
 }
 
 macro_rules! on_stream {
-    ($self:ident, $stream:ident => $call:expr) => {
+    ($self:ident, $cx:ident, $stream:ident => $call:expr) => {
         match $self.get_mut() {
             Stream::Plain($stream) => {
                 let $stream = Pin::new($stream);
@@ -128,6 +128,7 @@ macro_rules! on_stream {
                 $call.map_err(|error| attach_refusal(error, &trust.files))
             }
             Stream::InProcess(pipe) => {
+                pipe.route.check($cx)?;
                 let $stream = Pin::new(&mut pipe.bytes);
                 $call
             }
@@ -141,7 +142,7 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        on_stream!(self, stream => stream.poll_read(cx, buf))
+        on_stream!(self, cx, stream => stream.poll_read(cx, buf))
     }
 }
 
@@ -151,7 +152,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        on_stream!(self, stream => stream.poll_write(cx, bytes))
+        on_stream!(self, cx, stream => stream.poll_write(cx, bytes))
     }
 
     fn poll_write_vectored(
@@ -162,7 +163,7 @@ impl AsyncWrite for Stream {
         if let Self::Plain(socket) = &*self {
             return poll_write_vectored(socket, cx, slices);
         }
-        on_stream!(self, stream => stream.poll_write_vectored(cx, slices))
+        on_stream!(self, cx, stream => stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -170,11 +171,11 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_stream!(self, stream => stream.poll_flush(cx))
+        on_stream!(self, cx, stream => stream.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        on_stream!(self, stream => stream.poll_shutdown(cx))
+        on_stream!(self, cx, stream => stream.poll_shutdown(cx))
     }
 }
 
