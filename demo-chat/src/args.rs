@@ -15,6 +15,11 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Start or restart a node: `demo-chat start a:7001,b:7001,c:7001 --at b:7001 --data data`.
+    ///
+    /// A node with data continues. A node without data joins the cluster of the listed nodes. If all of them are running and
+    /// have no data, they found a cluster.
+    Start(StartArgs),
     /// Create a cluster, or restart a node: `demo-chat lead --at 127.0.0.1:7001 --data data/a`.
     ///
     /// Use this once, for the first node: on another empty data folder, it creates a second cluster.
@@ -28,6 +33,15 @@ pub(crate) enum Command {
     /// A new cluster starts when all nodes of the list are connected. With --at instead of --id and --peers, this restarts a
     /// node that has led or joined a cluster.
     Node(NodeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StartArgs {
+    /// The addresses of all nodes, separated by commas. Use the same list on every node.
+    #[arg(value_name = "HOST:PORT", value_delimiter = ',', required = true)]
+    addresses: Vec<String>,
+    #[command(flatten)]
+    node: NodeArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -65,8 +79,10 @@ pub(crate) struct Settings {
 /// How a node comes into its cluster, the first time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// With a list of all.
+    /// As its settings say: usually with a list of peers.
     Listed,
+    /// From the addresses of all nodes.
+    Cluster(Vec<String>),
     /// As the first.
     Lead,
     /// By one that is found at any of these addresses.
@@ -77,6 +93,7 @@ impl Command {
     /// Everything, checked.
     pub(crate) fn settings(&self) -> Result<Settings, String> {
         match self {
+            Self::Start(start) => start.node.settings(Start::Cluster(start.addresses.clone())),
             Self::Lead(node) => node.settings(Start::Lead),
             Self::Join(join) => join.node.settings(Start::Join(join.addresses.clone())),
             Self::Node(node) => node.settings(Start::Listed),
@@ -145,6 +162,10 @@ mod tests {
     #[test]
     fn a_node_leads_joins_or_is_listed() {
         for (line, start) in [
+            (
+                "start a:1,d:4",
+                Start::Cluster(["a:1", "d:4"].map(String::from).into()),
+            ),
             ("lead", Start::Lead),
             ("join", Start::Join(Vec::new())),
             (
@@ -163,7 +184,12 @@ mod tests {
 
     #[test]
     fn who_leads_or_joins_is_asked_for_an_address_and_not_for_an_id() {
-        for (command, missing) in [("lead", "--at"), ("join a:1", "--at"), ("node", "--id")] {
+        for (command, missing) in [
+            ("start a:1", "--at"),
+            ("lead", "--at"),
+            ("join a:1", "--at"),
+            ("node", "--id"),
+        ] {
             let line = format!("demo-chat {command} --data x");
             let args = Args::try_parse_from(line.split(' ')).unwrap();
             let error = args.command.settings().unwrap_err();

@@ -114,7 +114,8 @@ impl Node {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(no_signals)?;
         let starting = async {
             match start {
-                Start::Listed => RaftActor::spawn(config),
+                Start::Listed => RaftActor::start(config).await,
+                Start::Cluster(addresses) => RaftActor::start(config.cluster(addresses)).await,
                 Start::Lead => RaftActor::lead(config).await,
                 Start::Join(addresses) => RaftActor::join(config, addresses).await,
             }

@@ -50,9 +50,13 @@ pub(crate) async fn run(settings: Settings) -> Exit {
         Start::Join(members) if members.is_empty() => stderr::complain(
             "waiting until a member adds this node with /add HOST:PORT; press ctrl-c to stop",
         ),
-        Start::Join(_) => stderr::complain("connecting to the cluster; press ctrl-c to stop"),
+        Start::Join(_) | Start::Cluster(_) => {
+            stderr::complain("connecting to the cluster; press ctrl-c to stop")
+        }
         Start::Lead | Start::Listed => {}
     }
+    // The log says for which nodes the start waits.
+    logs.echo(matches!(settings.start, Start::Cluster(_)));
     let Settings {
         config,
         start,
@@ -63,6 +67,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
         Ok(node) => node,
         Err(exit) => return exit,
     };
+    logs.echo(false);
     let name = chat::name(name, node.id().await);
     match Screen::open(&format!("{name} – demo-chat")) {
         Ok(screen) => converse(node, screen, App::new(name, logs)).await,

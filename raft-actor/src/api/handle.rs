@@ -127,21 +127,22 @@ impl CommandError {
 }
 
 impl Raft {
-    /// Starts a node without a state machine; see [`RaftActor::spawn`].
+    /// Starts a node without a state machine; see [`RaftActor::start`].
     ///
-    /// This returns when the log is open, which takes about half a second for each million entries. It does not wait
-    /// for a leader. If the future is dropped before it returns, the node is shut down.
+    /// This returns when the log is open, which takes about half a second for each million entries. With
+    /// [`Config::cluster`], a node without data also waits, without a timeout, until it has founded or joined the
+    /// cluster. It does not wait for a leader. If the future is dropped before it returns, the node is shut down.
     ///
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder, the address or the threads.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         Self::start_actor_system(config, MachineKind::None, async |config| {
-            RaftActor::spawn(config)
+            RaftActor::start(config).await
         })
         .await
     }
 
-    /// Starts a node with a state machine; see [`RaftActor::spawn_with`].
+    /// Starts a node with a state machine; see [`RaftActor::start_with`].
     ///
     /// # Errors
     /// The same errors as [`start`](Self::start), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state
@@ -152,7 +153,7 @@ impl Raft {
     ) -> Result<Self, StartError> {
         let known = MachineKind::of(&machine);
         Self::start_actor_system(config, known, async |config| {
-            RaftActor::spawn_with(config, machine)
+            RaftActor::start_with(config, machine).await
         })
         .await
     }

@@ -16,7 +16,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::settings::SETTINGS;
 use super::wording::{FLAG_PREFIX, SettingSyntax};
-use super::{Config, Store, text};
+use super::{Config, StartMode, Store, text};
 use crate::deprecated::old_name_of;
 use crate::{ConfigError, NodeId};
 
@@ -61,6 +61,16 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
 /// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
 /// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`].
+///
+/// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
+/// that the settings select:
+///
+/// | settings | start |
+/// |---|---|
+/// | `--at b:7001 --cluster-start a:7001,b:7001,c:7001` | from a [list of addresses](Config::cluster) |
+/// | `--at a:7001 --cluster-start lead` | as [`lead`](crate::RaftActor::lead) |
+/// | `--at b:7001 --cluster-start join=a:7001` | as [`join`](crate::RaftActor::join); `join` alone waits for an invitation |
+/// | `--id 2 --peers 1=a:7001,2=b:7001,3=c:7001` | from a [list of peers](Config::peers) |
 ///
 /// ```
 /// use clap::Parser;
@@ -205,7 +215,7 @@ pub enum ConfigArgsError {
         flag_name(.setting), variable_name(.setting), flag_name(FILE_SETTING), missing_setting_hint(.setting)
     )]
     Missing {
-        /// The name that the setting has in a configuration file: `id`, `peers` or `data`.
+        /// The name that the setting has in a configuration file: `at`, `id`, `peers` or `data`.
         setting: &'static str,
     },
     /// The configuration file cannot be read.
@@ -332,6 +342,10 @@ impl ConfigArgs {
             origins.insert(name, origin);
         }
         for (setting, missing) in [
+            (
+                "at",
+                config.start_mode != StartMode::Spawn && config.at.is_none(),
+            ),
             ("id", config.id.is_none() && config.at.is_none()),
             ("peers", config.peers.is_empty() && config.at.is_none()),
             ("data", matches!(config.store, Store::NotConfigured)),

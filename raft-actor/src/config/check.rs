@@ -294,10 +294,11 @@ pub enum ConfigError {
         id: NodeId,
     },
     /// The data folder does not belong to a cluster yet, and the configuration has no list of peers. Call
-    /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join) instead of
-    /// [`spawn`](crate::RaftActor::spawn).
+    /// [`start`](crate::RaftActor::start) with [`Config::cluster`], [`lead`](crate::RaftActor::lead) or
+    /// [`join`](crate::RaftActor::join) instead of [`spawn`](crate::RaftActor::spawn).
     #[error(
-        "the data folder does not belong to a cluster yet: create one with `lead`, or `join` one"
+        "the data folder does not belong to a cluster yet: create one with `lead`, or `join` one. For \
+         `Config::cluster` or the setting `cluster_start`, call `RaftActor::start` instead of `spawn`"
     )]
     NotBorn,
     /// The data folder was created with a list of peers, but the node has never been part of a cluster, and the

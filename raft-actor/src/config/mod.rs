@@ -70,6 +70,18 @@ impl Default for SnapshotPolicy {
     }
 }
 
+/// How [`RaftActor::start`](crate::RaftActor::start) starts a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))] // Only `ConfigArgs` selects `Lead` and `Join`.
+pub(crate) enum StartMode {
+    /// With the list of peers, or as the member that the data folder belongs to.
+    Spawn,
+    Lead,
+    Join(Vec<String>),
+    /// From the addresses of [`Config::cluster`].
+    List(Vec<String>),
+}
+
 /// Where a node keeps its log.
 #[derive(Clone)]
 pub(crate) enum Store {
@@ -117,9 +129,9 @@ impl Config {
         }
     }
 
-    /// Creates the configuration of a node that creates a cluster with [`lead`](crate::RaftActor::lead) or joins one
-    /// with [`join`](crate::RaftActor::join). The cluster assigns the node's id. If the data folder already belongs to
-    /// a member of a cluster, the node continues as this member.
+    /// Creates the configuration of a node that starts from a [list of addresses](Self::cluster), or with
+    /// [`lead`](crate::RaftActor::lead) or [`join`](crate::RaftActor::join). The cluster assigns the node's id. If the
+    /// data folder already belongs to a member of a cluster, the node continues as this member.
     ///
     /// `address` (`host:port`) is the address that other nodes use to reach this node. The node also listens on it,
     /// unless [`listen`](Self::listen) sets another one. To listen on all interfaces, pass `0.0.0.0` and the port to
@@ -137,6 +149,38 @@ impl Config {
             at: Some(address.into()),
             ..Self::without_id()
         }
+    }
+
+    /// Sets the addresses (`host:port`) of the cluster's nodes, 1 to 64 of them. Use the same list on every node, in any
+    /// order, and write the node's own address as in [`at`](Self::at). [`Raft::start`](crate::Raft::start) and
+    /// [`RaftActor::start`](crate::RaftActor::start) then serve a first start, a restart and a lost data folder:
+    ///
+    /// - A node with data continues.
+    /// - A node without data joins if a listed node belongs to a cluster. It gets a new id, and replaces the silent
+    ///   member with its address. A node that is not listed can only join.
+    /// - If all listed nodes are running, have no data and have the same list, they found a cluster.
+    /// - Otherwise, the node waits.
+    ///
+    /// So there is no second cluster while one listed node keeps its folder. **If all listed nodes lose their folders,
+    /// they found a new, empty cluster**, even if nodes that are not listed still have the data.
+    ///
+    /// With TLS, each listed node needs an [`own_tls_name`](Self::own_tls_name), by which the cluster recognises it
+    /// after the loss of its folder. `lead` and `join` ignore this list.
+    ///
+    /// ```no_run
+    /// # use raft_actor::{Config, Raft};
+    /// # futures_executor::block_on(async {
+    /// let nodes = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
+    /// let raft = Raft::start(Config::at(nodes[1]).cluster(nodes).data_dir("data/b")).await?;
+    /// # anyhow::Ok(())
+    /// # }).unwrap();
+    /// ```
+    #[must_use]
+    pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        // A trailing separator in a list results in an empty address.
+        let addresses = addresses.into_iter().map(Into::into);
+        self.start_mode = StartMode::List(addresses.filter(|at: &String| !at.is_empty()).collect());
+        self
     }
 
     /// Returns the configured id, or `None` if the cluster assigns it.

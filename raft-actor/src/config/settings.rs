@@ -29,7 +29,7 @@ use super::check::{SettingRange, SettingValue};
 use super::step::StepHook;
 #[cfg(feature = "cli")]
 use super::text;
-use super::{SnapshotPolicy, Store, TICK};
+use super::{SnapshotPolicy, StartMode, Store, TICK};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The upper limit for settings that count entries. A larger value is certainly a mistake, such as a wrong unit.
@@ -112,6 +112,7 @@ settings! {
     ///
     /// Two things are required: a folder for the node's data ([`data_dir`](Self::data_dir)), and one of these:
     ///
+    /// - the address of this node ([`at`](Self::at)) and the addresses of all nodes ([`cluster`](Self::cluster));
     /// - an id and the list of all nodes ([`new`](Self::new), [`peers`](Self::peers)), if you know them in advance;
     /// - only the address of this node ([`at`](Self::at)), if it creates a cluster or joins a running one.
     ///
@@ -131,7 +132,7 @@ settings! {
         current_thread: bool = false,
         delivery_arbiter: Option<ArbiterHandle> = None,
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
-        /// The addresses that were passed to `join`.
+        /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         steps: StepHook = StepHook::default(),
     }
@@ -154,6 +155,13 @@ settings! {
         flag: "HOST:PORT", text::parse_string;
         help: "The address at which other nodes reach this one. Use it instead of --id and --peers to lead or join a \
                cluster, or to restart a node that has done so";
+    }
+
+    // Applications have flags of their own named `cluster`, `join` or `start`, and clap panics on a duplicate.
+    start_mode as "cluster_start": StartMode = StartMode::Spawn => {
+        flag: "HOST:PORT,…", text::parse_start_mode;
+        help: "The addresses of all nodes, the same list on every node: the node continues, joins or founds the \
+               cluster. Needs --at. Instead of a list, lead creates a cluster, and join=HOST:PORT,… joins one";
     }
 
     store as "data": Store = Store::NotConfigured => {
@@ -408,10 +416,10 @@ settings! {
 
     own_tls_name: Option<String> = None => {
         flag: "NAME", text::parse_string;
-        help: "When the node joins: the DNS name in its certificate, if it differs from node-ID";
+        help: "When the node founds or joins a cluster: the DNS name in its certificate, if it differs from node-ID";
         /// Sets the DNS name in the certificate of this node, for a node that creates or joins a cluster. The default
         /// is `node-<id>`: without this setting, you need a certificate for the id that the cluster will assign, which
-        /// is the next free one.
+        /// is the next free one. A node in the list of [`cluster`](Self::cluster) needs this setting.
         pub fn own_tls_name(name: impl Into<String>) => Some(name.into());
     }
 

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use raft_core::NodeId;
+use raft_net::AddressProblem;
 use raft_storage::StoreKind;
+
+use super::StartMode;
 
 /// Decodes a file as UTF-8. Accepts a byte order mark, which Windows editors may add, but refuses UTF-16.
 pub(super) fn decode_utf_8(bytes: Vec<u8>) -> io::Result<String> {
@@ -115,6 +118,26 @@ pub(super) fn allow_off<T>(
         text => parse(text)
             .map(Some)
             .map_err(|error| format!("{error} (\"off\" is allowed too)")),
+    }
+}
+
+/// Parses `lead`, `join`, `join=HOST:PORT,…` or `HOST:PORT,…`.
+pub(super) fn parse_start_mode(text: &str) -> Result<StartMode, String> {
+    let parse_address = |address: &str| match AddressProblem::of(address) {
+        None => Ok(address.to_owned()),
+        Some(problem) => Err(format!(
+            "{address:?} {problem} (write HOST:PORT,… or lead or join=HOST:PORT,…)"
+        )),
+    };
+    let parse_list = |list: &str| -> Result<_, String> {
+        let addresses = list.trim_end_matches(',').split(',');
+        addresses.map(str::trim).map(parse_address).collect()
+    };
+    match (text, text.strip_prefix("join=")) {
+        ("lead", _) => Ok(StartMode::Lead),
+        ("join", _) => Ok(StartMode::Join(Vec::new())),
+        (_, Some(members)) => parse_list(members).map(StartMode::Join),
+        (list, None) => parse_list(list).map(StartMode::List),
     }
 }
 

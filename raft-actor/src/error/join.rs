@@ -53,7 +53,8 @@ pub enum JoinError {
         cluster: ClusterId,
     },
     /// None of the addresses has the form `host:port`, all of them are this node's own address, or a member has sent an
-    /// invalid response.
+    /// invalid response. With [`Config::cluster`](crate::Config::cluster): the list is invalid, or this node has no
+    /// suitable TLS name.
     #[error("cannot join through {address}: {what}")]
     Malformed {
         /// The invalid address, or the address of the member that sent the invalid response.

@@ -3,7 +3,7 @@
 //! Both are futures that complete once the node is running. They hold the open data folder and the bound listener, and
 //! release them when dropped. Only what has been written to disk by then remains.
 
-mod request;
+pub(super) mod request;
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::error::join::ANSWER_ABOUT_TO_LEAD;
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::{BytesStateMachine, Machine};
 use crate::membership::joining::message::{
-    InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES,
+    InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
 };
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
@@ -35,8 +35,8 @@ impl RaftActor {
     /// [`spawn`](Self::spawn).
     ///
     /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
-    /// cluster, and an accidental second cluster splits your data. In scripts, call [`join`](Self::join), which also
-    /// continues with an existing folder.
+    /// cluster, and an accidental second cluster splits your data. In scripts, use [`Config::cluster`] or call
+    /// [`join`](Self::join), which also continue with an existing folder.
     ///
     /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
     /// existing cluster connects in this time, the call fails, because this node probably belongs to that cluster and
@@ -123,7 +123,7 @@ async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
 }
 
 /// Opens the data folder and binds the address. Also returns the id of the node if the folder belongs to a member.
-fn prepare_node(
+pub(super) fn prepare_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, Option<NodeId>), StartError> {
@@ -139,7 +139,7 @@ fn prepare_node(
     Ok((prepared, node))
 }
 
-async fn start_as_first_node(
+pub(super) async fn start_as_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<Addr<RaftActor>, StartError> {
@@ -191,7 +191,7 @@ async fn start_as_first_node(
     prepared.start(id)
 }
 
-async fn join_cluster(
+pub(super) async fn join_cluster(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     mut addresses: Vec<String>,
@@ -201,19 +201,38 @@ async fn join_cluster(
     let (mut prepared, node) = prepare_node(config, machine)?;
     prepared.config.join_addresses.clone_from(&addresses);
     if let Some(id) = node {
-        find_members(&mut prepared, &addresses).await?;
-        return prepared.start(id);
+        return continue_as_member(prepared, id).await;
     }
     check_addresses(&addresses, prepared.config.advertised_address().as_deref())?;
-    let steps = prepared.config.steps;
     let listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, addresses);
     let (welcome, address, bound) = joining.run_until_admitted(listening).await?;
-    steps.reach(Step::JoinTold);
     prepared.listener = Some(bound);
+    let id = record_admission(&mut prepared, &welcome, &address)?;
+    prepared.start(id)
+}
+
+/// Starts the member `id`, after asking at its join addresses where the other members are.
+pub(super) async fn continue_as_member(
+    mut prepared: PreparedNode,
+    id: NodeId,
+) -> Result<Addr<RaftActor>, StartError> {
+    let addresses = prepared.config.join_addresses.clone();
+    find_members(&mut prepared, &addresses).await?;
+    prepared.start(id)
+}
+
+/// Checks the answer with which the leader at `address` has admitted this node, and records it. Returns the node's id.
+pub(super) fn record_admission(
+    prepared: &mut PreparedNode,
+    welcome: &Welcome,
+    address: &str,
+) -> Result<NodeId, StartError> {
+    let steps = prepared.config.steps;
+    steps.reach(Step::JoinTold);
     let (id, cluster) = (welcome.id(), welcome.cluster());
     let malformed = |what: &str| JoinError::Malformed {
-        address: address.clone(),
+        address: address.to_owned(),
         what: what.to_owned(),
     };
     let known = welcome
@@ -235,7 +254,7 @@ async fn join_cluster(
         ..MetadataUpdate::default()
     })?;
     steps.reach(Step::JoinRecorded);
-    prepared.start(id)
+    Ok(id)
 }
 
 /// Fails if none of the addresses is valid, or if all of them are the address of this node.

@@ -8,6 +8,7 @@
 //!   [`ProposalQueue`](crate::proposals::queue::ProposalQueue).
 
 mod join;
+mod list_start;
 pub(crate) mod parts;
 pub(crate) mod shell;
 pub(crate) mod spawn;

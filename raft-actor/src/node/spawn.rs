@@ -15,11 +15,13 @@ use tokio::sync::watch;
 
 use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::UnconfirmedCommands;
-use crate::config::Store;
+use crate::config::{StartMode, Store};
 use crate::delivery::{Delivery, DeliveryArgs, Thread};
 use crate::group::start::{RecoveredGroup, RecoveredNode};
 use crate::machine::{BytesStateMachine, Machine};
 use crate::node::Node;
+use crate::node::join::{join_cluster, start_as_first_node};
+use crate::node::list_start::start_from_list;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::WriteReport;
@@ -29,6 +31,42 @@ use crate::view::members::add_configured_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
 impl RaftActor {
+    /// Starts a node without a state machine, in the way that the configuration selects: from a list of addresses
+    /// ([`Config::cluster`]), with [`lead`](Self::lead) or [`join`](Self::join) if the setting `cluster_start` of
+    /// `ConfigArgs` says so, and otherwise as [`spawn`](Self::spawn) does.
+    ///
+    /// With a list of addresses, this returns when the node is a member. It waits without a timeout, and logs for
+    /// which nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, Propose, RaftActor};
+    /// # #[actix::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let config = Config::at("memory/alone:1").cluster(["memory/alone:1"]);
+    /// let raft = RaftActor::start(config.memory(MemoryDisk::new())).await?;
+    /// raft.send(Propose::new("one")).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`spawn`](Self::spawn), [`lead`](Self::lead) and [`join`](Self::join).
+    /// [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list of addresses.
+    pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
+        start_as_configured(config, None).await
+    }
+
+    /// Starts a node with a state machine; see [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    pub async fn start_with(
+        config: Config,
+        machine: impl BytesStateMachine,
+    ) -> Result<Addr<Self>, StartError> {
+        start_as_configured(config, Some(Box::new(machine))).await
+    }
+
     /// Starts a node without a state machine. Its subscribers receive the committed commands.
     ///
     /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million
@@ -40,7 +78,9 @@ impl RaftActor {
     /// and returns the reason.
     ///
     /// # Errors
-    /// [`StartError`] describes the problem with the configuration, the data folder or the address.
+    /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
+    /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
+    /// ([`ConfigError::NotBorn`]).
     pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
         start(config, None)
     }
@@ -59,6 +99,18 @@ impl RaftActor {
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
         start(config, Some(Box::new(machine)))
+    }
+}
+
+async fn start_as_configured(
+    config: Config,
+    machine: Option<Box<dyn Machine>>,
+) -> Result<Addr<RaftActor>, StartError> {
+    match config.start_mode.clone() {
+        StartMode::Spawn => start(config, machine),
+        StartMode::Lead => start_as_first_node(config, machine).await,
+        StartMode::Join(addresses) => join_cluster(config, machine, addresses).await,
+        StartMode::List(list) => start_from_list(config, machine, list).await,
     }
 }
 
@@ -191,11 +243,15 @@ impl PreparedNode {
         own.or_else(listed).unwrap_or_else(|| TlsName::of(id))
     }
 
+    /// Loads the TLS files, and checks that the certificate contains the name of this node if its id is `id`.
+    pub(crate) fn load_own_tls(&self, id: NodeId) -> Result<Option<Tls>, StartError> {
+        let load = |files| Tls::load(files, Some(self.own_tls_name(id)));
+        Ok(self.tls_files.clone().map(load).transpose()?)
+    }
+
     /// Starts the node. `id` is the node id recorded in its data folder.
     pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
-        let own_name = self.own_tls_name(id);
-        let tls = self.tls_files.map(|files| Tls::load(files, Some(own_name)));
-        let tls = tls.transpose()?;
+        let tls = self.load_own_tls(id)?;
         let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")
         };

@@ -122,6 +122,57 @@ fn the_store_can_be_set_by_flag_variable_or_file() {
 }
 
 #[test]
+fn every_start_can_be_selected_by_flag_variable_or_file() {
+    let addresses = vec!["a:1".to_owned(), "join:2".to_owned()];
+    for (text, expected) in [
+        ("a:1, join:2,", StartMode::List(addresses.clone())),
+        ("join=a:1,join:2", StartMode::Join(addresses)),
+        ("join", StartMode::Join(Vec::new())),
+        ("lead", StartMode::Lead),
+    ] {
+        let file = temp_config_file(&format!("cluster_start = {text:?}"));
+        for (flag, variable) in [
+            (format!("--cluster-start={text}"), None),
+            ("--insecure".to_owned(), Some(text)),
+            (format!("--config={}", file.path().display()), None),
+        ] {
+            let variables =
+                |name: &str| Some(variable.filter(|_| name == "RAFT_CLUSTER_START")?.into());
+            let args = parse_args(&["--at=a:1", "--data=d", &flag]);
+            let config = args.read_sources(Config::without_id(), variables);
+            assert_eq!(config.unwrap().start_mode, expected, "{flag}");
+        }
+    }
+    for wrong in ["", "leed", "join=", "a:1,,b:1", "1=a:1"] {
+        let error = config_error_text(&[&format!("--cluster-start={wrong}")], &[], None);
+        let names_forms = error.contains("lead or join=HOST:PORT");
+        assert!(
+            error.starts_with("--cluster-start: ") && names_forms,
+            "{error}"
+        );
+    }
+    let error = config_error_text(&["--cluster-start=a:1"], &[], None);
+    assert!(error.starts_with("at is not set"), "{error}");
+}
+
+#[test]
+fn an_application_keeps_its_own_flags_for_starting() {
+    let own = ["join", "lead", "cluster", "start"].map(|name| Arg::new(name).long(name));
+    let new = || Command::new("program").no_binary_name(true);
+    for command in [
+        ConfigArgs::augment_args(new().args(&own)),
+        ConfigArgs::augment_args(new()).args(&own),
+    ] {
+        let flags = "--at=a:1 --data=d --join=b:1 --lead=x --cluster=c:1 --start=5";
+        let matches = command.get_matches_from(flags.split(' '));
+        assert_eq!(matches.get_one::<String>("cluster").unwrap(), "c:1");
+        let args = ConfigArgs::from_arg_matches(&matches).unwrap();
+        let config = args.read_sources(Config::without_id(), |_| None).unwrap();
+        assert_eq!(config.start_mode, StartMode::Spawn);
+    }
+}
+
+#[test]
 fn off_overrides_a_value_from_a_lower_priority_source() {
     let file = temp_config_file("retention_entries = 100");
     let path = Some(file.path());

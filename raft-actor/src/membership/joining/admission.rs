@@ -122,9 +122,21 @@ impl<P: Ports> Group<P> {
                 here_if(self.view.cluster == Some(message::cluster(&cluster)))
             }
             InquiryRequest::FindNodes(cluster) => self.member_addresses(message::cluster(&cluster)),
+            InquiryRequest::Survey(asker) => self.answer_survey(asker.incarnation()),
             InquiryRequest::Join(request) => return self.handle_join_request(request, inquiry),
         };
         send_answer(inquiry.reply, Ok(answer));
+    }
+
+    /// Answers a node with the data folder `folder` that starts from a list of addresses.
+    fn answer_survey(&self, folder: Incarnation) -> InquiryAnswer {
+        let Some(raft) = self.view.raft() else {
+            let why = "it is shutting down, or waits for the nodes in its list of peers";
+            return InquiryAnswer::retry_after(500, why);
+        };
+        let knows = |members| super::member_with(folder, members).is_some();
+        let knows_asker = knows(&self.view.known_members.recorded) || knows(raft.configuration());
+        InquiryAnswer::InCluster { knows_asker }
     }
 
     /// Handles a request to join. If the node may join, this leader first checks that it can reach the node.

@@ -3,13 +3,15 @@
 //! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know, so a
 //! joining node must run the same release as its cluster.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use raft_core::membership::{Configuration, Member};
 use raft_core::{ClusterId, Incarnation, NodeId};
 use raft_net::Refusal;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteArray;
+use serde_bytes::{ByteArray, ByteBuf};
 
 use crate::Config;
 
@@ -104,6 +106,9 @@ pub(crate) enum InquiryRequest {
     /// cannot answer this request, and is therefore not admitted. Such a node would misread the entries after the
     /// switch.
     ReachUpgraded(EncodedId),
+    /// The sender starts from a list of addresses, and asks whether the receiver belongs to a cluster. Older releases
+    /// refuse this request.
+    Survey(JoinRequest),
 }
 
 impl InquiryRequest {
@@ -146,6 +151,27 @@ pub(crate) enum InquiryAnswer {
     Other,
     /// The ids and addresses of the cluster's nodes.
     Nodes(Vec<(u64, String)>),
+    /// The answering node has started Raft. `knows_asker` says whether the asking node's folder is or was a member.
+    InCluster { knows_asker: bool },
+    /// The answering node starts from a list of addresses, and has never voted or stored an entry.
+    Starting(StartReport),
+}
+
+/// The state of a node that starts from a list of addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StartReport {
+    /// The node's data folder, address and TLS name.
+    pub(super) node: JoinRequest,
+    /// The list with which the node was started.
+    pub(super) list: BTreeSet<String>,
+    /// The encoded first configuration, if the node has it on its disk.
+    pub(super) founders: Option<ByteBuf>,
+}
+
+impl StartReport {
+    pub(super) fn founders(&self) -> Option<Configuration> {
+        Configuration::decode(self.founders.as_ref()?).ok()
+    }
 }
 
 /// The id that the leader has assigned to a new member, its cluster, and the encoded configuration.

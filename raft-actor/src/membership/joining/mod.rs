@@ -14,6 +14,7 @@
 
 mod admission;
 mod invite;
+pub(crate) mod list_start;
 mod maintenance;
 pub(crate) mod message;
 mod rules;

@@ -24,7 +24,7 @@ use crate::{JoinError, StartError};
 /// The capacity of the queues for requests and for connection attempts from other nodes.
 const MAX_QUEUED_INQUIRIES: usize = 16;
 /// The pause before the next round of attempts, after all addresses have been tried.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The minimum time for which a request is repeated after a refusal that may be temporary, for example because the
 /// member that this node replaces has only just stopped.
 const MIN_RETRY_PERIOD: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Answers a request from another node while this node has no id. Returns the invitation if the request is an
 /// invitation and `waits` says that this node is waiting for one.
-pub(super) fn answer_inquiry(
+pub(crate) fn answer_inquiry(
     inquiry: Inquiry,
     incarnation: Incarnation,
     waits: bool,
@@ -65,9 +65,9 @@ pub(super) fn answer_inquiry(
             | InquiryRequest::ReachUpgraded(_)
             | InquiryRequest::Invite { .. },
         ) => (Ok(InquiryAnswer::NotHere), None),
-        Some(InquiryRequest::Join(_) | InquiryRequest::FindNodes(_)) => {
-            (Ok(InquiryAnswer::retry_after(500, state)), None)
-        }
+        Some(
+            InquiryRequest::Join(_) | InquiryRequest::FindNodes(_) | InquiryRequest::Survey(_),
+        ) => (Ok(InquiryAnswer::retry_after(500, state)), None),
         None => (Err(unknown_request_refusal()), None),
     };
     // Sending fails only if the other node has stopped waiting.
@@ -77,7 +77,7 @@ pub(super) fn answer_inquiry(
 
 /// The content of an invitation from a member.
 #[derive(Debug)]
-pub(super) struct ReceivedInvitation {
+pub(crate) struct ReceivedInvitation {
     addresses: Vec<String>,
     stays_learner: bool,
     /// The id of the member that this node replaces, or 0 for none.
@@ -85,14 +85,14 @@ pub(super) struct ReceivedInvitation {
 }
 
 /// The listener of a node that has no id yet.
-pub(super) struct JoinListener {
-    pub(super) listener: JoiningListener,
-    pub(super) inquiries: mpsc::Receiver<Inquiry>,
-    pub(super) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
+pub(crate) struct JoinListener {
+    pub(crate) listener: JoiningListener,
+    pub(crate) inquiries: mpsc::Receiver<Inquiry>,
+    pub(crate) connection_attempts: mpsc::Receiver<ConnectionAttempt>,
 }
 
 impl JoinListener {
-    pub(super) fn open(prepared: &mut PreparedNode) -> Result<Self, StartError> {
+    pub(crate) fn open(prepared: &mut PreparedNode) -> Result<Self, StartError> {
         let (sender, inquiries) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let (dials, connection_attempts) = mpsc::channel(MAX_QUEUED_INQUIRIES);
         let Some(bound) = prepared.listener.take() else {
@@ -109,7 +109,7 @@ impl JoinListener {
 }
 
 /// The state of a node that asks the members of a cluster to admit it.
-pub(super) struct JoinAttempt {
+pub(crate) struct JoinAttempt {
     request: JoinRequest,
     seed_addresses: Vec<String>,
     tls: Option<Tls>,
@@ -124,17 +124,20 @@ pub(super) struct JoinAttempt {
     refused_since: Option<Instant>,
     /// Whether the warning about a missing leader has been logged.
     warned_of_no_leader: bool,
+    /// Whether the node keeps asking for as long as the leader cannot reach it, as when its name does not resolve yet.
+    pub(crate) waits_until_reachable: bool,
 }
 
 /// What the joining node does next, after one node has answered its join request or could not be reached.
-enum NextStep {
-    Admitted(Welcome),
+pub(crate) enum NextStep {
+    /// The node at this address has admitted this node.
+    Admitted(Welcome, String),
     Redirect(Vec<String>),
     Pause(Duration),
 }
 
 impl JoinAttempt {
-    pub(super) fn new(prepared: &PreparedNode, seed_addresses: Vec<String>) -> Self {
+    pub(crate) fn new(prepared: &PreparedNode, seed_addresses: Vec<String>) -> Self {
         let config = &prepared.config;
         let incarnation = prepared.store.identity.incarnation;
         Self {
@@ -148,12 +151,13 @@ impl JoinAttempt {
             results: Vec::new(),
             refused_since: None,
             warned_of_no_leader: false,
+            waits_until_reachable: false,
         }
     }
 
     /// Sends join requests until this node is a member, and answers the requests of other nodes meanwhile. Returns the
     /// leader's answer, the leader's address, and the listener for the running node.
-    pub(super) async fn run_until_admitted(
+    pub(crate) async fn run_until_admitted(
         mut self,
         mut listening: JoinListener,
     ) -> Result<(Welcome, String, BoundListener), JoinError> {
@@ -209,25 +213,11 @@ impl JoinAttempt {
                 self.request.learner = invitation.stays_learner;
                 self.request.replacing = invitation.replaced_member_id;
             }
-            let mut next: VecDeque<_> = resolve_addresses(&self.seed_addresses).await.into();
-            // Each address is tried at most once per round. This includes the leader's address, to which all other
-            // nodes may redirect.
-            let mut asked = BTreeSet::new();
-            let mut pause = RETRY_PAUSE;
-            while let Some(address) = next.pop_front() {
-                if !asked.insert(address.clone()) || asked.len() > MAX_ADDRESSES {
-                    continue;
-                }
-                match self.send_join_request(&address).await? {
-                    NextStep::Admitted(welcome) => return Ok(Some((welcome, address))),
-                    NextStep::Redirect(addresses) => {
-                        for address in addresses.into_iter().take(MAX_ADDRESSES).rev() {
-                            next.push_front(address);
-                        }
-                    }
-                    NextStep::Pause(requested) => pause = requested,
-                }
-            }
+            let pause = match self.ask_each(&self.seed_addresses.clone()).await? {
+                NextStep::Admitted(welcome, address) => return Ok(Some((welcome, address))),
+                NextStep::Pause(pause) => pause,
+                NextStep::Redirect(_) => RETRY_PAUSE,
+            };
             if self.started_at.elapsed() >= NO_LEADER_WARNING_DELAY
                 && all_wait_to_join(&self.results)
                 && !std::mem::replace(&mut self.warned_of_no_leader, true)
@@ -236,6 +226,30 @@ impl JoinAttempt {
             }
             sleep(pause).await;
         }
+    }
+
+    /// Sends the join request to `addresses` and follows redirects, until this node is admitted or all have answered.
+    pub(crate) async fn ask_each(&mut self, addresses: &[String]) -> Result<NextStep, JoinError> {
+        let mut next: VecDeque<_> = resolve_addresses(addresses).await.into();
+        // Each address is tried at most once per round. This includes the leader's address, to which all other nodes
+        // may redirect.
+        let mut asked = BTreeSet::new();
+        let mut pause = RETRY_PAUSE;
+        while let Some(address) = next.pop_front() {
+            if !asked.insert(address.clone()) || asked.len() > MAX_ADDRESSES {
+                continue;
+            }
+            match self.send_join_request(&address).await? {
+                admitted @ NextStep::Admitted(..) => return Ok(admitted),
+                NextStep::Redirect(addresses) => {
+                    for address in addresses.into_iter().take(MAX_ADDRESSES).rev() {
+                        next.push_front(address);
+                    }
+                }
+                NextStep::Pause(requested) => pause = requested,
+            }
+        }
+        Ok(NextStep::Pause(pause))
     }
 
     /// Sends the join request to one address.
@@ -256,7 +270,9 @@ impl JoinAttempt {
             }
         };
         match answer {
-            Some(InquiryAnswer::Welcome(welcome)) => Ok(NextStep::Admitted(welcome)),
+            Some(InquiryAnswer::Welcome(welcome)) => {
+                Ok(NextStep::Admitted(welcome, address.to_owned()))
+            }
             Some(InquiryAnswer::Redirect { addresses }) => {
                 self.record_result(
                     address,
@@ -281,6 +297,7 @@ impl JoinAttempt {
     fn check_refusal(&mut self, address: &str, refusal: Refusal) -> Result<(), JoinError> {
         let retry_period = match &refusal {
             Refusal::Joining | Refusal::TooManyConnections | Refusal::Slow { .. } => return Ok(()),
+            Refusal::Unreachable { .. } if self.waits_until_reachable => return Ok(()),
             Refusal::Unreachable { .. } | Refusal::Alive { .. } => self.retry_period,
             // This node's certificate may be valid for a later node id, which is assigned only after another joining
             // node has received the next free id. So the refusal may be temporary.

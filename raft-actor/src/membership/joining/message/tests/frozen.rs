@@ -6,6 +6,10 @@ const RELEASED_ENCODINGS: &str = include_str!("../../../../../fixtures/visit.hex
 
 const FOLDER_ID: Incarnation = Incarnation(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
+fn starting_node() -> JoinRequest {
+    JoinRequest::new(FOLDER_ID, "a:1".to_owned(), String::new(), false, None)
+}
+
 fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
     let (address, name) = ("10.0.0.2:7001".to_owned(), "two.example".to_owned());
     let voter = JoinRequest::new(FOLDER_ID, address.clone(), String::new(), false, None);
@@ -25,6 +29,7 @@ fn sample_requests() -> Vec<(&'static str, InquiryRequest)> {
         ),
         ("who", InquiryRequest::find_nodes(ClusterId(9))),
         ("reach_upgraded", InquiryRequest::reach_upgraded(FOLDER_ID)),
+        ("survey", InquiryRequest::Survey(starting_node())),
     ]
 }
 
@@ -53,6 +58,15 @@ fn sample_answers() -> Vec<(&'static str, InquiryAnswer)> {
         (
             "nodes",
             InquiryAnswer::Nodes(vec![(1, address), (300, String::new())]),
+        ),
+        ("in_cluster", InquiryAnswer::InCluster { knows_asker: true }),
+        (
+            "starting",
+            InquiryAnswer::Starting(StartReport {
+                node: starting_node(),
+                list: ["a:1".to_owned()].into(),
+                founders: Some(vec![1, 2].into()),
+            }),
         ),
     ]
 }

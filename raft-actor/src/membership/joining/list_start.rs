@@ -1,0 +1,230 @@
+//! Decides how a node starts from a list of addresses ([`Config::cluster`]): it continues, joins, founds a cluster or
+//! waits. This module has no I/O. `node/list_start.rs` asks the listed nodes in rounds, and carries out the decisions.
+//!
+//! When all listed nodes are empty and have the same list, the first one in the sorted list records the *founders*: the
+//! id, data folder, address and TLS name of each listed node. The others copy this record.
+//!
+//! Invariants:
+//! - A folder records founders at most once, and only if it is one of them. Until then it has no id, and can join.
+//! - No founder starts Raft before every other founder has the same record or has lost its folder. So a listed node
+//!   that keeps its folder has recorded every cluster that is founded, and there is only one.
+//! - A node that has replaced a founder's folder is not a founder. It joins when the others have started Raft.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::membership::Configuration;
+use raft_core::{Incarnation, NodeId, Term};
+use raft_storage::{MetadataUpdate, OpenedStore};
+
+use super::member_with;
+use super::message::{InquiryAnswer, InquiryRequest, JoinRequest, StartReport};
+use crate::Config;
+
+/// For each address that was asked in one round, the answer or the reason why there is none.
+pub(crate) type SurveyAnswers = BTreeMap<String, Result<InquiryAnswer, String>>;
+
+/// What a node does after a round of questions.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum StartDecision {
+    /// Start Raft with this id, which the folder has recorded.
+    Continue(NodeId),
+    /// Ask to join once at each of these addresses. If the node is not admitted, begin the next round.
+    Join(Vec<String>),
+    /// Write this record before answering another question, and begin the next round.
+    Found(Box<MetadataUpdate>),
+    /// Begin the next round after a pause. The map says for which addresses the node waits, and why.
+    Wait(BTreeMap<String, String>),
+}
+
+/// The state of a node that starts from a list and has not taken part in a cluster yet.
+#[derive(Debug)]
+pub(crate) struct ListStart {
+    list: BTreeSet<String>,
+    own: JoinRequest,
+    founders: Option<Configuration>,
+    /// The folder with which the first listed node has asked this node since the last decision.
+    first_node_folder: Option<Incarnation>,
+}
+
+impl ListStart {
+    /// Returns `None` if the folder has taken part in a cluster. The node then continues without asking.
+    pub(crate) fn new(config: &Config, list: &[String], store: &OpenedStore) -> Option<Self> {
+        let identity = &store.identity;
+        let is_new = identity.cluster.is_none() && store.recovered.hard_state.term == Term(0);
+        (is_new || identity.known.is_none()).then(|| Self {
+            list: list.iter().cloned().collect(),
+            own: JoinRequest::from_config(config, identity.incarnation),
+            founders: identity.known.clone(),
+            first_node_folder: None,
+        })
+    }
+
+    pub(crate) fn is_listed(&self) -> bool {
+        self.list.contains(&self.own.address)
+    }
+
+    /// The addresses to ask in each round.
+    pub(crate) fn other_addresses(&self) -> Vec<String> {
+        let others = self.list.iter().filter(|at| **at != self.own.address);
+        others.cloned().collect()
+    }
+
+    pub(crate) fn question(&self) -> InquiryRequest {
+        InquiryRequest::Survey(self.own.clone())
+    }
+
+    /// Answers the question of another node.
+    pub(crate) fn answer(&mut self, asker: &JoinRequest) -> InquiryAnswer {
+        if self.list.first() == Some(&asker.address) {
+            self.first_node_folder = Some(asker.incarnation());
+        }
+        let founders = self.founders.as_ref();
+        InquiryAnswer::Starting(StartReport {
+            node: self.own.clone(),
+            list: self.list.clone(),
+            founders: founders.map(|founders| founders.encode().to_vec().into()),
+        })
+    }
+
+    /// Decides from the answers of one round. The round must have begun after the previous decision.
+    pub(crate) fn decide(&mut self, answers: &SurveyAnswers) -> StartDecision {
+        let own_id = |founders: &Configuration| member_with(self.own.incarnation(), founders);
+        let id = self.founders.as_ref().and_then(own_id);
+        let (mut reports, mut members, mut awaited) = (BTreeMap::new(), vec![], BTreeMap::new());
+        for address in self.other_addresses() {
+            let why = match answers.get(&address) {
+                Some(Ok(InquiryAnswer::InCluster { knows_asker })) => {
+                    if let Some(id) = id.filter(|_| *knows_asker) {
+                        return StartDecision::Continue(id);
+                    }
+                    members.push(address.clone());
+                    "it belongs to another cluster: to join that one, empty this node's data folder"
+                        .to_owned()
+                }
+                Some(Ok(InquiryAnswer::Starting(report))) => match self.check(&address, report) {
+                    Ok(()) => {
+                        reports.insert(address, report);
+                        continue;
+                    }
+                    Err(why) => why,
+                },
+                Some(Ok(InquiryAnswer::Wait { why, .. }) | Err(why)) => why.clone(),
+                _ => "it has not answered the question".to_owned(),
+            };
+            awaited.insert(address, why);
+        }
+        self.first_node_folder = None;
+        match (&self.founders, id) {
+            (Some(founders), Some(id)) => await_founders(id, founders, &reports, awaited),
+            _ if !self.is_listed() => StartDecision::Join(self.other_addresses()),
+            _ if !members.is_empty() => StartDecision::Join(members),
+            _ => self.try_to_found(&reports, awaited),
+        }
+    }
+
+    /// Checks that this node can found a cluster with the node that has answered at `address`.
+    fn check(&self, address: &String, report: &StartReport) -> Result<(), String> {
+        let node = &report.node;
+        if node.address != *address {
+            let own = &node.address;
+            return Err(format!(
+                "it gives its address as {own}: write that address in the same way in its settings and in the list"
+            ));
+        }
+        if report.list != self.list {
+            let list = Vec::from_iter(report.list.iter().cloned()).join(",");
+            return Err(format!(
+                "it has another list, {list}: use the same list on every node"
+            ));
+        }
+        // The first node has been emptied since it answered, and may found a cluster because this node is empty.
+        let is_outdated = |folder| folder != node.incarnation();
+        if self.list.first() == Some(address) && self.first_node_folder.is_some_and(is_outdated) {
+            return Err("its data folder has just changed".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Decides for a listed node that has no record, while no listed node is known to belong to a cluster.
+    fn try_to_found(
+        &mut self,
+        reports: &BTreeMap<String, &StartReport>,
+        mut awaited: BTreeMap<String, String>,
+    ) -> StartDecision {
+        let mut tls_names = BTreeSet::from([&self.own.tls_name]);
+        for (address, report) in reports {
+            let name = &report.node.tls_name;
+            let why = match report.founders() {
+                Some(founders) if member_with(self.own.incarnation(), &founders).is_some() => {
+                    return self.record(founders);
+                }
+                Some(_) => {
+                    "it founds a cluster without this data folder, so this node joins afterwards"
+                        .to_owned()
+                }
+                None if !name.is_empty() && !tls_names.insert(name) => {
+                    format!(
+                        "another listed node also has the TLS name {name}: each node needs its own"
+                    )
+                }
+                None => continue,
+            };
+            awaited.insert(address.clone(), why);
+        }
+        let first = self.list.first().filter(|at| **at != self.own.address);
+        if let Some(first) = first.filter(|_| awaited.is_empty()) {
+            let why = "it is the first in the sorted list, and founds the cluster when it reaches all listed nodes";
+            awaited.insert(first.clone(), why.to_owned());
+        }
+        if !awaited.is_empty() {
+            return StartDecision::Wait(awaited);
+        }
+        let nodes = std::iter::once(&self.own).chain(reports.values().map(|report| &report.node));
+        let about = (1..).map(NodeId).zip(nodes.map(JoinRequest::member));
+        let about: BTreeMap<_, _> = about.collect();
+        let mut founders = Configuration::of(about.keys().copied());
+        founders.about = about;
+        self.record(founders)
+    }
+
+    fn record(&mut self, founders: Configuration) -> StartDecision {
+        self.founders = Some(founders.clone());
+        StartDecision::Found(Box::new(MetadataUpdate {
+            node: member_with(self.own.incarnation(), &founders),
+            known: Some(founders),
+            ..MetadataUpdate::default()
+        }))
+    }
+}
+
+/// Decides for the founder `id`, while no listed node is known to have started Raft. `problems` says why the other
+/// listed nodes have no report.
+fn await_founders(
+    id: NodeId,
+    founders: &Configuration,
+    reports: &BTreeMap<String, &StartReport>,
+    mut problems: BTreeMap<String, String>,
+) -> StartDecision {
+    let mut awaited = BTreeMap::new();
+    for (_, founder) in founders.about.iter().filter(|(other, _)| **other != id) {
+        let address = &founder.address;
+        let why = match reports.get(address).map(|at| (&at.node, at.founders())) {
+            Some((node, _)) if Some(node.incarnation()) != founder.incarnation => continue,
+            Some((_, Some(theirs))) if theirs.folders() == founders.folders() => continue,
+            Some((_, Some(_))) => {
+                "it has recorded other founders: empty its data folder or this node's"
+            }
+            Some((_, None)) => "it has not recorded the founders yet",
+            None => "it is a founder of the cluster, but not in the list: use the original list",
+        };
+        let why = problems.remove(address).unwrap_or_else(|| why.to_owned());
+        awaited.insert(address.clone(), why);
+    }
+    match awaited.is_empty() {
+        true => StartDecision::Continue(id),
+        false => StartDecision::Wait(awaited),
+    }
+}
+
+#[cfg(test)]
+mod tests;

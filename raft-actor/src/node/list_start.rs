@@ -1,0 +1,160 @@
+//! Starts a node from a list of addresses: asks the listed nodes in rounds, and carries out what [`ListStart`] decides.
+//!
+//! Invariant: one task asks and answers, and it does not yield between a decision and its record. So no answer reports
+//! founders that are not on the disk.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::Addr;
+use futures_util::future::join_all;
+use raft_core::NodeId;
+use raft_net::{AddressProblem, InquiryError, Limits, Tls, inquire};
+use tokio::time::{Instant, sleep};
+
+use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
+use super::join::{continue_as_member, prepare_node, record_admission};
+use super::spawn::PreparedNode;
+use crate::machine::Machine;
+use crate::membership::joining::list_start::{ListStart, StartDecision};
+use crate::membership::joining::message::{InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::{Config, JoinError, RaftActor, StartError};
+
+/// How often a node repeats in its log for which nodes it waits.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+/// The reply to a join request while this node starts.
+const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no cluster yet";
+
+pub(super) async fn start_from_list(
+    config: Config,
+    machine: Option<Box<dyn Machine>>,
+    list: Vec<String>,
+) -> Result<Addr<RaftActor>, StartError> {
+    check_list(&list)?;
+    let (mut prepared, node) = prepare_node(config, machine)?;
+    let own = prepared.config.advertised_address().unwrap_or_default();
+    prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
+    let Some(start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
+        return continue_as_member(prepared, node.unwrap_or_default()).await;
+    };
+    if !start.is_listed() {
+        tracing::warn!(
+            "the address of this node, {own}, is not in the list {}, so this node can only join an existing cluster: \
+             if it is one of the listed nodes, write its address in the same way",
+            list.join(",")
+        );
+    } else if node.is_none() {
+        check_tls_name(&prepared, own)?;
+    }
+    let (start, incarnation) = (RefCell::new(start), prepared.store.identity.incarnation);
+    let mut listening = JoinListener::open(&mut prepared)?;
+    let answer_others = async {
+        while let Some(inquiry) = listening.inquiries.recv().await {
+            if let Some(InquiryRequest::Survey(asker)) = InquiryRequest::decode(&inquiry.data) {
+                let answer = start.borrow_mut().answer(&asker);
+                // Sending fails only if the other node has stopped waiting.
+                let _ = inquiry.reply.send(Ok(answer.encode()));
+            } else {
+                answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING);
+            }
+        }
+        std::future::pending().await
+    };
+    let id = tokio::select! {
+        id = become_member(&start, &mut prepared) => id,
+        never = answer_others => never,
+    };
+    prepared.listener = Some(listening.listener.stop().await);
+    prepared.start(id?)
+}
+
+/// Runs rounds until this node may start Raft. Returns its id, which is recorded in its folder.
+async fn become_member(
+    start: &RefCell<ListStart>,
+    prepared: &mut PreparedNode,
+) -> Result<NodeId, StartError> {
+    let (question, addresses) = (start.borrow().question(), start.borrow().other_addresses());
+    let mut joining = JoinAttempt::new(prepared, Vec::new());
+    joining.waits_until_reachable = true;
+    let (mut logged, mut logged_at) = (BTreeMap::new(), Instant::now());
+    loop {
+        let tls = prepared.tls.as_ref();
+        let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls))).await;
+        let answers = addresses.iter().cloned().zip(answers).collect();
+        let decision = start.borrow_mut().decide(&answers);
+        match decision {
+            StartDecision::Continue(id) => return Ok(id),
+            StartDecision::Found(record) => {
+                let id = record.node.unwrap_or_default();
+                prepared.warn_of_join_settings();
+                prepared.write_metadata(*record)?;
+                tracing::info!("all listed nodes are empty: founding a cluster as node {id}");
+            }
+            StartDecision::Join(members) => match joining.ask_each(&members).await? {
+                NextStep::Admitted(welcome, address) => {
+                    return record_admission(prepared, &welcome, &address);
+                }
+                _ => sleep(RETRY_PAUSE).await,
+            },
+            StartDecision::Wait(awaited) => {
+                if logged_at.elapsed() >= REMINDER_INTERVAL {
+                    (logged, logged_at) = (BTreeMap::new(), Instant::now());
+                }
+                for (address, why) in &awaited {
+                    if logged.get(address) != Some(why) {
+                        tracing::info!("waiting for {address}: {why}");
+                    }
+                }
+                logged = awaited;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn ask(
+    address: &str,
+    question: &InquiryRequest,
+    tls: Option<&Tls>,
+) -> Result<InquiryAnswer, String> {
+    match inquire(address, question.encode(), tls, &Limits::default()).await {
+        Ok(bytes) => InquiryAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".into()),
+        // An older release cannot start from a list, so its node belongs to a cluster or is about to.
+        Err(InquiryError::NotUnderstood { .. }) => {
+            Ok(InquiryAnswer::InCluster { knows_asker: true })
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn check_list(list: &[String]) -> Result<(), JoinError> {
+    let malformed = |address, what| Err(JoinError::Malformed { address, what });
+    if !(1..=MAX_ADDRESSES).contains(&list.len()) {
+        let what = format!("it must have 1 to {MAX_ADDRESSES} addresses");
+        return malformed("the list".to_owned(), what);
+    }
+    for address in list {
+        if let Some(problem) = AddressProblem::of(address) {
+            return malformed(address.clone(), format!("the address {problem}"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a listed node has a TLS name that does not depend on its id, because it needs the name to return under
+/// a new id. The certificate is checked now, because a name that the founders have recorded is final.
+fn check_tls_name(prepared: &PreparedNode, address: String) -> Result<(), StartError> {
+    let is_own = |name: &&String| {
+        let id = name.strip_prefix("node-");
+        id.is_none_or(|id| id.parse::<u64>().is_err())
+    };
+    let name = prepared.config.own_tls_name.as_ref().filter(is_own);
+    if prepared.tls.is_some() && name.is_none() {
+        let what = "with TLS, a listed node needs the setting `own_tls_name` and a certificate for that name, which \
+                    must not have the form node-ID: the id changes if the node loses its data folder";
+        let what = what.to_owned();
+        return Err(JoinError::Malformed { address, what }.into());
+    }
+    prepared.load_own_tls(NodeId::default()).map(drop)
+}
