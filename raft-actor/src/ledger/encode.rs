@@ -14,7 +14,9 @@
 //! version (u32 each), and then by the same fields as above. Releases that do not support version switches refuse such
 //! a ledger, and therefore also the snapshot or data folder that contains it.
 //!
-//! From library version 2 on, the format byte is 3, and these fields follow the sessions:
+//! From library version 2 on, the ledger has further *records*. A release that supports only version 1 must still be
+//! able to decode it, because such a node keeps voting although it applies nothing. So the records are stored as the
+//! only response of session 1, which cannot exist, because the first log entry forms the cluster:
 //!
 //! ```text
 //! refused commands, then fired timers: each like `suppressed`
@@ -43,8 +45,6 @@ use super::{Ledger, MachineResponse, SessionId};
 const FORMAT_INITIAL: u8 = 1;
 /// The format byte of an encoded ledger after the cluster has switched to a newer version at least once.
 const FORMAT_VERSIONED: u8 = 2;
-/// The format byte of an encoded ledger from library version [`RECORDS_VERSION`] on.
-const FORMAT_RECORDS: u8 = 3;
 
 const OUTCOME_UNKNOWN: u8 = 0;
 const OUTCOME_EMPTY_RESPONSE: u8 = 1;
@@ -58,7 +58,7 @@ const OUTCOME_CANCELLED: u8 = 5;
 pub(crate) enum CorruptLedger {
     /// A newer release wrote the ledger, in the given format.
     #[error(
-        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_RECORDS}"
+        "the bookkeeping of the snapshot has format {0}, but this program supports only formats up to {FORMAT_VERSIONED}"
     )]
     UnsupportedFormat(u8),
     /// The input ends in the middle of the named field.
@@ -83,19 +83,10 @@ impl Ledger {
                 + 17 * sessions.outcome_count
                 + sessions.responses.memory_bytes(),
         );
-        let format = match self.versions {
-            Versions {
-                library: RECORDS_VERSION..,
-                ..
-            } => FORMAT_RECORDS,
-            Versions {
-                library: 0,
-                machine: 0,
-            } => FORMAT_INITIAL,
-            _ => FORMAT_VERSIONED,
-        };
-        to.push(format);
-        if format != FORMAT_INITIAL {
+        if self.versions == Versions::default() {
+            to.push(FORMAT_INITIAL);
+        } else {
+            to.push(FORMAT_VERSIONED);
             to.put_u32(self.versions.library);
             to.put_u32(self.versions.machine);
         }
@@ -103,21 +94,42 @@ impl Ledger {
         to.put_u64(self.log_time_ms);
         to.put_u128(self.digest);
         encode_index_set(&mut to, &self.suppressed_indexes);
-        to.put_u64(sessions.iter().len() as u64);
+        let has_records = self.versions.library >= RECORDS_VERSION;
+        to.put_u64(sessions.iter().len() as u64 + u64::from(has_records));
+        if has_records {
+            let records = self.encode_records();
+            to.extend(records_session());
+            to.put_u64(records.len() as u64);
+            to.extend(records);
+        }
         for (id, session) in sessions.iter() {
             to.put_u64(id.0);
             self.encode_session(&mut to, session);
         }
-        if format == FORMAT_RECORDS {
-            encode_index_set(&mut to, &self.refused_indexes);
-            encode_index_set(&mut to, &self.timer_indexes);
-            to.push(self.overdue_timer.is_some().into());
-            if let Some((deadline_ms, retry_ms)) = self.overdue_timer {
-                to.put_u64(deadline_ms);
-                to.put_u64(retry_ms);
-            }
+        to
+    }
+
+    fn encode_records(&self) -> Vec<u8> {
+        let mut to = Vec::new();
+        encode_index_set(&mut to, &self.refused_indexes);
+        encode_index_set(&mut to, &self.timer_indexes);
+        to.push(self.overdue_timer.is_some().into());
+        if let Some((deadline_ms, retry_ms)) = self.overdue_timer {
+            to.put_u64(deadline_ms);
+            to.put_u64(retry_ms);
         }
         to
+    }
+
+    fn decode_records(&mut self, mut from: Reader) -> Result<(), CorruptLedger> {
+        self.refused_indexes = from.read_index_set(self.last_applied.index)?;
+        self.timer_indexes = from.read_index_set(self.last_applied.index)?;
+        self.overdue_timer = match from.read_u8("a timer")? {
+            0 => None,
+            1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),
+            _ => return Err(CorruptLedger::Impossible("an invalid timer")),
+        };
+        from.finish()
     }
 
     fn encode_session(&self, to: &mut Vec<u8>, session: &Session) {
@@ -158,10 +170,9 @@ impl Ledger {
     /// The bytes are not an encoded ledger, or were written by a newer release.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CorruptLedger> {
         let mut from = Reader(bytes);
-        let format = from.read_u8("the format")?;
-        let versions = match format {
+        let versions = match from.read_u8("the format")? {
             FORMAT_INITIAL => Versions::default(),
-            FORMAT_VERSIONED | FORMAT_RECORDS => from.read_versions()?,
+            FORMAT_VERSIONED => from.read_versions()?,
             newer => return Err(CorruptLedger::UnsupportedFormat(newer)),
         };
         let last_applied = from.read_log_id("the applied entry")?;
@@ -174,7 +185,16 @@ impl Ledger {
         let mut sessions = Sessions::default();
         let mut answers = Vec::new();
         let mut before = 0;
-        for read in 0..from.read_u64("the number of sessions")? {
+        let mut session_count = from.read_u64("the number of sessions")?;
+        let mut records = None;
+        if let Some(rest) = from.0.strip_prefix(&records_session()[..])
+            && versions.library >= RECORDS_VERSION
+            && session_count > 0
+        {
+            (from.0, session_count) = (rest, session_count - 1);
+            records = Some(Reader(from.read_bytes("the records")?));
+        }
+        for read in 0..session_count {
             if read >= MAX_SESSIONS as u64 {
                 return Err(CorruptLedger::Impossible("too many sessions"));
             }
@@ -204,25 +224,13 @@ impl Ledger {
             sessions,
             ..Self::new()
         };
-        if format != FORMAT_RECORDS {
-            ledger
+        match records {
+            Some(records) => ledger.decode_records(records)?,
+            None => ledger
                 .refused_indexes
-                .forget_before(last_applied.index.next());
-        } else if versions.library < RECORDS_VERSION {
-            return Err(CorruptLedger::Impossible("records of a later version"));
-        } else {
-            ledger.refused_indexes = from.read_index_set(last_applied.index)?;
-            ledger.timer_indexes = from.read_index_set(last_applied.index)?;
-            ledger.overdue_timer = match from.read_u8("a timer")? {
-                0 => None,
-                1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),
-                _ => return Err(CorruptLedger::Impossible("an invalid timer")),
-            };
+                .forget_before(last_applied.index.next()),
         }
-        match from.0.len() {
-            0 => Ok(ledger),
-            more => Err(CorruptLedger::TrailingBytes(more)),
-        }
+        from.finish().map(|()| ledger)
     }
 }
 
@@ -262,6 +270,14 @@ fn store_responses(
     Ok(())
 }
 
+/// Returns the encoded session that holds the records, up to the length of its response. It never expires.
+fn records_session() -> Vec<u8> {
+    let mut to = [1, u64::MAX, 0, 1, 1].map(u64::to_be_bytes).concat();
+    to.push(OUTCOME_RESPONSE);
+    encode_log_id(&mut to, LogId::new(Term(1), LogIndex(1)));
+    to
+}
+
 fn encode_index_set(to: &mut Vec<u8>, set: &IndexSet) {
     to.put_u64(set.first_tracked.0);
     to.put_u64(set.ranges.len() as u64);
@@ -280,6 +296,13 @@ fn encode_log_id(to: &mut Vec<u8>, id: LogId) {
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
+    fn finish(self) -> Result<(), CorruptLedger> {
+        match self.0.len() {
+            0 => Ok(()),
+            more => Err(CorruptLedger::TrailingBytes(more)),
+        }
+    }
+
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], CorruptLedger> {
         let (array, behind) = self
             .0

@@ -4,7 +4,10 @@
 use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
-use super::{ApplyStep, EntryOutcome, Ledger, MachineResponse, ProposalId, Request, SessionId};
+use super::{
+    ApplyStep, EntryOutcome, Ledger, MachineResponse, ProposalId, RECORDS_VERSION, Request,
+    SessionId,
+};
 
 /// Decodes a ledger and the envelopes of the entries that follow it. Anything that decodes must encode back to the same
 /// bytes, and the decoded ledger must behave like the original.
@@ -21,7 +24,11 @@ pub fn ledger(data: &[u8]) {
             let Ok(ledger) = Ledger::decode(bytes) else {
                 return;
             };
-            assert_eq!(ledger.encode(), bytes, "one ledger has one encoding");
+            let encoded = ledger.encode();
+            // The records of version 2 are optional in the input, but always written.
+            if ledger.versions().library < RECORDS_VERSION || encoded.len() == bytes.len() {
+                assert_eq!(encoded, bytes, "one ledger has one encoding");
+            }
             ledger
         }
     };

@@ -265,6 +265,10 @@ impl Ledger {
             self.advance_time(time_ms);
             let previous = self.versions;
             self.versions = previous.max(to);
+            if previous.library < RECORDS_VERSION {
+                // Nodes that have restored a snapshot do not know the earlier refusals.
+                self.refused_indexes.forget_before(entry.id.index);
+            }
             self.finish_entry(&head, OutcomeTag::VersionSwitched, &[]);
             return Ok(ApplyStep::VersionSwitched { previous });
         }
@@ -390,8 +394,8 @@ impl Ledger {
         self.refused_indexes.push(index);
     }
 
-    /// Whether the state machine has refused the command at `index`. `None` if this is not known, because the entry is
-    /// covered by a snapshot from before [`RECORDS_VERSION`].
+    /// Whether the state machine has refused the command at `index`. `None` if this is not known, which can happen for
+    /// entries from before [`RECORDS_VERSION`].
     pub(crate) fn is_refused(&self, index: LogIndex) -> Option<bool> {
         let refused = &self.refused_indexes;
         (index >= refused.first_tracked).then(|| refused.contains(index))

@@ -92,3 +92,45 @@ fn a_version_switch_changes_the_digest() {
     );
     assert_ne!(switched.ledger.digest(), not.ledger.digest());
 }
+
+#[test]
+fn refusals_and_timers_are_encoded_from_version_2_on() {
+    let mut log = TestLog::new();
+    let append = |log: &mut TestLog, is_refused| {
+        log.apply(&plain_request(b"command"));
+        let index = log.ledger.last_applied().index;
+        if is_refused {
+            log.ledger.record_refusal(index);
+        }
+        index
+    };
+    let early = append(&mut log, true);
+    let decoded = Ledger::decode(&log.ledger.encode()).unwrap();
+    assert_eq!(decoded.is_refused(early), None);
+    assert_eq!(decoded.is_refused(early.next()), Some(false));
+
+    append_version_switch(&mut log, versions(2, 0));
+    let session = log.open_session(1000);
+    let (refused, applied) = (append(&mut log, true), append(&mut log, false));
+    log.ledger.record_timer(applied, 900, Some(900));
+    let encoded = log.ledger.encode();
+    let decoded = Ledger::decode(&encoded).unwrap();
+    assert_eq!(decoded, log.ledger);
+    let refusals = [early, refused, applied].map(|index| decoded.is_refused(index));
+    assert_eq!(refusals, [None, Some(true), Some(false)]);
+    assert!(decoded.has_timer_fired(applied) && !decoded.has_timer_fired(refused));
+    assert_eq!(decoded.timer_due_ms(900), 2000);
+    assert_eq!(decoded.session_count(), 1);
+    assert_eq!(
+        decoded.lookup(proposal_id(session, 1)),
+        Lookup::NoOutcomeYet
+    );
+    for len in 0..encoded.len() {
+        assert!(Ledger::decode(&encoded[..len]).is_err());
+    }
+
+    // With the rules of version 1, the records are a valid session.
+    let mut older = encoded;
+    older[4] = 1;
+    assert_eq!(Ledger::decode(&older).unwrap().session_count(), 2);
+}
