@@ -17,6 +17,7 @@ use crate::group::leaderless::{LeaderlessMonitor, MissingLeader};
 use crate::group::ports::{Ports, Task};
 use crate::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
+use crate::serving::LeaderState;
 use crate::view::Lifecycle;
 use crate::view::Link;
 use crate::{Health, NodeFailure, NodeStatus, NodeView, Phase};
@@ -30,6 +31,7 @@ const SLOW_WRITE_SAMPLES: u32 = 10;
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
 pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
+    pub(crate) leader_state: watch::Sender<LeaderState>,
     /// The number of committed entries that are not applied yet, if the node is not ready to serve requests. Otherwise
     /// `None`.
     apply_lag_entries: Cell<Option<u64>>,
@@ -40,6 +42,7 @@ impl PublishedState {
     pub(crate) fn new() -> Rc<Self> {
         Rc::new(Self {
             view: watch::Sender::new(NodeView::not_started()),
+            leader_state: watch::Sender::default(),
             apply_lag_entries: Cell::new(None),
             missing_leader: RefCell::new(None),
         })
@@ -68,6 +71,7 @@ impl PublishedState {
 
     /// Publishes the failure of a node whose actor has stopped and can no longer publish anything.
     pub(crate) fn publish_failure(&self, failure: NodeFailure) {
+        self.leader_state.send_replace(LeaderState::Ended);
         self.publish(NodeView {
             phase: Phase::Failed(failure),
             ..NodeView::not_started()
@@ -93,6 +97,8 @@ struct ViewFingerprint {
 pub(crate) struct StatusPublisher {
     shared: Rc<PublishedState>,
     view_fingerprint: Option<ViewFingerprint>,
+    /// A copy of the published state, which can be read without a lock.
+    leader_state: LeaderState,
     connection_event_count: u64,
     last_leader: Option<NodeId>,
     span: Span,
@@ -111,6 +117,7 @@ impl StatusPublisher {
         Self {
             shared,
             view_fingerprint: None,
+            leader_state: LeaderState::default(),
             connection_event_count: 0,
             last_leader: None,
             span: tracing::error_span!(parent: None, "node", id = %id),
@@ -228,6 +235,12 @@ impl<P: Ports> Group<P> {
                 self.observer.last_leader = view_key.leader;
                 self.observer.metrics.node.leader_changes.increment(1);
             }
+        }
+        let previous = self.observer.leader_state;
+        let state = self.view.leader_state(previous, view_key.is_leaving);
+        if state != previous {
+            self.observer.leader_state = state;
+            self.observer.shared.leader_state.send_replace(state);
         }
         if now >= self.observer.next_sample_at {
             self.observer.next_sample_at = now + SAMPLE_INTERVAL;

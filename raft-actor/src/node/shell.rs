@@ -250,6 +250,11 @@ impl Shell {
         }
     }
 
+    /// Starts a task that opens connections for this node.
+    fn spawn_inquiry(&self, task: impl Future<Output = ()> + 'static) {
+        actix_rt::spawn(self.local_node.dialling(task));
+    }
+
     fn check_reachability(
         &self,
         request: JoinRequest,
@@ -258,7 +263,7 @@ impl Shell {
     ) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         let incarnation: Incarnation = request.incarnation();
-        actix_rt::spawn(async move {
+        self.spawn_inquiry(async move {
             let limits = Limits {
                 connect_timeout: REACHABILITY_TIMEOUT,
                 ..Limits::default()
@@ -290,7 +295,7 @@ impl Shell {
 
     fn find_nodes(&self, address: String, cluster: ClusterId) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
-        actix_rt::spawn(async move {
+        self.spawn_inquiry(async move {
             for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND_TIMEOUT).await
             {
                 if let InquiryAnswer::Nodes(nodes) = answer {
@@ -302,7 +307,7 @@ impl Shell {
 
     fn send_invitation(&self, address: String, question: bytes::Bytes, invitation: Invitation) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
-        actix_rt::spawn(async move {
+        self.spawn_inquiry(async move {
             let limits = Limits::default();
             let asked = inquire(&address, question, tls.as_ref(), &limits);
             let answer = match timeout_at(invitation.deadline.into(), asked).await {

@@ -16,14 +16,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId};
+use raft_core::{LogIndex, NodeId, Role, Term};
 use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
 use crate::ledger::{ApplyProgress, Versions};
 use crate::view::log_clock::LogTime;
-use crate::view::{GroupView, Peer};
+use crate::view::{GroupView, Lifecycle, Peer};
 
 /// How often a node sends a status report to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,6 +74,18 @@ pub(crate) struct PeerReportState {
     reliable_from: Option<Instant>,
     /// How many times the peer became unable to serve requests while it was the leader.
     failures: u32,
+}
+
+/// Whether a task that is meant for the leader runs on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LeaderState {
+    /// The node does not lead, or has not been able to serve in its term yet.
+    #[default]
+    Waiting,
+    /// The node leads this term, has applied an entry of it, and was able to serve then.
+    Leading(Term),
+    /// The node is shutting down or has failed.
+    Ended,
 }
 
 /// How far this node has applied the log, and how far it should have applied it by now.
@@ -202,6 +214,23 @@ impl<L> GroupView<L> {
         });
         let required = self.serving.last_at_start.max(*due);
         is_informed && !progress.is_waiting_for_upgrade && progress.index >= required
+    }
+
+    /// Returns the state that follows `previous`. A leader that falls behind remains [`LeaderState::Leading`] until it
+    /// has handed over, so that no task starts twice with the same term.
+    pub(crate) fn leader_state(&self, previous: LeaderState, is_leaving: bool) -> LeaderState {
+        match &self.life {
+            Lifecycle::Running(raft) if raft.role() == Role::Leader => {
+                let leading = LeaderState::Leading(raft.term());
+                let is_current = self.serving.progress.term == raft.term();
+                match previous == leading || is_current && !is_leaving && self.can_serve(self.id) {
+                    true => leading,
+                    false => LeaderState::Waiting,
+                }
+            }
+            Lifecycle::Running(_) | Lifecycle::Forming { .. } => LeaderState::Waiting,
+            _ => LeaderState::Ended,
+        }
     }
 
     /// Whether a peer has sent a report very recently, which shows that its process is not paused.
