@@ -35,7 +35,7 @@ type AcceptedRead<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJ
 /// Turns read requests into jobs, and limits their number.
 pub(crate) struct ReadLimiter {
     budget: Arc<Budget>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl ReadLimiter {

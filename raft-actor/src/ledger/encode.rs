@@ -20,6 +20,7 @@
 //!
 //! ```text
 //! refused commands, then fired timers: each like `suppressed`
+//! time floors: count u64, (index u64, log time u64)*
 //! overdue timer: 0 none | 1, deadline u64, log time of the next call u64
 //! ```
 //!
@@ -113,6 +114,11 @@ impl Ledger {
         let mut to = Vec::new();
         encode_index_set(&mut to, &self.refused_indexes);
         encode_index_set(&mut to, &self.timer_indexes);
+        to.put_u64(self.time_floors.len() as u64);
+        for (index, time_ms) in &self.time_floors {
+            to.put_u64(index.0);
+            to.put_u64(*time_ms);
+        }
         to.push(self.overdue_timer.is_some().into());
         if let Some((deadline_ms, retry_ms)) = self.overdue_timer {
             to.put_u64(deadline_ms);
@@ -124,6 +130,16 @@ impl Ledger {
     fn decode_records(&mut self, mut from: Reader) -> Result<(), CorruptLedger> {
         self.refused_indexes = from.read_index_set(self.last_applied.index)?;
         self.timer_indexes = from.read_index_set(self.last_applied.index)?;
+        for _ in 0..from.read_u64("a time floor")? {
+            let index = LogIndex(from.read_u64("a time floor")?);
+            let time_ms = from.read_u64("a time floor")?;
+            let before = self.time_floors.back().copied().unwrap_or_default();
+            let is_increasing = index > before.0 && time_ms > before.1;
+            if !is_increasing || index > self.last_applied.index || time_ms > self.log_time_ms {
+                return Err(CorruptLedger::Impossible("a time floor out of order"));
+            }
+            self.time_floors.push_back((index, time_ms));
+        }
         self.overdue_timer = match from.read_u8("a timer")? {
             0 => None,
             1 => Some((from.read_u64("a timer")?, from.read_u64("a timer")?)),

@@ -37,6 +37,8 @@ pub use id::{ProposalId, SessionId};
 pub(crate) use versions::{LIBRARY_VERSION, RECORDS_VERSION, Versions};
 pub(crate) use window::WINDOW;
 
+use std::collections::VecDeque;
+
 use raft_core::{Entry, EntryKind, LogId, LogIndex, Term};
 
 use digest::{HashedEntry, OutcomeTag};
@@ -185,6 +187,9 @@ pub(crate) struct Ledger {
     refused_indexes: IndexSet,
     /// The entries at which the state machine's timer has fired.
     timer_indexes: IndexSet,
+    /// The entries from which timestamps were lower than the log time, with that log time. Both increase. This happens
+    /// if a new leader's clock is slightly behind.
+    time_floors: VecDeque<(LogIndex, u64)>,
     /// A deadline that was still due after its timer had fired, and the log time at which it fires again.
     overdue_timer: Option<(u64, u64)>,
     sessions: Sessions,
@@ -202,6 +207,7 @@ impl Ledger {
             suppressed_indexes: IndexSet::new(),
             refused_indexes: IndexSet::new(),
             timer_indexes: IndexSet::new(),
+            time_floors: VecDeque::new(),
             overdue_timer: None,
             sessions: Sessions::default(),
             running: None,
@@ -221,6 +227,14 @@ impl Ledger {
     /// The log time in ms: the highest timestamp of any applied entry.
     pub(crate) fn log_time_ms(&self) -> u64 {
         self.log_time_ms
+    }
+
+    /// Returns the log time at the applied entry `index`, whose timestamp is `timestamp_ms`.
+    pub(crate) fn log_time_at(&self, index: LogIndex, timestamp_ms: u64) -> u64 {
+        let floors = &self.time_floors;
+        let floor = floors.partition_point(|(from, _)| *from <= index);
+        let floor_ms = floor.checked_sub(1).map_or(0, |at| floors[at].1);
+        timestamp_ms.max(floor_ms)
     }
 
     /// Returns the digest: a hash of all entries up to the last applied one, and of their outcomes.
@@ -262,13 +276,14 @@ impl Ledger {
             return Ok(ApplyStep::InternalEntry);
         }
         if let Some((time_ms, to)) = Versions::from_switch_entry(entry) {
-            self.advance_time(time_ms);
             let previous = self.versions;
             self.versions = previous.max(to);
             if previous.library < RECORDS_VERSION {
-                // Nodes that have restored a snapshot do not know the earlier refusals.
+                // Nodes that have restored a snapshot do not have the earlier records.
                 self.refused_indexes.forget_before(entry.id.index);
+                self.time_floors.clear();
             }
+            self.advance_time(time_ms);
             self.finish_entry(&head, OutcomeTag::VersionSwitched, &[]);
             return Ok(ApplyStep::VersionSwitched { previous });
         }
@@ -290,6 +305,10 @@ impl Ledger {
     }
 
     fn advance_time(&mut self, time_ms: u64) {
+        let index = self.last_applied.index.next();
+        if time_ms < self.log_time_ms && self.log_time_at(index, 0) < self.log_time_ms {
+            self.time_floors.push_back((index, self.log_time_ms));
+        }
         self.log_time_ms = self.log_time_ms.max(time_ms);
         self.sessions.expire(self.log_time_ms);
     }
@@ -406,5 +425,8 @@ impl Ledger {
         self.suppressed_indexes.forget_before(first);
         self.refused_indexes.forget_before(first);
         self.timer_indexes.forget_before(first);
+        // The last floor up to `first` can still apply to later entries.
+        let count = self.time_floors.partition_point(|(from, _)| *from <= first);
+        self.time_floors.drain(..count.saturating_sub(1));
     }
 }

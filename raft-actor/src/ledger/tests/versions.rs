@@ -134,3 +134,22 @@ fn refusals_and_timers_are_encoded_from_version_2_on() {
     older[4] = 1;
     assert_eq!(Ledger::decode(&older).unwrap().session_count(), 2);
 }
+
+#[test]
+fn the_log_time_of_an_entry_is_known_even_if_its_timestamp_is_lower() {
+    let mut log = TestLog::new();
+    let mut entries = Vec::new();
+    for timestamp_ms in [50, 40, 45, 50, 70, 60, 65, 80] {
+        let data = versions(2, 0).to_switch(timestamp_ms);
+        log.append(EntryKind::Command, data, empty_response());
+        entries.push((log.ledger.last_applied().index, timestamp_ms));
+    }
+    let expected = [50, 50, 50, 50, 70, 70, 70, 80];
+    for first in 0..entries.len() {
+        log.ledger.forget_before(entries[first].0);
+        let decoded = Ledger::decode(&log.ledger.encode()).unwrap();
+        let time = |&(index, ms): &(LogIndex, u64)| decoded.log_time_at(index, ms);
+        let times: Vec<_> = entries[first..].iter().map(time).collect();
+        assert_eq!(times, expected[first..]);
+    }
+}
