@@ -172,8 +172,20 @@ forward! {
     // If the node's actor has died, all versions in the response are 0.
     GetVersions => node, VersionStatus::default();
     GetHealthWarnings => delivery, Vec::new();
-    Subscribe => delivery, Err(SubscribeError::NodeEnded);
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
+}
+
+impl Handler<Subscribe> for RaftActor {
+    type Result = ResponseFuture<<Subscribe as Message>::Result>;
+
+    fn handle(&mut self, message: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+        let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
+        Box::pin(async move {
+            let mut subscription = sent.await.unwrap_or(Err(SubscribeError::NodeEnded))?;
+            subscription.node = Some(node);
+            Ok(subscription)
+        })
+    }
 }
 
 impl<S: 'static, R: Send + 'static> Handler<Read<S, R>> for RaftActor {

@@ -56,12 +56,13 @@ impl BatchMemory {
         self.budget.try_reserve(bytes)
     }
 
-    /// Prepares a batch for a subscriber that may stall. `last` is the batch's last entry. Returns the memory permit
-    /// for the batch, if one is needed.
+    /// Prepares a batch for a subscriber that may stall. `last` is the batch's last entry, and `other_bytes` its size
+    /// without `events`. Returns the memory permit for the batch, if one is needed.
     pub(super) fn prepare_batch(
         &mut self,
         events: &mut Vec<Delivered>,
         last: &mut LogIndex,
+        other_bytes: usize,
         reserved: Option<Permit>,
     ) -> Option<Permit> {
         // The last entry of a batch can exceed the batch's size limit by a large amount.
@@ -75,7 +76,7 @@ impl BatchMemory {
         events.shrink_to_fit();
         let short = events.iter().filter(|event| !is_long(event));
         let mut copies = BytesMut::with_capacity(short.map(|event| event.command.len()).sum());
-        let mut bytes = size_of_val(events.as_slice());
+        let mut bytes = other_bytes + size_of_val(events.as_slice());
         for event in events {
             bytes += event.command.len();
             event.command = if is_long(event) {

@@ -65,16 +65,18 @@ impl Handler<Subscribe> for Delivery {
             return Err(SubscribeError::NodeEnded);
         }
         let (next, cursor) = match message.start {
-            StartPosition::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
-            StartPosition::Index(index) => (index, None),
-            StartPosition::Now => (self.applier.applied_index().next(), None),
-            StartPosition::Cursor(name) => {
+            Position::Start => (LogIndex(1), None),
+            Position::Index(LogIndex::ZERO) => return Err(SubscribeError::IndexZero),
+            Position::Index(index) => (index, None),
+            Position::Now => (self.applier.applied_index().next(), None),
+            Position::Cursor(name) => {
                 let cursor = self.cursors.reserve(&name)?;
                 (cursor.next_index(), Some(cursor))
             }
         };
         let (first, _) = self.log().log_start.get();
-        if next < first && message.compacted.is_none() {
+        let wants_updates = matches!(message.subscriber, Destination::Updates(_));
+        if next < first && message.compacted.is_none() && !wants_updates {
             return Err(SubscribeError::Compacted { first });
         }
         let progress = self.applier.ports.progress.subscribe();
@@ -97,7 +99,11 @@ impl Handler<Subscribe> for Delivery {
                 delivery.do_send(LogReadFailed(error));
             }
         }));
-        Ok(crate::Subscription { next, ending })
+        Ok(crate::Subscription {
+            next,
+            ending,
+            node: None,
+        })
     }
 }
 

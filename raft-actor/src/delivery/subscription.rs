@@ -5,7 +5,8 @@
 //! batch of unshared memory, and a slow subscriber does not delay others. [`BatchMemory`] limits the total.
 //!
 //! The task checks that a batch was handled only when the next one is ready, because an extra wakeup would cost as much
-//! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved.
+//! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved. It also
+//! does so for a caller that waits until the subscriber has caught up.
 //!
 //! Invariants:
 //! - Subscribers receive each applied command once, in log order. The ledger records for each entry in the log whether
@@ -32,12 +33,13 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
+use crate::delivery::records::{UpdateRecord, record_updates, to_update_batch};
 use crate::ledger::{ApplyProgress, Request};
 use crate::message::ending::SubscriptionControl;
-use crate::message::{Compacted, SnapshotReader, Subscriber, SubscriptionEnd};
+use crate::message::{Compacted, Destination, SnapshotReader, Subscriber, SubscriptionEnd};
 use crate::proposals::Permit;
 use crate::snapshots::file;
-use crate::{Delivered, DeliveredBatch, NodeFailure};
+use crate::{Delivered, DeliveredBatch, NodeFailure, UpdateBatch};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.
 const MAX_UNBATCHED_EVENTS: usize = 64;
@@ -94,11 +96,13 @@ pub(crate) struct Batch {
     first_index: LogIndex,
     last_index: LogIndex,
     events: Arc<Vec<Delivered>>,
+    /// Present only if the batch was built for a subscriber of updates.
+    records: Option<Arc<[UpdateRecord]>>,
     memory_permit: Option<Rc<Permit>>,
 }
 
 pub(crate) struct Subscription {
-    subscriber: Subscriber,
+    subscriber: Destination,
     compaction_recipient: Option<Recipient<Compacted>>,
     next_index: LogIndex,
     /// Entries up to this index are marked as replays: they were applied or stored before the subscription began.
@@ -169,7 +173,7 @@ impl Subscription {
         log: &Rc<SubscriptionLog>,
         progress: watch::Receiver<ApplyProgress>,
         next: LogIndex,
-        subscriber: Subscriber,
+        subscriber: Destination,
         compacted: Option<Recipient<Compacted>>,
     ) -> Self {
         log.subscription_count.update(|count| count + 1);
@@ -186,7 +190,7 @@ impl Subscription {
             cursor: None,
             progress,
             log: Rc::clone(log),
-            end_signal: SubscriptionControl::default(),
+            end_signal: SubscriptionControl::new(next.prev()),
             in_flight_batch: None,
             memory_permit: None,
             has_handled_batch: false,
@@ -194,6 +198,11 @@ impl Subscription {
             position: Rc::new(Cell::new(next.prev())),
         }
     }
+
+    fn wants_updates(&self) -> bool {
+        matches!(self.subscriber, Destination::Updates(_))
+    }
+
     /// Serves the subscriber until it stops or cancels the subscription, or until the node ends.
     ///
     /// # Errors
@@ -238,12 +247,12 @@ impl Subscription {
                         .as_mut()
                         .reset(Instant::now() + IDLE_CHECK_INTERVAL);
                 }
-                // Whether new entries have arrived or the timer has expired, the code below waits until the subscriber
-                // has handled the last batch.
+                // In each case, the code below waits until the subscriber has handled the last batch.
                 tokio::select! {
                     biased;
                     _ = self.progress.wait_for(|progress| progress.index >= next) => {}
                     () = &mut idle_check => {}
+                    () = self.end_signal.new_waiter.notified() => {}
                 }
             }
             (&mut in_flight).await;
@@ -271,9 +280,9 @@ impl Subscription {
         match self.read_batch(through).await? {
             NextBatch::Entries(batch) => {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;
-                let (events, last) = (batch.events, batch.last_index);
+                let last = batch.last_index;
                 self.memory_permit = batch.memory_permit;
-                match self.send_batch(events) {
+                match self.send_batch(batch.events, batch.records) {
                     Some(in_flight) => {
                         self.in_flight_batch = Some((in_flight, last));
                         self.next_index = last.next();
@@ -290,6 +299,7 @@ impl Subscription {
         (self.next_index, self.memory_permit, self.has_handled_batch) =
             (through.next(), None, true);
         self.position.set(through);
+        self.end_signal.set_handled(through);
         if let Some(cursor) = &self.cursor {
             cursor.0.set(through);
         }
@@ -298,11 +308,11 @@ impl Subscription {
     /// Returns the maximum number of events and bytes for the next batch, and the batch's memory permit.
     fn batch_limits(&self) -> (usize, usize, Option<Permit>) {
         let (max_count, bytes_max) = match self.subscriber {
-            Subscriber::Single(_) => (MAX_UNBATCHED_EVENTS, MAX_SHORT_BATCH_BYTES),
-            Subscriber::Batched(_) if self.cursor.is_some() => {
-                (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES)
+            Destination::Commands(Subscriber::Single(_)) => {
+                (MAX_UNBATCHED_EVENTS, MAX_SHORT_BATCH_BYTES)
             }
-            Subscriber::Batched(_) => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
+            _ if self.cursor.is_some() => (MAX_CURSOR_BATCH_EVENTS, MAX_SHORT_BATCH_BYTES),
+            _ => (MAX_BATCH_EVENTS, MAX_BATCH_BYTES),
         };
         if !self.log.has_many_subscriptions() {
             return (max_count, bytes_max, None);
@@ -356,8 +366,10 @@ impl Subscription {
 
     /// Returns the next batch if its entries are still in memory.
     fn read_recent(&self, through: LogIndex) -> Option<Batch> {
-        let shares = matches!(self.subscriber, Subscriber::Batched(_))
-            && self.cursor.is_none()
+        let shares = !matches!(
+            self.subscriber,
+            Destination::Commands(Subscriber::Single(_))
+        ) && self.cursor.is_none()
             && self.next_index > self.replays_through
             && self.log.subscription_count.get() > 1;
         let mut shared = self.log.shared_batch.borrow_mut();
@@ -365,6 +377,7 @@ impl Subscription {
             .as_ref()
             .filter(|ready| ready.first_index == self.next_index)
             && shares
+            && (ready.records.is_some() || !self.wants_updates())
         {
             // The shared batch starts at the same index and was built earlier, so it cannot end after `through`.
             debug_assert!(ready.last_index <= through);
@@ -393,6 +406,7 @@ impl Subscription {
         let replica = self.log.replica.borrow();
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let (mut events, mut last_index) = (Vec::new(), None);
+        let mut records = self.wants_updates().then(Vec::new);
         let event = |entry: &Entry| {
             let index = entry.id.index;
             if entry.kind != EntryKind::Command || replica.ledger.is_suppressed(index) {
@@ -414,22 +428,33 @@ impl Subscription {
             if last_index.replace(entry.id.index).is_none() {
                 events.reserve(count.min(MAX_BATCH_EVENTS));
             }
-            if let Some(event) = event(entry) {
+            let event = event(entry);
+            if let Some(records) = &mut records {
+                let replay = entry.id.index <= self.replays_through;
+                record_updates(records, &replica, entry, event.is_some(), replay);
+            }
+            if let Some(event) = event {
                 events.push(event);
             }
         });
         let (mut last_index, mut memory_permit) = (last_index?, None);
         if self.log.has_many_subscriptions() {
             let mut memory = self.log.batch_memory.borrow_mut();
+            let record_bytes = records.as_deref().map_or(0, size_of_val);
             memory_permit = memory
-                .prepare_batch(&mut events, &mut last_index, reserved)
+                .prepare_batch(&mut events, &mut last_index, record_bytes, reserved)
                 .map(Rc::new);
         }
+        // If a long command was left for the next batch, a timer at the same entry is left, too.
+        let records = records.map(|records| {
+            records[..records.partition_point(|record| record.at.index <= last_index)].into()
+        });
         let (first_index, events) = (self.next_index, Arc::new(events));
         Some(Batch {
             first_index,
             last_index,
             events,
+            records,
             memory_permit,
         })
     }
@@ -437,14 +462,12 @@ impl Subscription {
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
     async fn skip_compacted(&mut self) -> Result<(), StopReason> {
         let (first, last) = self.log.log_start.get();
-        let Some(to) = &self.compaction_recipient else {
+        if self.compaction_recipient.is_none() && !self.wants_updates() {
             return Err(SubscriptionEnd::Compacted { first }.into());
-        };
+        }
         let from = self.next_index;
         if !self.log.replica.borrow().has_machine() {
-            let gap = Compacted::Gap { from, first };
-            let sent = to.send(gap).await;
-            sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
+            self.send_compacted(Compacted::Gap { from, first }).await?;
             self.mark_handled(first.prev());
             return Ok(());
         }
@@ -455,8 +478,8 @@ impl Subscription {
             return Ok(());
         }
         // Opening the file is quick. The subscriber then reads the file on its own thread.
-        let reading = match file::open(self.log.snapshots.as_ref(), last) {
-            Ok(opened) => opened.machine_reader,
+        let (reading, machine_version) = match file::open(self.log.snapshots.as_ref(), last) {
+            Ok(opened) => (opened.machine_reader, opened.ledger.versions().machine),
             // A newer snapshot may have just replaced this one, before this actor has received the new id.
             Err(_) if self.log.log_start.get().1 == last && self.is_snapshot_deleted(last) => {
                 sleep(Duration::from_millis(10)).await;
@@ -478,11 +501,25 @@ impl Subscription {
         let Some(reading) = reading else {
             return Err(SubscriptionEnd::Compacted { first }.into());
         };
-        let snapshot = Compacted::Snapshot(SnapshotReader { last, reading });
-        let sent = to.send(snapshot).await;
-        sent.map_err(|_| SubscriptionEnd::SubscriberGone)?;
+        let snapshot = SnapshotReader {
+            last,
+            machine_version,
+            reading,
+        };
+        self.send_compacted(Compacted::Snapshot(snapshot)).await?;
         self.mark_handled(last.index);
         Ok(())
+    }
+
+    async fn send_compacted(&self, compacted: Compacted) -> Result<(), SubscriptionEnd> {
+        let sent = match (&self.compaction_recipient, &self.subscriber) {
+            (Some(to), _) => to.send(compacted).await,
+            (None, Destination::Updates(to)) => {
+                to.send(UpdateBatch::from_compacted(compacted)).await
+            }
+            (None, Destination::Commands(_)) => Err(MailboxError::Closed),
+        };
+        sent.map_err(|_| SubscriptionEnd::SubscriberGone)
     }
 
     fn is_snapshot_deleted(&self, last: LogId) -> bool {
@@ -496,15 +533,23 @@ impl Subscription {
     }
 
     /// Sends one batch to the subscriber. An empty batch is not sent.
-    fn send_batch(&self, events: Arc<Vec<Delivered>>) -> Option<BatchHandled> {
-        if events.is_empty() {
-            return None;
-        }
+    fn send_batch(
+        &self,
+        events: Arc<Vec<Delivered>>,
+        records: Option<Arc<[UpdateRecord]>>,
+    ) -> Option<BatchHandled> {
         let handled = match &self.subscriber {
-            Subscriber::Batched(to) => to.send(DeliveredBatch(events)).boxed_local(),
+            Destination::Updates(to) => {
+                let records = records.filter(|records| !records.is_empty())?;
+                to.send(to_update_batch(records, events)).boxed_local()
+            }
+            Destination::Commands(_) if events.is_empty() => return None,
+            Destination::Commands(Subscriber::Batched(to)) => {
+                to.send(DeliveredBatch(events)).boxed_local()
+            }
             // Messages are handled in order, so it is enough to wait for the last one. They are sent even if the
             // mailbox is full: there are at most `MAX_UNBATCHED_EVENTS`, and no more are sent until they are handled.
-            Subscriber::Single(to) => {
+            Destination::Commands(Subscriber::Single(to)) => {
                 let mut events = Arc::unwrap_or_clone(events);
                 let last = events.pop()?;
                 events.into_iter().for_each(|event| to.do_send(event));

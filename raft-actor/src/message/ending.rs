@@ -1,29 +1,52 @@
-//! Lets a subscriber cancel its subscription, and lets the node report why the subscription has ended.
+//! Lets a subscriber cancel its subscription, and lets the node report how far the subscriber is and why the
+//! subscription has ended.
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use raft_core::LogIndex;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::SubscriptionEnd;
+
+/// The maximum number of callers that wait until one subscriber has caught up.
+const MAX_WAITERS: usize = 10_000;
 
 /// Cancels a subscription, and reports how it has ended. Shared by the subscription's task and the application.
 #[derive(Clone, Debug)]
 pub(crate) struct SubscriptionControl {
     pub(crate) cancellation: CancellationToken,
     end_reason: Arc<watch::Sender<Option<SubscriptionEnd>>>,
-}
-
-impl Default for SubscriptionControl {
-    fn default() -> Self {
-        Self {
-            cancellation: CancellationToken::new(),
-            end_reason: Arc::new(watch::Sender::new(None)),
-        }
-    }
+    /// The last entry that the subscriber has handled.
+    handled: watch::Sender<LogIndex>,
+    /// Notified when a caller begins to wait for `handled`.
+    pub(crate) new_waiter: Arc<Notify>,
 }
 
 impl SubscriptionControl {
+    pub(crate) fn new(handled: LogIndex) -> Self {
+        Self {
+            cancellation: CancellationToken::new(),
+            end_reason: Arc::new(watch::Sender::new(None)),
+            handled: watch::Sender::new(handled),
+            new_waiter: Arc::default(),
+        }
+    }
+
+    pub(crate) fn set_handled(&self, through: LogIndex) {
+        // Notifying has a cost even without receivers. A later receiver reads the value before it waits.
+        self.handled.send_if_modified(|handled| {
+            *handled = through;
+            self.handled.receiver_count() > 0
+        });
+    }
+
+    /// Returns `None` if [`MAX_WAITERS`] callers are already waiting.
+    pub(crate) fn watch_handled(&self) -> Option<watch::Receiver<LogIndex>> {
+        self.new_waiter.notify_one();
+        (self.handled.receiver_count() < MAX_WAITERS).then(|| self.handled.subscribe())
+    }
+
     pub(crate) fn cancel(&self) {
         self.cancellation.cancel();
     }

@@ -1,5 +1,6 @@
 //! The messages that a node accepts from the application, and their responses.
 
+pub(crate) mod catch_up;
 pub(crate) mod change;
 pub(crate) mod ending;
 pub(crate) mod health;
@@ -8,6 +9,7 @@ mod read;
 pub(crate) mod reply;
 pub(crate) mod status;
 mod subscribe;
+pub(crate) mod update;
 pub(crate) mod watch;
 
 use actix::Message;
@@ -20,7 +22,7 @@ pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,
 };
 pub use read::{Consistency, Read, ReadIndex, ReadValue};
-pub(crate) use subscribe::StartPosition;
+pub(crate) use subscribe::Destination;
 pub use subscribe::{
     Compacted, Delivered, DeliveredBatch, ForgetCursor, SnapshotReader, Subscribe, Subscriber,
     Subscription, SubscriptionEnd,

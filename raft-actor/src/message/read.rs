@@ -105,10 +105,9 @@ pub struct ReadValue<R> {
 /// Waits until this node has applied all commands that were acknowledged, on any node, before this request. The
 /// response is the index of the last entry that this node has applied.
 ///
-/// Use it if a subscriber maintains a state of its own, and you want to answer linearizable reads from it: the state is
-/// recent enough when the subscriber has handled all events up to this index. The entry at this index is not always a
-/// command, so the subscriber may receive no event with exactly this index. On an idle cluster, propose a command that
-/// changes nothing to get a later event.
+/// The entry at this index is not always a command, so a subscriber may never receive an event with this or a higher
+/// index. To answer linearizable reads from a subscriber's own state, use
+/// [`Subscription::caught_up`](crate::Subscription::caught_up).
 ///
 /// With [`Consistency::Stale`], the response comes at once.
 #[derive(Clone, Copy, Debug, Default, Message)]

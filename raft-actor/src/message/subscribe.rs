@@ -3,20 +3,20 @@
 use std::io;
 use std::sync::Arc;
 
-use actix::{Message, Recipient};
+use actix::{Message, Recipient, WeakAddr};
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, Term};
+use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use crate::CodecError;
-use crate::SubscribeError;
 use crate::machine::codec;
 use crate::message::ending::SubscriptionControl;
 use crate::snapshots::file::SnapshotContentReader;
-use serde::de::DeserializeOwned;
+use crate::{CodecError, Position, RaftActor, SubscribeError, UpdateBatch};
 
 /// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,
-/// which is the same on every node. This includes commands that the state machine has refused.
+/// which is the same on every node. This includes commands that the state machine has refused. To tell them apart,
+/// subscribe to [`Update`](crate::Update)s instead.
 ///
 /// The indexes increase but are not consecutive, because the log also contains the library's internal entries, and
 /// duplicates of commands that were already applied.
@@ -64,6 +64,7 @@ pub enum Compacted {
 /// loaded from disk while you read, and remains available until this value is dropped.
 pub struct SnapshotReader {
     pub(crate) last: LogId,
+    pub(crate) machine_version: u32,
     pub(crate) reading: SnapshotContentReader,
 }
 
@@ -72,6 +73,13 @@ impl SnapshotReader {
     #[must_use]
     pub fn last(&self) -> LogId {
         self.last
+    }
+
+    /// Returns the [version](crate::StateMachine::supported_version) of the state machine that the cluster used at the
+    /// snapshot's last entry. The state has the format of this version.
+    #[must_use]
+    pub fn machine_version(&self) -> u32 {
+        self.machine_version
     }
 }
 
@@ -89,13 +97,13 @@ impl std::fmt::Debug for SnapshotReader {
     }
 }
 
-/// Subscribes an actor to committed commands. The response is a [`Subscription`].
+/// Subscribes an actor to committed commands, or to [updates](Self::updates). The response is a [`Subscription`].
 ///
 /// A subscriber has at most 64 unhandled events, or one unhandled batch. Further commands wait in the log, so a slow
 /// subscriber does not delay the node or other subscribers. If a node has more than 16 subscriptions, their batches
 /// share 32 MiB. Beyond that, a batch has about 48 KiB, or one longer command.
 ///
-/// An event or a batch is handled when its handler returns. If the handler of a [`DeliveredBatch`] returns a future,
+/// An event or a batch is handled when its handler returns. If the handler of a batch returns a future,
 /// the node also waits for that future. For a handler of [`Delivered`], this is not guaranteed: a
 /// [cursor](Self::from_cursor) can move past an event whose future is still running, and that event is not delivered
 /// again after a crash. So use batches if you combine a cursor with an asynchronous handler.
@@ -109,20 +117,24 @@ impl std::fmt::Debug for SnapshotReader {
 #[derive(Message)]
 #[rtype(result = "Result<Subscription, SubscribeError>")]
 pub struct Subscribe {
-    pub(crate) start: StartPosition,
-    pub(crate) subscriber: Subscriber,
+    pub(crate) start: Position,
+    pub(crate) subscriber: Destination,
     pub(crate) compacted: Option<Recipient<Compacted>>,
     /// Signals that the application has asked for the first event, by dropping the sender. Set only if the subscriber
     /// is a stream.
     pub(crate) first_poll_signal: Option<oneshot::Receiver<()>>,
 }
 
-/// Where a subscription starts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StartPosition {
-    Index(LogIndex),
-    Now,
-    Cursor(String),
+/// The recipient of a subscription of either kind.
+pub(crate) enum Destination {
+    Commands(Subscriber),
+    Updates(Recipient<UpdateBatch>),
+}
+
+impl<S: Into<Subscriber>> From<S> for Destination {
+    fn from(subscriber: S) -> Self {
+        Self::Commands(subscriber.into())
+    }
 }
 
 /// The actor that receives the events, one at a time or in batches. The methods of [`Subscribe`] accept recipients of
@@ -147,7 +159,7 @@ impl From<Recipient<DeliveredBatch>> for Subscriber {
 }
 
 impl Subscribe {
-    fn starting_at(start: StartPosition, to: impl Into<Subscriber>) -> Self {
+    pub(crate) fn starting_at(start: Position, to: impl Into<Destination>) -> Self {
         Self {
             start,
             subscriber: to.into(),
@@ -156,17 +168,24 @@ impl Subscribe {
         }
     }
 
+    /// Delivers [`Update`](crate::Update)s, starting at `from`: commands with their outcomes, timers and version
+    /// switches. Snapshots and gaps are updates, too, so [`or_compacted`](Self::or_compacted) is not needed.
+    #[must_use]
+    pub fn updates(from: Position, to: Recipient<UpdateBatch>) -> Self {
+        Self::starting_at(from, Destination::Updates(to))
+    }
+
     /// Delivers all commands since the cluster was created, and then each new one.
     #[must_use]
     pub fn from_start(to: impl Into<Subscriber>) -> Self {
-        Self::from_index(LogIndex(1), to)
+        Self::starting_at(Position::Start, to)
     }
 
     /// Delivers all commands from `index` on. To continue after a restart of the subscriber, save the index of the last
     /// command that it has handled, and pass the index after it. Index 0 is refused with [`SubscribeError::IndexZero`].
     #[must_use]
     pub fn from_index(index: LogIndex, to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(StartPosition::Index(index), to)
+        Self::starting_at(Position::Index(index), to)
     }
 
     /// Delivers only commands that this node has not applied yet.
@@ -175,7 +194,7 @@ impl Subscribe {
     /// confirmed that they are committed.
     #[must_use]
     pub fn from_now(to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(StartPosition::Now, to)
+        Self::starting_at(Position::Now, to)
     }
 
     /// Continues where the last subscriber with this name stopped on this node. A new name starts with the first
@@ -185,12 +204,15 @@ impl Subscribe {
     /// missed, but the last ones can be delivered again (at-least-once delivery): after a crash of the node, or if the
     /// subscriber stopped before it had handled all events that it had received.
     ///
+    /// Do not use a cursor for a state that is kept in memory: after a restart, the state is empty, but the cursor
+    /// skips the commands that had built it. Use [`from_start`](Self::from_start) instead.
+    ///
     /// A name must be 1 to 255 bytes long, and a node stores up to 1,000 names; otherwise, the response is
     /// [`SubscribeError::Cursor`]. Only one subscription at a time can use a name ([`SubscribeError::CursorInUse`]). To
     /// delete a name, use [`ForgetCursor`].
     #[must_use]
     pub fn from_cursor(name: impl Into<String>, to: impl Into<Subscriber>) -> Self {
-        Self::starting_at(StartPosition::Cursor(name.into()), to)
+        Self::starting_at(Position::Cursor(name.into()), to)
     }
 
     /// Sets the actor that receives [`Compacted`] if the next commands were removed from the log. Delivery continues
@@ -202,12 +224,15 @@ impl Subscribe {
     }
 }
 
-/// The response to [`Subscribe`]: the subscription has started. It continues if this value is dropped.
-#[derive(Debug)]
+/// The response to [`Subscribe`]: the subscription has started. It continues if this value is dropped. Clones refer to
+/// the same subscription.
+#[derive(Clone, Debug)]
 pub struct Subscription {
     /// The index at which the subscription starts. The first command can have a higher index.
     pub next: LogIndex,
     pub(crate) ending: SubscriptionControl,
+    /// Set when the response passes through [`RaftActor`].
+    pub(crate) node: Option<WeakAddr<RaftActor>>,
 }
 
 impl Subscription {

@@ -1,4 +1,4 @@
-//! `Events`: a subscription as a stream.
+//! `Events`: a subscription as a stream. [`Updates`](crate::Updates) is built from the same parts.
 //!
 //! An actor receives the batches of the subscription and forwards them to the stream. A batch counts as handled when
 //! the application asks for the first event after that batch, so the application controls the rate of delivery.
@@ -20,9 +20,10 @@ use raft_core::LogIndex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Raft;
+use crate::message::update::BatchIter;
 use crate::{
     Compacted, Delivered, DeliveredBatch, SnapshotReader, Subscribe, SubscribeError, Subscription,
-    SubscriptionEnd,
+    SubscriptionEnd, Update, UpdateBatch,
 };
 
 /// Where a subscription starts in the log.
@@ -36,7 +37,8 @@ pub enum Position {
     /// see [`Subscribe::from_now`].
     Now,
     /// Starts where the last subscription with this name stopped on this node, or at the first command if the name is
-    /// new; see [`Subscribe::from_cursor`].
+    /// new; see [`Subscribe::from_cursor`]. Do not use it for a state that is kept in memory: after a restart, the
+    /// cursor skips the commands that had built that state.
     Cursor(String),
 }
 
@@ -71,10 +73,13 @@ pub enum Event {
 ///
 /// At most one batch is in memory, and a slow application does not delay the node or other subscribers. Dropping this
 /// value ends the subscription. The node keeps running as long as this value exists.
-pub struct Events {
-    subscription: Subscription,
-    batches: mpsc::Receiver<Batch>,
-    current_batch: Option<Batch>,
+pub struct Events(BatchReceiver<Event>);
+
+/// The application's end of a subscription whose events have the type `T`.
+pub(super) struct BatchReceiver<T> {
+    pub(super) subscription: Subscription,
+    batches: mpsc::Receiver<Batch<T>>,
+    current_batch: Option<Batch<T>>,
     /// This sender is dropped to signal that the application has asked for the first event. A node with many
     /// subscriptions reads no entries for this subscription until then.
     first_request_signal: Option<oneshot::Sender<()>>,
@@ -85,11 +90,9 @@ pub struct Events {
     _raft: Raft,
 }
 
-type EventIter = Box<dyn ExactSizeIterator<Item = Event> + Send + Sync>;
-
 /// A batch of events that the application has not finished reading.
-struct Batch {
-    events: EventIter,
+struct Batch<T> {
+    events: BatchIter<T>,
     /// Signalled when the application asks for the first event after this batch. If this sender is dropped instead, the
     /// events do not count as handled.
     handled: oneshot::Sender<()>,
@@ -97,16 +100,54 @@ struct Batch {
 
 impl Events {
     pub(super) async fn subscribe(raft: &Raft, from: Position) -> Result<Self, SubscribeError> {
+        let subscribe = |relay: Addr<BatchRelay<Event>>| {
+            let to = relay.clone().recipient::<DeliveredBatch>();
+            Subscribe::starting_at(from, to).or_compacted(relay.recipient())
+        };
+        BatchReceiver::subscribe(raft, subscribe).await.map(Self)
+    }
+
+    /// Returns the log index at which the subscription starts. All commands from there on are delivered.
+    #[must_use]
+    pub fn first(&self) -> LogIndex {
+        self.0.subscription.next
+    }
+
+    /// Waits for the next event. If the returned future is dropped, no event is lost.
+    ///
+    /// # Errors
+    /// [`SubscriptionEnd`], the reason why the subscription has ended. Each further call returns the same error.
+    pub async fn recv(&mut self) -> Result<Event, SubscriptionEnd> {
+        poll_fn(|cx| self.0.poll_recv(cx)).await
+    }
+
+    /// Returns a handle with which other tasks can wait until this subscriber has
+    /// [caught up](Subscription::caught_up). An event counts as handled when you ask for the next one.
+    #[must_use]
+    pub fn subscription(&self) -> Subscription {
+        self.0.subscription.clone()
+    }
+
+    /// Ends the subscription and waits until its cursor is free for another subscription.
+    pub async fn close(self) {
+        self.0.close().await;
+    }
+
+    /// Ends the subscription. All further calls to `recv` return `end` as their error.
+    pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
+        self.0.end_with(end);
+    }
+}
+
+impl<T: Send + Sync + 'static> BatchReceiver<T> {
+    /// Starts a relay, and sends the message that `subscribe` creates for it.
+    pub(super) async fn subscribe(
+        raft: &Raft,
+        subscribe: impl FnOnce(Addr<BatchRelay<T>>) -> Subscribe,
+    ) -> Result<Self, SubscribeError> {
         let (sender, batches) = mpsc::channel(1);
         let relay = BatchRelay::start_in_arbiter(&raft.system.arbiter, |_| BatchRelay(sender));
-        let to = relay.clone().recipient::<DeliveredBatch>();
-        let subscribe = match from {
-            Position::Start => Subscribe::from_start(to),
-            Position::Index(index) => Subscribe::from_index(index, to),
-            Position::Now => Subscribe::from_now(to),
-            Position::Cursor(name) => Subscribe::from_cursor(name, to),
-        };
-        let mut subscribe = subscribe.or_compacted(relay.recipient());
+        let mut subscribe = subscribe(relay);
         let (first_request, requested) = oneshot::channel();
         subscribe.first_poll_signal = Some(requested);
         let sent = raft.addr().send(subscribe).await;
@@ -122,34 +163,31 @@ impl Events {
         })
     }
 
-    /// Returns the log index at which the subscription starts. All commands from there on are delivered.
-    #[must_use]
-    pub fn first(&self) -> LogIndex {
-        self.subscription.next
-    }
-
-    /// Waits for the next event. If the returned future is dropped, no event is lost.
-    ///
-    /// # Errors
-    /// [`SubscriptionEnd`], the reason why the subscription has ended. Each further call returns the same error.
-    pub async fn recv(&mut self) -> Result<Event, SubscriptionEnd> {
-        poll_fn(|cx| self.poll_recv(cx)).await
-    }
-
-    /// Ends the subscription and waits until its cursor is free for another subscription.
-    pub async fn close(self) {
+    pub(super) async fn close(self) {
         self.subscription.cancel();
         self.subscription.ended().await;
     }
 
-    /// Ends the subscription. All further calls to `recv` return `end` as their error.
     pub(super) fn end_with(&mut self, end: SubscriptionEnd) {
         self.subscription.cancel();
         self.current_batch = None;
         self.end_reason = Some(end);
     }
 
-    fn poll_recv(&mut self, cx: &mut Polling<'_>) -> Poll<Result<Event, SubscriptionEnd>> {
+    /// Like `poll_recv`, but returns `None` after the first error.
+    pub(super) fn poll_next(
+        &mut self,
+        cx: &mut Polling<'_>,
+    ) -> Poll<Option<Result<T, SubscriptionEnd>>> {
+        if self.has_returned_end {
+            return Poll::Ready(None);
+        }
+        let next = ready!(self.poll_recv(cx));
+        self.has_returned_end = next.is_err();
+        Poll::Ready(Some(next))
+    }
+
+    pub(super) fn poll_recv(&mut self, cx: &mut Polling<'_>) -> Poll<Result<T, SubscriptionEnd>> {
         if let Some(end) = self.end_reason {
             return Poll::Ready(Err(end));
         }
@@ -184,17 +222,21 @@ impl Events {
         let ending = &self.subscription.ending;
         let wait = self.end_reason_future.get_or_insert_with(|| {
             let ending = ending.clone();
+            let was_cancelled = ending.cancellation.is_cancelled();
             ending.cancel();
-            Box::pin(async move { ending.wait_for_end().await })
+            Box::pin(async move {
+                match ending.wait_for_end().await {
+                    SubscriptionEnd::Cancelled if was_cancelled => SubscriptionEnd::Cancelled,
+                    // Both reasons mean that the node has ended: either this method cancelled the subscription, or the
+                    // relay actor stopped with the actix system.
+                    SubscriptionEnd::Cancelled | SubscriptionEnd::SubscriberGone => {
+                        SubscriptionEnd::NodeEnded
+                    }
+                    end => end,
+                }
+            })
         });
-        wait.as_mut().poll(cx).map(|end| match end {
-            // Both reasons mean that the node has ended: either this method cancelled the subscription, or the relay
-            // actor stopped with the actix system.
-            SubscriptionEnd::Cancelled | SubscriptionEnd::SubscriberGone => {
-                SubscriptionEnd::NodeEnded
-            }
-            end => end,
-        })
+        wait.as_mut().poll(cx)
     }
 }
 
@@ -202,16 +244,11 @@ impl Stream for Events {
     type Item = Result<Event, SubscriptionEnd>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Polling<'_>) -> Poll<Option<Self::Item>> {
-        if self.has_returned_end {
-            return Poll::Ready(None);
-        }
-        let next = ready!(self.poll_recv(cx));
-        self.has_returned_end = next.is_err();
-        Poll::Ready(Some(next))
+        self.0.poll_next(cx)
     }
 }
 
-impl Drop for Events {
+impl<T> Drop for BatchReceiver<T> {
     fn drop(&mut self) {
         self.subscription.cancel();
     }
@@ -220,21 +257,21 @@ impl Drop for Events {
 impl std::fmt::Debug for Events {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Events")
-            .field("subscribed", &self.subscription)
+            .field("subscribed", &self.0.subscription)
             .finish_non_exhaustive()
     }
 }
 
-/// An actor that forwards batches to an [`Events`] stream.
-struct BatchRelay(mpsc::Sender<Batch>);
+/// An actor that forwards batches to a [`BatchReceiver`].
+pub(super) struct BatchRelay<T>(mpsc::Sender<Batch<T>>);
 
-impl Actor for BatchRelay {
+impl<T: 'static> Actor for BatchRelay<T> {
     type Context = Context<Self>;
 }
 
-impl BatchRelay {
+impl<T: 'static> BatchRelay<T> {
     /// Forwards a batch. The future completes when the batch is handled, and never completes if the batch is dropped.
-    fn forward(&self, events: EventIter) -> ResponseActFuture<Self, ()> {
+    fn forward(&self, events: BatchIter<T>) -> ResponseActFuture<Self, ()> {
         let (handled, wait) = oneshot::channel();
         let to = self.0.clone();
         let handing =
@@ -254,7 +291,15 @@ impl BatchRelay {
     }
 }
 
-impl Handler<DeliveredBatch> for BatchRelay {
+impl Handler<UpdateBatch> for BatchRelay<Update> {
+    type Result = ResponseActFuture<Self, ()>;
+
+    fn handle(&mut self, batch: UpdateBatch, _: &mut Self::Context) -> Self::Result {
+        self.forward(batch.0)
+    }
+}
+
+impl Handler<DeliveredBatch> for BatchRelay<Event> {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(
@@ -273,7 +318,7 @@ impl Handler<DeliveredBatch> for BatchRelay {
     }
 }
 
-impl Handler<Compacted> for BatchRelay {
+impl Handler<Compacted> for BatchRelay<Event> {
     type Result = ResponseActFuture<Self, ()>;
 
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) -> Self::Result {

@@ -98,6 +98,18 @@ impl<M: StateMachine> TypedRaft<M> {
         self.raft.read(read).await
     }
 
+    /// Like [`read`](Self::read), but `read` also receives the current log time in milliseconds; see
+    /// [`Raft::read_with_time`].
+    ///
+    /// # Errors
+    /// The same errors as [`Raft::read`].
+    pub async fn read_with_time<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M, u64) -> R + Send + 'static,
+    ) -> Result<ReadValue<R>, ReadError> {
+        self.raft.read_with_time(read).await
+    }
+
     /// Reads this node's current state, which may be out of date; see [`Raft::read_stale`].
     ///
     /// # Errors

@@ -1,1 +1,215 @@
-//! Subscriptions that report what happened at each entry.
+//! `Updates`: a subscription as a stream that reports what happened at each entry.
+//!
+//! Invariant: no method skips a command that has changed the state without returning an error.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use raft_core::LogIndex;
+
+use super::events::BatchReceiver;
+use super::{Position, Raft, TypedRaft};
+pub use crate::message::catch_up::CatchUpError;
+pub use crate::message::update::{CommandOutcome, Update, UpdateBatch};
+use crate::{
+    CodecError, EntryContext, StateMachine, Subscribe, SubscribeError, Subscription,
+    SubscriptionEnd,
+};
+
+/// A subscription to everything that happens to the replicated state, in log order: commands with their outcomes,
+/// timers, version switches and snapshots. [`Raft::updates`] and [`TypedRaft::updates`] return it. `C` is the type of
+/// the commands.
+///
+/// Receive updates with [`recv`](Self::recv), or use this value as a [`Stream`], which ends after its first error.
+/// Batches and cursors work as for [`Events`](crate::Events). Dropping this value ends the subscription. The node keeps
+/// running as long as this value exists.
+///
+/// ```
+/// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, NodeId, SimpleStateMachine};
+/// use raft_actor::{CommandOutcome, Position, Raft, Update};
+///
+/// /// Refuses a name that is taken.
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Names(std::collections::BTreeSet<String>);
+/// # impl SimpleStateMachine for Names {
+/// #     type Command = String;
+/// #     type Response = ();
+/// #     fn apply(&mut self, _: EntryContext, name: String) -> Result<(), ApplyError> {
+/// #         self.0.insert(name).then_some(()).ok_or(ApplyError::new("taken"))
+/// #     }
+/// # }
+///
+/// # futures_executor::block_on(async {
+/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/updates:1")]).memory(MemoryDisk::new());
+/// let names = Raft::start_with(config, Names::default()).await?.of::<Names>();
+/// let mut updates = names.updates(Position::Start).await?;
+/// names.apply(&"ada".to_owned()).await?;
+/// assert!(names.apply(&"ada".to_owned()).await.is_err());
+///
+/// let mut outcomes = Vec::new();
+/// updates.catch_up(|update| if let Update::Command { outcome, .. } = update {
+///     outcomes.push(outcome);
+/// }).await?;
+/// assert_eq!(outcomes, [CommandOutcome::Applied, CommandOutcome::Refused]);
+/// # anyhow::Ok(())
+/// # }).unwrap();
+/// ```
+pub struct Updates<C = Bytes> {
+    receiver: BatchReceiver<Update>,
+    decode: fn(Update) -> Update<C>,
+}
+
+/// The error that [`Updates::recv_applied`] returns.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecvAppliedError {
+    /// The subscription has ended. Each further call returns the same error.
+    #[error(transparent)]
+    Ended(#[from] SubscriptionEnd),
+    /// A command was applied, but does not have the expected type. The next call continues after it.
+    #[error("the command of entry {index} was applied, but {error}")]
+    #[non_exhaustive]
+    Unreadable {
+        /// The index of the command's entry.
+        index: LogIndex,
+        /// Why the command cannot be decoded.
+        error: CodecError,
+    },
+}
+
+impl Raft {
+    /// Subscribes to [`Updates`], starting at `from`. Unlike [`subscribe`](Self::subscribe), it also reports whether a
+    /// command was refused, the log time, timers and version switches.
+    ///
+    /// # Errors
+    /// The same errors as [`subscribe`](Self::subscribe).
+    pub async fn updates(&self, from: Position) -> Result<Updates, SubscribeError> {
+        Updates::subscribe(self, from, |update| update).await
+    }
+}
+
+impl<M: StateMachine> TypedRaft<M> {
+    /// Subscribes to [`Updates`] and decodes their commands; see [`Raft::updates`].
+    ///
+    /// # Errors
+    /// The same errors as [`Raft::subscribe`].
+    pub async fn updates(&self, from: Position) -> Result<Updates<M::Command>, SubscribeError> {
+        Updates::subscribe(self.raft(), from, Update::decode).await
+    }
+}
+
+impl<C> Updates<C> {
+    async fn subscribe(
+        raft: &Raft,
+        from: Position,
+        decode: fn(Update) -> Update<C>,
+    ) -> Result<Self, SubscribeError> {
+        let receiver =
+            BatchReceiver::subscribe(raft, |relay| Subscribe::updates(from, relay.recipient()))
+                .await?;
+        Ok(Self { receiver, decode })
+    }
+
+    /// Waits for the next update. If the returned future is dropped, no update is lost.
+    ///
+    /// # Errors
+    /// [`SubscriptionEnd`], the reason why the subscription has ended. Each further call returns the same error.
+    pub async fn recv(&mut self) -> Result<Update<C>, SubscriptionEnd> {
+        poll_fn(|cx| self.receiver.poll_recv(cx))
+            .await
+            .map(self.decode)
+    }
+
+    /// Waits for the next command that the state machine has not refused, and returns it with its entry. This includes
+    /// commands whose outcome is [unknown](CommandOutcome::Unknown). Timers and version switches are skipped. If the
+    /// returned future is dropped, no such command is lost.
+    ///
+    /// # Errors
+    /// [`RecvAppliedError`]. If the next commands were removed from the log, the subscription ends with
+    /// [`SubscriptionEnd::Compacted`], and a cursor stays before them. To continue, subscribe again and call
+    /// [`recv`](Self::recv), which returns a snapshot or a gap in their place.
+    pub async fn recv_applied(&mut self) -> Result<(EntryContext, C), RecvAppliedError> {
+        loop {
+            match self.recv().await? {
+                Update::Command {
+                    at,
+                    outcome,
+                    command,
+                    ..
+                } if outcome != CommandOutcome::Refused => {
+                    return Ok((at, command));
+                }
+                Update::Unreadable {
+                    at,
+                    outcome: CommandOutcome::Applied,
+                    error,
+                    ..
+                } => {
+                    let index = at.index;
+                    return Err(RecvAppliedError::Unreadable { index, error });
+                }
+                update @ (Update::Snapshot(_) | Update::Gap { .. }) => {
+                    let first = update.index().next();
+                    self.receiver.end_with(SubscriptionEnd::Compacted { first });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Passes updates to `handle` until it has received all commands that were acknowledged, on any node, before this
+    /// call. A read of the state that `handle` maintains is then linearizable. This adds no entry to the log. If the
+    /// returned future is dropped, no update is lost.
+    ///
+    /// If another task receives the updates, use [`Subscription::caught_up`] instead.
+    ///
+    /// # Errors
+    /// The same errors as [`Subscription::caught_up`].
+    pub async fn catch_up(
+        &mut self,
+        mut handle: impl FnMut(Update<C>),
+    ) -> Result<LogIndex, CatchUpError> {
+        let mut caught_up = pin!(self.receiver.subscription.caught_up());
+        loop {
+            // Updates have priority, so the error of an ended stream is the same as that of `recv`. There is a pause
+            // after every batch, because the node sends the next one only when this one is handled.
+            tokio::select! {
+                biased;
+                update = self.recv() => handle(update?),
+                result = &mut caught_up => return result,
+            }
+        }
+    }
+
+    /// Returns a handle with which other tasks can wait until this subscriber has
+    /// [caught up](Subscription::caught_up). An update counts as handled when you ask for the next one.
+    #[must_use]
+    pub fn subscription(&self) -> Subscription {
+        self.receiver.subscription.clone()
+    }
+
+    /// Ends the subscription and waits until its cursor is free for another subscription.
+    pub async fn close(self) {
+        self.receiver.close().await;
+    }
+}
+
+impl<C> Stream for Updates<C> {
+    type Item = Result<Update<C>, SubscriptionEnd>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.receiver.poll_next(cx).map_ok(self.decode)
+    }
+}
+
+impl<C> fmt::Debug for Updates<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Updates")
+            .field(&self.receiver.subscription)
+            .finish()
+    }
+}

@@ -210,3 +210,42 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
         [21_000, 21]
     );
 }
+
+impl Handler<crate::UpdateBatch> for EventCollector {
+    type Result = ();
+
+    /// Records the log time of each command.
+    fn handle(&mut self, batch: crate::UpdateBatch, _: &mut Self::Context) {
+        for update in batch {
+            if let crate::Update::Command { at, .. } = update {
+                self.0.lock().unwrap().push(at.log_time_ms);
+            }
+        }
+    }
+}
+
+#[actix::test]
+async fn updates_have_the_log_time_even_if_a_leader_wrote_a_lower_timestamp() {
+    let delivery = start_delivery();
+    let entry = |(index, timestamp_ms)| {
+        let (command, mut data) = (Bytes::new(), Vec::new());
+        LedgerRequest::Plain { command }.encode_into(timestamp_ms, &mut data);
+        Entry::new(
+            Term(1),
+            LogIndex(index),
+            EntryKind::Command,
+            Bytes::from(data),
+        )
+    };
+    let commit = Commit {
+        through: LogIndex(4),
+        entries: (1..).zip([50, 40, 45, 60]).map(entry).collect(),
+    };
+    delivery.send(apply_message([commit])).await.unwrap();
+    let times = Arc::new(Mutex::new(Vec::new()));
+    let to = EventCollector(Arc::clone(&times)).start().recipient();
+    let subscribe = Subscribe::updates(Position::Index(LogIndex(2)), to);
+    delivery.send(subscribe).await.unwrap().unwrap();
+    wait_until(|| times.lock().unwrap().len() == 3).await;
+    assert_eq!(*times.lock().unwrap(), [50, 50, 60]);
+}

@@ -1,0 +1,89 @@
+//! What a batch needs in addition to its commands, so that it can be delivered as [`Update`]s.
+//!
+//! Invariant: the records of a batch are in log order, and the nth record of a command belongs to the nth command.
+
+use std::sync::Arc;
+
+use raft_core::{Entry, EntryKind};
+
+use super::Replica;
+use crate::ledger::Request;
+use crate::{CommandOutcome, Delivered, EntryContext, Update, UpdateBatch, VersionSwitch};
+
+/// An [`Update`] without its command.
+#[derive(Clone, Copy)]
+pub(super) struct UpdateRecord {
+    pub(super) at: EntryContext,
+    replay: bool,
+    kind: UpdateKind,
+}
+
+#[derive(Clone, Copy)]
+enum UpdateKind {
+    Timer,
+    Command(CommandOutcome),
+    VersionSwitch(VersionSwitch),
+}
+
+/// Appends the records of the applied entry `entry`. `has_command` says whether the batch contains its command.
+pub(super) fn record_updates(
+    records: &mut Vec<UpdateRecord>,
+    replica: &Replica,
+    entry: &Entry,
+    has_command: bool,
+    replay: bool,
+) {
+    if entry.kind != EntryKind::Command {
+        return;
+    }
+    let (ledger, index, term) = (&replica.ledger, entry.id.index, entry.id.term);
+    let mut push = |timestamp_ms, kind| {
+        let log_time_ms = ledger.log_time_at(index, timestamp_ms);
+        let at = EntryContext {
+            index,
+            term,
+            log_time_ms,
+        };
+        records.push(UpdateRecord { at, replay, kind });
+    };
+    if let Some((timestamp_ms, to)) = VersionSwitch::decode(&entry.data) {
+        push(timestamp_ms, UpdateKind::VersionSwitch(to));
+    } else if let Ok((timestamp_ms, _)) = Request::decode_borrowed(&entry.data) {
+        if ledger.has_timer_fired(index) {
+            push(timestamp_ms, UpdateKind::Timer);
+        }
+        if has_command {
+            let outcome = match ledger.is_refused(index) {
+                Some(true) => CommandOutcome::Refused,
+                None if replica.has_machine() => CommandOutcome::Unknown,
+                Some(false) | None => CommandOutcome::Applied,
+            };
+            push(timestamp_ms, UpdateKind::Command(outcome));
+        }
+    }
+}
+
+/// Combines records and commands while the subscriber iterates, so that subscribers can share both lists.
+pub(super) fn to_update_batch(
+    records: Arc<[UpdateRecord]>,
+    commands: Arc<Vec<Delivered>>,
+) -> UpdateBatch {
+    let mut next_command = 0;
+    UpdateBatch(Box::new((0..records.len()).map(move |position| {
+        let UpdateRecord { at, replay, kind } = records[position];
+        match kind {
+            UpdateKind::Timer => Update::Timer { at, replay },
+            UpdateKind::VersionSwitch(to) => Update::VersionSwitch { at, replay, to },
+            UpdateKind::Command(outcome) => {
+                let command = commands[next_command].command.clone();
+                next_command += 1;
+                Update::Command {
+                    at,
+                    replay,
+                    outcome,
+                    command,
+                }
+            }
+        }
+    })))
+}
