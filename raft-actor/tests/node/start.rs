@@ -1,1 +1,329 @@
-//! Tests.
+//! Starts from a list of addresses (`Config::cluster`).
+
+use std::net::TcpListener;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_actor::{ClusterId, Config, ConfigError, NodeId, Raft, RaftActor, StartError};
+use tokio::task::JoinHandle;
+
+use crate::support::hosts::{Host, Node, free_address};
+use crate::support::lines::CapturedLogs;
+use crate::support::proxy::Proxy;
+use crate::support::{Adder, Command, wait_for};
+use crate::tls::TestCa;
+
+/// Returns hosts in the order of their addresses, which is the order of the founders' ids.
+fn sorted_hosts<const N: usize>() -> [Host; N] {
+    let mut hosts = [(); N].map(|()| Host::new());
+    hosts.sort_by_key(|host| host.address.clone());
+    hosts
+}
+
+fn listed(host: &Host, list: &[Host]) -> Config {
+    host.config().cluster(list.iter().map(|host| &host.address))
+}
+
+/// Begins to start a node. The task ends when the node is a member.
+fn begin(config: Config) -> JoinHandle<Node> {
+    actix::spawn(async {
+        let actor = RaftActor::start(config).await.unwrap();
+        let id = crate::support::status(&actor).await.id;
+        Node { actor, id }
+    })
+}
+
+async fn finish(start: JoinHandle<Node>) -> Node {
+    let started = tokio::time::timeout(Duration::from_secs(60), start).await;
+    started.expect("a start within a minute").unwrap()
+}
+
+async fn start_all(configs: impl IntoIterator<Item = Config>) -> Vec<Node> {
+    join_all(configs.into_iter().map(begin).map(finish)).await
+}
+
+async fn start_listed(hosts: &[Host]) -> Vec<Node> {
+    start_all(hosts.iter().map(|host| listed(host, hosts))).await
+}
+
+/// Interrupts a start that is still waiting, and waits until its address is free.
+async fn interrupt(start: JoinHandle<Node>, address: &str) {
+    start.abort();
+    assert!(start.await.is_err_and(|error| error.is_cancelled()));
+    wait_for("a free address", async || TcpListener::bind(address).ok()).await;
+}
+
+async fn wait_for_line(logs: &CapturedLogs, parts: &[&str]) {
+    let matches = |line: &String| parts.iter().all(|part| line.contains(part));
+    let find = async || logs.lines().into_iter().find(matches);
+    wait_for(&format!("a log line with {parts:?}"), find).await;
+}
+
+/// Waits until the nodes have the ids `ids`, and are the only members and all voters. Returns their cluster.
+async fn wait_for_cluster(nodes: &[Node], ids: &[u64]) -> ClusterId {
+    assert_eq!(Vec::from_iter(nodes.iter().map(|node| node.id.0)), ids);
+    let ids = ids.iter().copied().map(NodeId).collect();
+    let mut clusters = Vec::new();
+    for node in nodes {
+        let cluster = wait_for("the voters", async || {
+            let status = node.status().await;
+            let now = &status.configuration;
+            let is_complete = now.voters == ids && now.members() == ids && !now.is_joint();
+            status.cluster.filter(|_| is_complete)
+        });
+        clusters.push(cluster.await);
+        node.commit("x").await;
+    }
+    assert!(clusters.iter().all(|cluster| *cluster == clusters[0]));
+    clusters[0]
+}
+
+async fn stop_all(nodes: Vec<Node>) {
+    join_all(nodes.iter().map(Node::stop)).await;
+}
+
+#[actix::test]
+async fn a_list_in_any_order_founds_a_cluster_and_restarts_it() {
+    let hosts = sorted_hosts::<3>();
+    let configs = [0, 1, 2].map(|n| {
+        let mut list = hosts.clone();
+        list.rotate_left(n);
+        listed(&hosts[n], &list)
+    });
+    let nodes = start_all(configs.clone()).await;
+    let cluster = wait_for_cluster(&nodes, &[1, 2, 3]).await;
+    let about = nodes[1].status().await.configuration.about.into_values();
+    let addresses = hosts.iter().map(|host| host.address.clone());
+    assert!(about.map(|member| member.address).eq(addresses));
+    stop_all(nodes).await;
+
+    // A node with data does not wait for the others, and a majority is enough.
+    let mut nodes = start_all([configs[2].clone()]).await;
+    nodes.extend(start_all([configs[1].clone()]).await);
+    nodes[0].commit("by two").await;
+    assert_eq!(nodes[0].status().await.cluster, Some(cluster));
+}
+
+#[actix::test]
+async fn each_emptied_node_returns_under_a_new_id_with_and_without_tls() {
+    let empty_each = async |ca: Option<TestCa>| {
+        let mut hosts = sorted_hosts::<3>();
+        let config = |n: usize, hosts: &[Host]| {
+            let (config, name) = (listed(&hosts[n], hosts), format!("host{n}.example"));
+            let Some(ca) = &ca else { return config };
+            let [ca, cert, key] = ca.issue_certificate(&name);
+            config.tls(ca, cert, key).own_tls_name(name)
+        };
+        let mut nodes = start_all([0, 1, 2].map(|n| config(n, &hosts))).await;
+        let mut ids = [1, 2, 3];
+        let cluster = wait_for_cluster(&nodes, &ids).await;
+        // Begin with the leader.
+        let find_leader = async || nodes[0].status().await.leader;
+        let leader = wait_for("a leader", find_leader).await.0 as usize - 1;
+        for (n, id) in (leader..).map(|n| n % 3).zip(4..=6) {
+            nodes[n].stop().await;
+            hosts[n] = hosts[n].with_empty_disk();
+            (nodes[n], ids[n]) = (finish(begin(config(n, &hosts))).await, id);
+            assert_eq!(wait_for_cluster(&nodes, &ids).await, cluster);
+        }
+    };
+    tokio::join!(empty_each(None), empty_each(Some(TestCa::new())));
+}
+
+#[actix::test]
+async fn with_tls_a_listed_node_needs_a_certificate_for_a_name_of_its_own() {
+    let (ca, hosts) = (TestCa::new(), sorted_hosts::<1>());
+    let [ca, cert, key] = ca.issue_certificate("node-1");
+    let config = listed(&hosts[0], &hosts).tls(ca, cert, key);
+    for (config, expected) in [
+        (config.clone(), "needs the setting `own_tls_name`"),
+        (config.clone().own_tls_name("node-1"), "the form node-ID"),
+        (config.own_tls_name("other.example"), "other.example"),
+    ] {
+        let error = RaftActor::start(config).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(hosts[0].disk.open(None).unwrap().identity.known, None);
+}
+
+#[actix::test]
+async fn a_node_with_another_list_prevents_the_founding_until_it_is_corrected() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let hosts = sorted_hosts::<3>();
+    let [a, b] = [0, 1].map(|n| begin(listed(&hosts[n], &hosts)));
+    let c = begin(listed(&hosts[2], &hosts[1..]));
+    for host in &hosts[1..] {
+        let waits = format!("waiting for {}: it has another list", host.address);
+        wait_for_line(&logs, &[&waits]).await;
+    }
+    interrupt(c, &hosts[2].address).await;
+    let c = begin(listed(&hosts[2], &hosts));
+    wait_for_cluster(&join_all([a, b, c].map(finish)).await, &[1, 2, 3]).await;
+}
+
+#[actix::test]
+async fn an_unlisted_node_waits_for_a_single_listed_node_and_joins() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let (list, other) = (sorted_hosts::<1>(), Host::new());
+    let unlisted = begin(listed(&other, &list));
+    wait_for_line(&logs, &[&other.address, "is not in the list"]).await;
+    wait_for_line(&logs, &["asked", &list[0].address]).await;
+    assert!(!unlisted.is_finished());
+
+    let config = listed(&list[0], &list);
+    let first = Raft::start_with(config, Adder::default()).await.unwrap();
+    assert_eq!(first.apply::<Adder>(&Command::Add(2)).await.unwrap().0, 2);
+    let (first_status, joined) = (first.status().await.unwrap(), finish(unlisted).await);
+    assert_eq!((first_status.id, joined.id), (NodeId(1), NodeId(2)));
+    assert_eq!(joined.status().await.cluster, first_status.cluster);
+    first.shutdown().await.unwrap();
+}
+
+#[actix::test]
+async fn an_address_that_is_written_differently_is_reported_by_both_nodes() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let [a, b] = sorted_hosts();
+    let alias = b.address.replace("127.0.0.1", "localhost");
+    let starts = [&a, &b].map(|host| begin(host.config().cluster([&a.address, &alias])));
+    wait_for_line(&logs, &[&b.address, "is not in the list"]).await;
+    wait_for_line(&logs, &[&alias, "it gives its address as", &b.address]).await;
+    assert!(!starts.iter().any(JoinHandle::is_finished));
+}
+
+/// Stops node `victim` when only the first node has recorded the founders, and starts it again.
+async fn interrupt_founding(victim: usize, is_emptied: bool, ids: [u64; 3]) {
+    let mut hosts = sorted_hosts::<3>();
+    // Each node is listed at a proxy. The first proxy is paused, so no other node can copy the record.
+    let mut proxies = hosts
+        .clone()
+        .map(|host| (Proxy::start(host.address.clone()), host));
+    proxies.sort_by_key(|((_, address), _)| address.clone());
+    hosts = proxies.clone().map(|(_, host)| host);
+    let list = proxies.clone().map(|((_, address), _)| address);
+    let config = |n: usize, host: &Host| host.config().advertise(&list[n]).cluster(&list);
+    let ((first_proxy, _), _) = &proxies[0];
+    first_proxy.is_paused.store(true, SeqCst);
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let mut starts = Vec::from([0, 1, 2].map(|n| begin(config(n, &hosts[n]))));
+    wait_for_line(&logs, &["it has not recorded the founders yet"]).await;
+
+    interrupt(starts.remove(victim), &hosts[victim].address).await;
+    if is_emptied {
+        hosts[victim] = hosts[victim].with_empty_disk();
+    }
+    starts.insert(victim, begin(config(victim, &hosts[victim])));
+    first_proxy.is_paused.store(false, SeqCst);
+    wait_for_cluster(&join_all(starts.into_iter().map(finish)).await, &ids).await;
+}
+
+#[actix::test]
+async fn a_node_that_is_restarted_during_the_founding_keeps_its_id() {
+    interrupt_founding(0, false, [1, 2, 3]).await;
+    interrupt_founding(1, false, [1, 2, 3]).await;
+}
+
+#[actix::test]
+async fn a_node_that_is_emptied_during_the_founding_returns() {
+    // The only record is lost, so the founding begins again.
+    interrupt_founding(0, true, [1, 2, 3]).await;
+    interrupt_founding(1, true, [1, 4, 3]).await;
+}
+
+#[actix::test]
+async fn a_node_that_is_emptied_before_the_first_election_returns() {
+    let mut hosts = sorted_hosts::<3>();
+    let hour = Duration::from_secs(3600);
+    let slow = |host| listed(host, &hosts).election_timeout(hour, 2 * hour);
+    let nodes = start_all(hosts.iter().map(slow)).await;
+    assert_eq!(nodes[1].status().await.cluster, None);
+    stop_all(nodes).await;
+    hosts[0] = hosts[0].with_empty_disk();
+    wait_for_cluster(&start_listed(&hosts).await, &[4, 2, 3]).await;
+}
+
+#[actix::test]
+async fn an_emptied_node_waits_while_the_others_are_down_and_then_joins() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let mut hosts = sorted_hosts::<3>();
+    let nodes = start_listed(&hosts).await;
+    let cluster = wait_for_cluster(&nodes, &[1, 2, 3]).await;
+    stop_all(nodes).await;
+    hosts[0] = hosts[0].with_empty_disk();
+    let seen = logs.lines().len();
+    let emptied = begin(listed(&hosts[0], &hosts));
+    let waits = format!("waiting for {}", hosts[2].address);
+    let find = async || {
+        logs.lines()
+            .split_off(seen)
+            .into_iter()
+            .find(|line| line.contains(&waits))
+    };
+    wait_for("a log line about the third node", find).await;
+
+    let mut nodes = start_all(hosts[1..].iter().map(|host| listed(host, &hosts))).await;
+    nodes.insert(0, finish(emptied).await);
+    assert_eq!(wait_for_cluster(&nodes, &[4, 2, 3]).await, cluster);
+}
+
+#[actix::test]
+async fn two_emptied_nodes_found_no_second_cluster_while_the_third_keeps_its_folder() {
+    let mut hosts = sorted_hosts::<3>();
+    let nodes = start_listed(&hosts).await;
+    let cluster = wait_for_cluster(&nodes, &[1, 2, 3]).await;
+    stop_all(nodes).await;
+    (hosts[0], hosts[1]) = (hosts[0].with_empty_disk(), hosts[1].with_empty_disk());
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let [a, b] = [0, 1].map(|n| begin(listed(&hosts[n], &hosts)));
+    wait_for_line(&logs, &["waiting for", &hosts[2].address]).await;
+
+    let third = finish(begin(listed(&hosts[2], &hosts))).await;
+    wait_for_line(&logs, &[&hosts[2].address, "it knows no leader"]).await;
+    assert_eq!(third.status().await.cluster, Some(cluster));
+    for (start, host) in [a, b].into_iter().zip(&hosts) {
+        interrupt(start, &host.address).await;
+        assert_eq!(host.disk.open(None).unwrap().identity.known, None);
+    }
+}
+
+#[actix::test]
+async fn folders_from_a_list_of_peers_and_from_join_continue() {
+    let hosts = sorted_hosts::<3>();
+    // The ids are not in the order of the addresses.
+    let peers = [(2, 0), (1, 1)].map(|(id, n)| (NodeId(id), hosts[n].address.clone()));
+    let config = |n: usize| {
+        Config::new(peers[n].0)
+            .peers(peers.clone())
+            .memory(hosts[n].disk.clone())
+    };
+    let mut nodes = start_all([0, 1].map(config)).await;
+    nodes.push(hosts[2].join(&[&hosts[0]]).await);
+    let cluster = wait_for_cluster(&nodes, &[2, 1, 3]).await;
+    stop_all(nodes).await;
+    let nodes = start_listed(&hosts).await;
+    assert_eq!(wait_for_cluster(&nodes, &[2, 1, 3]).await, cluster);
+}
+
+#[actix::test]
+async fn invalid_settings_are_reported() {
+    let (host, other) = (Host::new(), free_address());
+    let error = RaftActor::spawn(host.config().cluster([&other])).unwrap_err();
+    assert!(error.to_string().contains("`RaftActor::start`"), "{error}");
+
+    for (list, expected) in [
+        (vec![], "1 to 64 addresses"),
+        (vec!["127.0.0.1:1"; 65], "1 to 64 addresses"),
+        (vec![&other, "127.0.0.1"], "not of the form host:port"),
+        (vec![&other, "${POD}:7001"], "placeholder"),
+    ] {
+        let error = RaftActor::start(host.config().cluster(list)).await;
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let with_id = Config::new(NodeId(1)).peers([(NodeId(1), &other)]);
+    let error = RaftActor::start(with_id.cluster([&other])).await;
+    assert!(matches!(
+        error,
+        Err(StartError::Config(ConfigError::IdGiven { .. }))
+    ));
+}

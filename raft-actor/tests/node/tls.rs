@@ -17,10 +17,10 @@ use tempfile::TempDir;
 use crate::support::{free_port, node_configs, spawn_nodes, status, wait_for};
 
 /// A test certificate authority, and the folder that holds its files.
-struct TestCa(TempDir, Issuer<'static, KeyPair>);
+pub(crate) struct TestCa(TempDir, Issuer<'static, KeyPair>);
 
 impl TestCa {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::new([]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -30,7 +30,7 @@ impl TestCa {
     }
 
     /// Creates a certificate for `name`. Returns the paths of the CA certificate, the new certificate and its key.
-    fn issue_certificate(&self, name: &str) -> [PathBuf; 3] {
+    pub(crate) fn issue_certificate(&self, name: &str) -> [PathBuf; 3] {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([name.to_owned()]).unwrap();
         let cert = params.signed_by(&key, &self.1).unwrap();
