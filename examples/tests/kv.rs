@@ -22,14 +22,18 @@ struct Node {
 impl Node {
     /// Starts a node and waits until it accepts requests.
     fn start(port: u16, folder: &Path, member: Option<u16>) -> Self {
+        let join = member.map(|member| format!("--join=127.0.0.1:{member}"));
+        Self::start_with(port, folder, join)
+    }
+
+    /// Starts a node with one more flag, and waits until it accepts requests.
+    fn start_with(port: u16, folder: &Path, flag: Option<String>) -> Self {
         let mut command = command(KV);
         // The operating system chooses the port of the HTTP server, and the program prints it.
         command.args(["--http", "127.0.0.1:0"]);
         command.args(["--at", &format!("127.0.0.1:{port}")]);
         command.arg("--data").arg(folder.join(port.to_string()));
-        if let Some(member) = member {
-            command.args(["--join", &format!("127.0.0.1:{member}")]);
-        }
+        command.args(flag);
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
         let process = Process::start("kv", command, None).unwrap();
@@ -134,6 +138,22 @@ fn writes_are_read_on_all_nodes_while_nodes_are_killed_and_removed() {
     first.process.signal(Signal::TERM);
     first.process.signal(Signal::TERM);
     first.wait_for_success();
+    drop(second);
+
+    // The same ports serve a new cluster that starts from a list. One command also replaces a lost folder.
+    let folder = tempfile::tempdir().unwrap();
+    let list = [0, 1, 2].map(|n| format!("127.0.0.1:{}", port + n));
+    let flag = format!("--cluster={}", list.join(","));
+    let start = &|n: u16| Node::start_with(port + n, folder.path(), Some(flag.clone()));
+    let [first, second, _third] = std::thread::scope(|scope| {
+        let starts = [0, 1, 2].map(|n| scope.spawn(move || start(n)));
+        starts.map(|start| start.join().unwrap())
+    });
+    first.put("e", "5");
+    drop(first);
+    std::fs::remove_dir_all(folder.path().join(port.to_string())).unwrap();
+    assert_eq!(start(0).get("e"), (200, "5".into()));
+    second.wait_for_members(|members| members.contains("node 4 ") && !members.contains("node 1 "));
 }
 
 #[test]

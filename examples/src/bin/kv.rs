@@ -40,10 +40,16 @@ struct Args {
     /// The folder for the data of this node, for example data/1. It is created if it does not exist.
     #[arg(long, value_name = "FOLDER")]
     data: PathBuf,
-    /// The addresses (--at) of one or more members of the cluster to join, separated by commas.
+    /// The addresses (--at) of all nodes, separated by commas. Use the same list on every node.
     ///
-    /// Without --join, a node with an empty folder starts a new cluster.
+    /// A node with an empty folder joins the listed nodes. If all of them are empty, they found a cluster.
     #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',')]
+    cluster: Vec<String>,
+    /// Instead of --cluster: the addresses of one or more members of the cluster to join.
+    ///
+    /// Without --cluster and --join, a node with an empty folder starts a new cluster.
+    #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',')]
+    #[arg(conflicts_with = "cluster")]
     join: Vec<String>,
 }
 
@@ -62,7 +68,10 @@ impl Args {
 }
 
 const EXAMPLES: &str = "\
-Start a new cluster, or restart a node that has data in its folder:
+Start or restart one of three nodes, also after the loss of its folder:
+  kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
+
+Without a list, start a new cluster, or restart a node that has data in its folder:
   kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1
 
 Add a node to the cluster:
@@ -252,9 +261,12 @@ async fn main() -> anyhow::Result<()> {
         listen(&args.http).with_context(|| format!("--http: cannot listen on {:?}", args.http))?;
 
     let config = Config::at(args.at).data_dir(args.data);
-    let node = match args.join.is_empty() {
-        true => RaftActor::lead_with(config, Store::default()).await?,
-        false => RaftActor::join_with(config, args.join, Store::default()).await?,
+    let node = if !args.cluster.is_empty() {
+        RaftActor::start_with(config.cluster(args.cluster), Store::default()).await?
+    } else if !args.join.is_empty() {
+        RaftActor::join_with(config, args.join, Store::default()).await?
+    } else {
+        RaftActor::lead_with(config, Store::default()).await?
     };
     let id = node.send(GetStatus).await?.id;
 
