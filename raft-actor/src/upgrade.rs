@@ -276,7 +276,8 @@ impl Versions {
 
     /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
     pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
-        abilities.features |= Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS;
+        abilities.features |=
+            Abilities::VERSION_SWITCH | Abilities::PROGRESS_REPORTS | Abilities::ORDERED_FORWARDING;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
 }

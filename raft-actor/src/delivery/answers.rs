@@ -8,7 +8,7 @@ use raft_net::Answer;
 
 use super::message::Returned;
 use crate::ledger::EntryOutcome;
-use crate::proposals::{BatchClock, Proposal, ProposalOutcome, Settled};
+use crate::proposals::{BatchClock, Proposal, ProposalOutcome, ReplyTo, Settled};
 use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.
@@ -44,7 +44,8 @@ impl AnswerBatch {
                 settled.outcome,
                 EntryOutcome::SessionExpired | EntryOutcome::SequenceTooHigh { .. }
             );
-        if may_retry {
+        // The node must learn of its new session after it has received the proposals that failed in the old one.
+        if may_retry || matches!(proposal.waiter.to, ReplyTo::OwnSession(_)) {
             self.returned.push(Returned::WithOutcome(proposal, settled));
         } else {
             self.answer_proposal(proposal, Ok(settled));

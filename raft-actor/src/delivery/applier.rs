@@ -35,8 +35,8 @@ use super::subscription::SubscriptionLog;
 use crate::delivery::lag::BacklogCounters;
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::metrics::{DeliveryMetrics, Registry};
+use crate::proposals::Settled;
 use crate::proposals::router::AnswerSender;
-use crate::proposals::{Proposal, Settled};
 use crate::view::SendFailure;
 use crate::{NodeFailure, UnknownCause};
 
@@ -157,7 +157,7 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn handle(&mut self, message: ToDelivery<P::Link>) {
         match message {
             ToDelivery::Apply(apply) => self.handle_apply(apply),
-            ToDelivery::LeadershipChanged { is_leader } => self.set_leader(is_leader),
+            ToDelivery::LeadershipChanged { is_leader } => self.is_leader = is_leader,
             ToDelivery::PeersChanged { links, voters } => {
                 (self.peer_links, self.voters) = (links, voters)
             }
@@ -204,24 +204,6 @@ impl<P: ApplierPorts> Applier<P> {
     pub(crate) fn resume(&mut self) {
         self.is_resume_scheduled = false;
         self.apply_committed();
-    }
-
-    fn set_leader(&mut self, is_leader: bool) {
-        if self.is_leader && !is_leader {
-            // The next leader may or may not have the entries of the waiting proposals. The node resends the proposals,
-            // and the ledger of applied proposals ensures that each is applied only once.
-            let mut answers = self.new_answers();
-            for proposal in self
-                .backlog
-                .proposals
-                .lock()
-                .take(Proposal::may_be_sent_again)
-            {
-                answers.on_unknown(proposal, UnknownCause::NodeEnded);
-            }
-            self.send_answers(answers);
-        }
-        self.is_leader = is_leader;
     }
 
     /// Captures the state for a snapshot.

@@ -69,9 +69,7 @@ impl<P: Ports> Group<P> {
                 self.handle_refusal(peer, reason);
             }
             PeerEvent::Accepted { peer, .. } => {
-                // Resend the proposals that were forwarded to this peer, because answers on its previous connection may
-                // have been lost.
-                self.router.resend_forwarded(|to| to == peer);
+                self.router.on_connection_accepted(peer);
                 self.add_provisional_peer(peer);
                 // Record the peer's abilities now: this node may be unable to connect to the peer, but must still
                 // decode the reports that the peer sends.

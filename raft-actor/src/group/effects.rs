@@ -306,7 +306,7 @@ impl<P: Ports> Group<P> {
             self.ports
                 .deliver(ToDelivery::LeadershipChanged { is_leader });
         }
-        self.router.on_leader_changed(leader);
+        self.reroute_proposals(leader, term);
         if leader.is_some() {
             self.ports.wake(WakeReason::Proposals);
         }

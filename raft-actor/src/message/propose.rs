@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::codec::{self, Encoded};
+use crate::proposals::OnBusy;
 use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.
@@ -24,6 +25,35 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 ///
 /// If the cluster already has 10,000 sessions, the node cannot open its own, and sends its proposals [without
 /// one](Self::without_session).
+///
+/// # Order
+/// Commands are applied in the order in which one node accepts them, even if the leader changes or a connection breaks.
+/// So you do not have to wait for one outcome before you propose the next command. A command that fails is skipped, and
+/// one with an unknown outcome is applied before its successors or never. If you propose it again, it takes a new place.
+/// The order covers all commands of the node, with any session or none.
+///
+/// The node accepts messages in the order in which you call `send` or `do_send` on its address. The async methods of
+/// [`Raft`](crate::Raft) and [`Session`](crate::Session) send the command when their future is first polled. `join_all`,
+/// `FuturesOrdered` and `buffered` poll futures for the first time in the given order, but spawned tasks can start in
+/// any order.
+///
+/// ```
+/// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
+/// use futures_util::{StreamExt, TryStreamExt, stream};
+///
+/// # futures_executor::block_on(async {
+/// # let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/order:1")]).memory(MemoryDisk::new());
+/// # let raft = Raft::start(config).await?;
+/// let proposals = stream::iter(0..1000).map(|n| raft.propose(format!("command {n}")));
+/// let committed: Vec<_> = proposals.buffered(100).try_collect().await?;
+/// assert!(committed.is_sorted_by_key(|committed| committed.index));
+/// # anyhow::Ok(())
+/// # }).unwrap();
+/// ```
+///
+/// There are two exceptions. A leader that runs a release without this guarantee can reorder commands when it is busy or
+/// is replaced. And a command that exceeds the [window](ProposeError::BeyondWindow) of its session can be applied after
+/// its successors, if the node repeats it when there is room again.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<Committed, ProposeError>")]
 pub struct Propose {
@@ -33,6 +63,7 @@ pub struct Propose {
     pub(crate) nested_encoding: Option<Box<Bytes>>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
+    pub(crate) on_busy: OnBusy,
 }
 
 /// How a proposal gets its id.
@@ -56,6 +87,7 @@ impl Propose {
             nested_encoding: None,
             timeout: None,
             id_source: IdSource::OwnSession,
+            on_busy: OnBusy::Fail,
         }
     }
 
@@ -121,7 +153,7 @@ impl Propose {
 ///
 /// If the node cannot accept all of them within its limit of [pending proposals](crate::Config::max_pending_proposals),
 /// it refuses all with [`ProposeError::Busy`]. So a batch that is larger than this limit always fails. The commands are
-/// committed in the given order, unless the leader changes.
+/// applied in the given [order](Propose#order).
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Vec<Result<Committed, ProposeError>>")]
 pub struct ProposeBatch(pub Vec<Propose>);

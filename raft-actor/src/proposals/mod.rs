@@ -7,6 +7,7 @@
 //! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
 //!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger of proposal outcomes
 //!   confirms this.
+//! - Commands are applied in the order in which this node has accepted them; see `router/order.rs`.
 
 pub(crate) mod batch;
 mod budget;
@@ -82,7 +83,21 @@ pub(crate) struct Proposal {
     pub(crate) ticket: Option<SequenceTracker>,
     /// How many copies of the proposal may be in the log of some leader.
     pub(crate) copy_count: u32,
+    /// The place in the order in which this node has accepted its proposals. 0 for the proposals of peers.
+    pub(crate) position: u64,
+    pub(crate) on_busy: OnBusy,
     pub(crate) waiter: Waiter,
+}
+
+/// What happens to an accepted proposal if the leader is busy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnBusy {
+    /// The proposal fails with `Busy`.
+    Fail,
+    /// The proposal waits until its deadline. It keeps its position, which it would lose if the caller repeated it.
+    Wait,
+    /// Like `Wait`, after a leader has been busy. The error at the deadline is `Busy`.
+    KeepWaiting,
 }
 
 /// The caller that waits for an outcome.
@@ -134,6 +149,8 @@ impl Proposal {
             needs_id: false,
             ticket: None,
             copy_count: 0,
+            position: 0,
+            on_busy: OnBusy::Fail,
             waiter,
         }
     }

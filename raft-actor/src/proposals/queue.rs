@@ -19,7 +19,7 @@ use crate::ledger::Request;
 use crate::message::IdSource;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::batch::replies;
-use crate::proposals::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
+use crate::proposals::{Budget, OnBusy, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
     ProposeError, SessionId, metrics,
@@ -49,6 +49,8 @@ pub(crate) struct ProposalQueue {
     batch_started_at: Cell<Instant>,
     /// The length of the last batch, used to estimate the length of the next batch.
     last_batch_len: Cell<usize>,
+    /// The [position](Proposal::position) of the last accepted proposal.
+    last_position: Cell<u64>,
     is_notification_pending: Cell<bool>,
     /// The queue length at which the node is notified.
     notify_at_len: Cell<usize>,
@@ -73,6 +75,11 @@ type Queued<R> = (DeferredReply<R>, bool);
 pub struct QueuedReply(Result<(Rc<ProposalQueue>, Propose, Permit), ProposeError>);
 
 impl QueuedReply {
+    /// Whether the proposal was refused because the node has no room for it.
+    pub(crate) fn is_busy(&self) -> bool {
+        matches!(self.0, Err(ProposeError::Busy))
+    }
+
     /// Queues the proposal. Its outcome will be sent to `caller`.
     pub(crate) fn enqueue(self, caller: Option<OneshotSender<Result<Committed, ProposeError>>>) {
         match self.0 {
@@ -99,6 +106,7 @@ impl ProposalQueue {
             queued: RefCell::default(),
             batch_started_at: Cell::new(now),
             last_batch_len: Cell::new(0),
+            last_position: Cell::new(0),
             is_notification_pending: Cell::new(false),
             notify_at_len: Cell::new(1),
             is_apply_lagging: Cell::new(false),
@@ -144,7 +152,7 @@ impl ProposalQueue {
             )
         };
         let bytes = messages.iter().map(|message| message.command.len()).sum();
-        if let Err(error) = self.check_accepting() {
+        if let Err(error) = self.check_accepting(OnBusy::Fail) {
             return refuse_all(error);
         }
         if !self.budget.has_room(messages.len(), bytes) {
@@ -206,14 +214,14 @@ impl ProposalQueue {
         to: impl FnOnce(Reply<Result<R, ProposeError>>) -> ReplyTo,
         now: impl FnOnce() -> Instant,
     ) -> Queued<Result<R, ProposeError>> {
-        let permit = match self.reserve_permit(request.encoded_len()) {
+        let permit = match self.reserve_permit(request.encoded_len(), OnBusy::Fail) {
             Ok(permit) => permit,
             Err(error) => return self.refuse(error),
         };
         self.note_batch_start(now);
         let (reply, answer) = deferred_reply(node_ended);
         let waiter = self.new_waiter(self.batch_started_at.get(), to(answer), None, permit);
-        self.push(Proposal::new(request, waiter));
+        self.push(self.accept(request, waiter));
         (reply, self.must_notify(self.len()))
     }
 
@@ -229,7 +237,7 @@ impl ProposalQueue {
         };
         let permit = Budget::new(1, usize::MAX).try_reserve(0)?;
         let waiter = self.new_waiter(now, to, None, permit);
-        Some(Proposal::new(request, waiter))
+        Some(self.accept(request, waiter))
     }
 
     /// Checks a proposal, and reserves room for it.
@@ -240,21 +248,23 @@ impl ProposalQueue {
         }
         match message.id_source {
             IdSource::Client { id, .. } if id.sequence == 0 => Err(ProposeError::SequenceZero),
-            _ => self.reserve_permit(len),
+            _ => self.reserve_permit(len, message.on_busy),
         }
     }
 
-    fn check_accepting(&self) -> Result<(), ProposeError> {
+    fn check_accepting(&self, on_busy: OnBusy) -> Result<(), ProposeError> {
         match &*self.admission.borrow() {
             AdmissionState::ShuttingDown => Err(ProposeError::ShuttingDown),
             AdmissionState::Failed(failure) => Err(ProposeError::Failed(failure.clone())),
-            AdmissionState::Open if self.is_apply_lagging.get() => Err(ProposeError::Busy),
+            AdmissionState::Open if self.is_lagging() && on_busy == OnBusy::Fail => {
+                Err(ProposeError::Busy)
+            }
             AdmissionState::Open => Ok(()),
         }
     }
 
-    fn reserve_permit(&self, bytes: usize) -> Result<Permit, ProposeError> {
-        self.check_accepting()?;
+    fn reserve_permit(&self, bytes: usize, on_busy: OnBusy) -> Result<Permit, ProposeError> {
+        self.check_accepting(on_busy)?;
         self.budget.try_reserve(bytes).ok_or(ProposeError::Busy)
     }
 
@@ -278,12 +288,21 @@ impl ProposalQueue {
         waiter
     }
 
+    /// Creates the next proposal in the order of acceptance.
+    fn accept(&self, request: Request, waiter: Waiter) -> Proposal {
+        let mut proposal = Proposal::new(request, waiter);
+        proposal.position = self.last_position.get() + 1;
+        self.last_position.set(proposal.position);
+        proposal
+    }
+
     fn new_proposal(&self, message: Propose, to: ReplyTo, permit: Permit) -> Proposal {
         let Propose {
             command,
             nested_encoding,
             timeout,
             id_source,
+            on_busy,
         } = message;
         let request = match id_source {
             IdSource::Client { id, done_below } => Request::InSession {
@@ -293,12 +312,13 @@ impl ProposalQueue {
             },
             IdSource::OwnSession | IdSource::NoId => Request::Plain { command },
         };
-        let mut proposal = Proposal::new(
+        let mut proposal = self.accept(
             request,
             self.new_waiter(self.batch_started_at.get(), to, timeout, permit),
         );
         (proposal.needs_id, proposal.nested_encoding) =
             (id_source == IdSource::OwnSession, nested_encoding);
+        proposal.on_busy = on_busy;
         proposal
     }
 
@@ -357,9 +377,14 @@ impl ProposalQueue {
         self.budget.bytes()
     }
 
-    /// Sets whether too many committed entries wait to be applied. If so, proposals are refused.
+    /// Sets whether too many committed entries wait to be applied. If so, proposals are refused, unless they
+    /// [wait](OnBusy::Wait).
     pub(crate) fn set_lagging(&self, lagging: bool) {
         self.is_apply_lagging.set(lagging);
+    }
+
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.is_apply_lagging.get()
     }
 
     /// Whether proposals are accepted, which is the case unless the node is shutting down or has failed.

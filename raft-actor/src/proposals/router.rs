@@ -8,9 +8,11 @@
 //! - A slow connection never causes a resend. Only three things do: a new leader, a broken connection in either
 //!   direction, or an answer that asks for a retry.
 //! - Proposals that a peer has forwarded are never forwarded again.
+//! - Proposals leave the router in the order of their positions; see [`order`].
 
 mod append;
 mod forwarding;
+mod order;
 mod outcomes;
 
 use std::collections::hash_map::Entry;
@@ -19,19 +21,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::NodeId;
+use raft_core::{NodeId, Term};
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplied};
 
 pub(crate) use forwarding::AnswerSender;
+use order::{OwnRun, PeerRun, RunMark};
 
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Request;
 use crate::proposals::own_session::OwnSession;
 use crate::proposals::pacing::BatchPacer;
-use crate::proposals::{Budget, PeerReply, Proposal, ReplyTo};
+use crate::proposals::{Budget, OnBusy, PeerReply, Proposal, ReplyTo};
 use crate::view::{Lifecycle, SendFailure};
-use crate::{ProposeError, UnknownCause};
+use crate::{ProposeError, SessionId, UnknownCause};
 
 /// The maximum number of proposals or answers in one frame.
 const MAX_FRAME_ITEMS: usize = 512;
@@ -55,13 +58,20 @@ pub(crate) struct ProposalRouter {
     peer_budgets: BTreeMap<NodeId, Arc<Budget>>,
     /// The limits for each peer's budget: the number of proposals, and their total size in bytes.
     peer_budget_limits: (usize, usize),
+    peer_runs: BTreeMap<NodeId, PeerRun>,
     answer_sender: AnswerSender,
     /// The proposals that peers have forwarded during the current event.
     pub(super) from_peers: Vec<Proposal>,
-    /// Proposals that are waiting for an id from the node's session, or for the library version to become known.
+    /// Proposals that are waiting for an id from the node's session, or for the library version to become known,
+    /// and all proposals after them.
     awaiting_id: VecDeque<Proposal>,
+    /// The session from which the last id was assigned.
+    last_id_session: Option<SessionId>,
+    /// The highest position of a command that was passed on without an id from the node's session.
+    last_other_position: u64,
     /// Proposals that are waiting for a leader to be known, or for the leader to accept more proposals.
     waiting: VecDeque<Proposal>,
+    is_waiting_unsorted: bool,
     /// Forwarded proposals, by their request numbers.
     forwarded: HashMap<u64, ForwardedProposal>,
     forwarded_bytes: usize,
@@ -69,6 +79,7 @@ pub(crate) struct ProposalRouter {
     /// during a leadership transfer.
     backoff: Option<(NodeId, Instant)>,
     last_request: u64,
+    run: OwnRun,
     pub(crate) pacer: BatchPacer,
     /// Whether the timer that releases held-back proposals is running
     /// ([`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer)).
@@ -96,13 +107,22 @@ impl ProposalRouter {
                 config.max_pending_proposal_bytes,
             ),
             peer_budgets: BTreeMap::new(),
+            peer_runs: BTreeMap::new(),
             from_peers: Vec::new(),
+            last_id_session: None,
+            last_other_position: 0,
+            is_waiting_unsorted: false,
             awaiting_id: VecDeque::new(),
             waiting: VecDeque::new(),
             forwarded: HashMap::new(),
             forwarded_bytes: 0,
             backoff: None,
             last_request: starts << REQUEST_COUNTER_BITS,
+            run: OwnRun {
+                term: Term(0),
+                first_request: 0,
+                is_open: false,
+            },
             pacer: BatchPacer::new(),
             is_hold_timer_set: false,
             next_deadline: None,
@@ -127,6 +147,8 @@ impl ProposalRouter {
     /// Keeps a proposal of this process until there is a leader.
     pub(crate) fn wait_for_leader(&mut self, proposal: Proposal) {
         self.track_deadline(proposal.waiter.deadline);
+        let is_later = |last: &Proposal| last.position > proposal.position;
+        self.is_waiting_unsorted |= self.waiting.back().is_some_and(is_later);
         self.waiting.push_back(proposal);
     }
 
@@ -136,60 +158,58 @@ impl ProposalRouter {
         self.awaiting_id.push_back(proposal);
     }
 
-    /// Assigns ids to the proposals that need them, oldest first. Proposals that cannot get an id wait for a new
-    /// session.
+    /// Assigns ids to the proposals that need them, oldest first. A proposal that cannot get an id waits for a new
+    /// session, and so do all proposals after it.
     ///
     /// `library` is the library version of new entries. While it is not known, a command whose encoding depends on it
-    /// waits, and so do all commands queued behind it.
+    /// waits in the same way.
     pub(crate) fn assign_ids(
         &mut self,
         gathered: &mut Vec<Proposal>,
         library: Option<u32>,
         now: Instant,
     ) {
-        move_to_front(&mut self.awaiting_id, gathered);
+        if !self.awaiting_id.is_empty() {
+            move_to_front(&mut self.awaiting_id, gathered);
+            gathered.sort_unstable_by_key(|proposal| proposal.position);
+        }
         if let Some(first) = gathered.iter().position(|p| p.nested_encoding.is_some()) {
             match library {
                 Some(library) => gathered.iter_mut().for_each(|p| p.choose_encoding(library)),
                 None => gathered.drain(first..).for_each(|p| self.wait_for_id(p)),
             }
         }
-        let without_id = |proposal: &&Proposal| proposal.needs_id;
-        let count = gathered.iter().filter(without_id).count();
-        if count == 0 {
-            return;
-        }
-        if !self.own_session.cluster_has_room(now) {
-            // The cluster has no room for a session, so the proposals get no ids and are sent only once.
-            for proposal in gathered {
-                proposal.needs_id = false;
-            }
-            return;
-        }
-        let mut next_ids = self.own_session.next_ids(now, count);
-        let mut is_any_left = false;
-        for proposal in gathered.iter_mut().filter(|proposal| proposal.needs_id) {
-            let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
-                is_any_left = true;
-                break;
-            };
-            if let Request::Plain { command } = &mut proposal.request {
-                let (id, lowest_pending, command) = (named.id, 0, std::mem::take(command));
-                proposal.request = Request::InSession {
-                    id,
-                    lowest_pending,
-                    command,
-                };
+        let count = gathered.iter().filter(|proposal| proposal.needs_id).count();
+        // If the cluster has no room for a session, the proposals get no ids and are sent only once.
+        let uses_session = count > 0 && self.own_session.cluster_has_room(now);
+        let next_ids = uses_session.then(|| self.own_session.next_ids(now, count));
+        let mut next_ids = next_ids.flatten();
+        let mut ready = 0;
+        for proposal in gathered.iter_mut() {
+            match &mut proposal.request {
+                Request::Plain { command } if proposal.needs_id && uses_session => {
+                    let Some(named) = next_ids.as_mut().and_then(Iterator::next) else {
+                        break;
+                    };
+                    let (id, lowest_pending, command) = (named.id, 0, std::mem::take(command));
+                    proposal.request = Request::InSession {
+                        id,
+                        lowest_pending,
+                        command,
+                    };
+                    proposal.ticket = Some(named.tracker);
+                    self.last_id_session = Some(id.session);
+                }
+                Request::Plain { .. } | Request::InSession { .. } => {
+                    self.last_other_position = self.last_other_position.max(proposal.position);
+                }
+                Request::OpenSession { .. } | Request::Close { .. } | Request::Cancel { .. } => {}
             }
             proposal.needs_id = false;
-            proposal.ticket = Some(named.tracker);
+            ready += 1;
         }
-        if is_any_left {
-            let mut remaining = std::mem::take(&mut self.awaiting_id);
-            for proposal in gathered.extract_if(.., |proposal| proposal.needs_id) {
-                self.wait_for_id(proposal);
-            }
-            self.awaiting_id.append(&mut remaining);
+        if ready < gathered.len() {
+            gathered.drain(ready..).for_each(|p| self.wait_for_id(p));
         }
     }
 
@@ -199,7 +219,9 @@ impl ProposalRouter {
     }
 
     /// Builds the next frame to forward to the leader. Also returns how many waiting proposals the frame contains.
-    pub(crate) fn next_forward_frame(&mut self) -> (usize, Frame) {
+    /// `knows_runs` is whether the leader checks [`RunMark`]s.
+    pub(crate) fn next_forward_frame(&mut self, knows_runs: bool) -> (usize, Frame) {
+        self.sort_waiting();
         let mut bytes = 0;
         let fits = |proposal: &&Proposal| {
             let before = bytes;
@@ -208,7 +230,11 @@ impl ProposalRouter {
         };
         let fitting = self.waiting.iter().take(MAX_FRAME_ITEMS).take_while(fits);
         let count = fitting.count();
-        let data = encode_proposals(self.waiting.range_mut(..count), 0);
+        let marks = match knows_runs {
+            true => [!self.run.is_open, false].map(|begins| RunMark::new(self.run.term, begins).0),
+            false => [RunMark::NONE.0; 2],
+        };
+        let data = encode_proposals(self.waiting.range_mut(..count), marks);
         let name = |(data, request)| Forwarded { request, data };
         let named = data.into_iter().zip(self.last_request + 1..).map(name);
         (count, Frame::Forward(named.collect()))
@@ -239,10 +265,14 @@ impl ProposalRouter {
             && !self.is_backing_off_from(leader, now)
             && self.forwarded.len() < MAX_IN_FLIGHT
             && self.forwarded_bytes < MAX_IN_FLIGHT_BYTES
+            && !self.awaits_end_of_run()
     }
 
     /// Records that the first `count` waiting proposals were sent to `leader`.
     pub(crate) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
+        if !std::mem::replace(&mut self.run.is_open, true) {
+            self.run.first_request = self.last_request + 1;
+        }
         for _ in 0..count {
             let Some(mut proposal) = self.waiting.pop_front() else {
                 break;
@@ -283,21 +313,6 @@ impl ProposalRouter {
         proposals
     }
 
-    /// Handles a change of leader. Proposals that were forwarded to another node are sent again, if that is safe.
-    pub(crate) fn on_leader_changed(&mut self, leader: Option<NodeId>) {
-        self.backoff = None;
-        let Some(leader) = leader else { return };
-        self.resend_forwarded(|to| to != leader);
-    }
-
-    /// Requeues the proposals that were forwarded to a node for which `to` returns true, if resending them is safe.
-    pub(crate) fn resend_forwarded(&mut self, to: impl Fn(NodeId) -> bool) {
-        let again = |sent: &ForwardedProposal| to(sent.leader) && sent.proposal.may_be_sent_again();
-        for proposal in self.take_forwarded(again).into_iter().rev() {
-            self.waiting.push_front(proposal);
-        }
-    }
-
     /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
     pub(crate) fn restart_timeouts(&mut self, now: Instant) {
         let waiting = self.waiting.iter_mut().chain(&mut self.awaiting_id);
@@ -327,7 +342,10 @@ impl ProposalRouter {
             *queue = left.into();
             for proposal in out {
                 let waited = now.saturating_duration_since(proposal.waiter.start);
-                let error = ProposeError::NoLeader { waited };
+                let error = match proposal.on_busy {
+                    OnBusy::KeepWaiting => ProposeError::Busy,
+                    OnBusy::Fail | OnBusy::Wait => ProposeError::NoLeader { waited },
+                };
                 proposal.refuse(error, UnknownCause::TimedOut, now);
             }
         }
@@ -372,10 +390,11 @@ fn move_to_front(older: &mut VecDeque<Proposal>, batch: &mut Vec<Proposal>) {
     }
 }
 
-/// Encodes `proposals` into a single shared allocation.
+/// Encodes `proposals` into a single shared allocation. The two numbers go into the time field of the first envelope
+/// and of all others.
 fn encode_proposals<'p>(
     proposals: impl ExactSizeIterator<Item = &'p mut Proposal>,
-    time_ms: u64,
+    [mut time, later_time]: [u64; 2],
 ) -> Vec<Bytes> {
     let count = proposals.len();
     let mut proposals = proposals.peekable();
@@ -392,7 +411,8 @@ fn encode_proposals<'p>(
         {
             *lowest_pending = ticket.lowest_pending();
         }
-        proposal.request.encode_into(time_ms, &mut envelopes);
+        proposal.request.encode_into(time, &mut envelopes);
+        time = later_time;
         ends.push(envelopes.len());
     }
     let all = Bytes::from(envelopes);

@@ -3,21 +3,28 @@
 //! Invariants:
 //! - An accepted command is retried until it is committed or the node stops, and is applied only once. Until then,
 //!   [`UnconfirmedCommands`] counts it as pending.
-//! - At most [`MAX_QUEUED_COMMANDS`] commands are queued, and at most as many again are being proposed. When the
-//!   queue is full, senders wait.
+//! - The node accepts the commands in the order of the queue. None is offered before the earlier ones are accepted.
+//! - [`MAX_QUEUED_COMMANDS`] and [`MAX_PROPOSED_COMMANDS`] limit the commands. When the queue is full, senders wait.
 
-use actix::Addr;
+use actix::{Addr, Handler, Message, MessageResult};
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{Event, Events, Position, RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::message::IdSource;
+use crate::proposals::OnBusy;
 use crate::proposals::queue::MAX_TIMEOUT;
-use crate::{Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd};
+use crate::{
+    Committed, Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd,
+};
 
 /// The maximum number of commands that wait to be proposed.
 const MAX_QUEUED_COMMANDS: usize = 64;
+/// The number of proposed commands without an outcome at which no further ones are taken from the queue.
+const MAX_PROPOSED_COMMANDS: usize = 1024;
 
 /// Sends commands to all nodes of the cluster. [`Raft::channels`] returns it. Clones share a queue.
 #[derive(Clone, Debug)]
@@ -48,13 +55,14 @@ impl CommandSender {
     /// waits until there is room.
     ///
     /// This returns before the command is committed. To see the outcome, wait until you receive the command, or use
-    /// [`Raft::propose`] instead. The commands of one sender keep their order, unless the leader changes or the node is
-    /// busy.
+    /// [`Raft::propose`] instead. The commands of a sender and its clones keep their [order](Propose#order), also if the
+    /// leader changes or is busy. Only a command that the node has to propose anew loses its place: after a day without
+    /// an outcome, or after a change of the leader while the cluster has no room for the node's session.
     ///
     /// [`Raft::shutdown`] and [`Raft::leave`] first wait for the queued commands, and so does a node whose last handle
     /// is dropped. The node logs a warning and gives up a command if it exceeds the size limit of another member, or if
-    /// a retry could apply it twice, because the node's own session has expired. If any command may be missing from the
-    /// log when the node ends, [`Raft::shutdown`] and [`Raft::ended`] return an error.
+    /// a retry could apply it twice or out of order, because the node's own session has expired. If any command may be
+    /// missing from the log when the node ends, [`Raft::shutdown`] and [`Raft::ended`] return an error.
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`] if the command exceeds
@@ -92,49 +100,77 @@ impl CommandReceiver {
     }
 }
 
-/// Proposes the queued commands as a batch, with retries, and then continues with the commands queued in the meantime.
+/// Offers proposals to the node, which accepts them until it has no room. The response has a receiver for the outcome of
+/// each accepted one.
+#[derive(Message)]
+#[rtype(result = "Vec<oneshot::Receiver<Result<Committed, ProposeError>>>")]
+struct OfferProposals(Vec<Propose>);
+
+impl Handler<OfferProposals> for RaftActor {
+    type Result = MessageResult<OfferProposals>;
+
+    fn handle(&mut self, offer: OfferProposals, ctx: &mut Self::Context) -> Self::Result {
+        let accept = |propose: Propose| {
+            let reply = Some(self.handle(propose, ctx)).filter(|reply| !reply.is_busy())?;
+            let (caller, outcome) = oneshot::channel();
+            reply.enqueue(Some(caller));
+            Some(outcome)
+        };
+        MessageResult(offer.0.into_iter().map_while(accept).collect())
+    }
+}
+
+/// Proposes the queued commands in order, without waiting for the outcomes of earlier ones.
 async fn propose_commands(
     node: Addr<RaftActor>,
     mut waiting: mpsc::Receiver<Bytes>,
     unconfirmed: UnconfirmedCommands,
 ) {
-    let mut gathered = Vec::new();
-    while waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS).await > 0 {
-        // Use the longest timeout, because a retry would send a duplicate over a connection that may just be slow.
-        let propose = |command| Propose::new(command).timeout(MAX_TIMEOUT);
-        let mut proposals: Vec<_> = gathered.drain(..).map(propose).collect();
-        loop {
-            // Each proposal is sent through its own clone of the actor's address. With a shared address, a full mailbox
-            // would delay the remaining proposals.
-            let send = |propose: &Propose| node.clone().send(propose.clone());
-            let sent: Vec<_> = proposals.iter().map(send).collect();
-            let mut again = Vec::new();
-            for (mut propose, sent) in proposals.into_iter().zip(sent) {
-                let outcome = sent.await.unwrap_or(Err(ProposeError::ShuttingDown));
-                match outcome {
-                    // A command that the state machine refused also counts as committed, because receivers still get
-                    // it.
-                    Ok(_)
-                    | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. }) => {
-                        unconfirmed.record_outcome(true)
-                    }
-                    Err(error) if prepare_retry(&mut propose, &error) => again.push(propose),
-                    Err(error) => {
-                        tracing::warn!("a broadcast command failed and is not retried: {error}");
-                        unconfirmed.record_outcome(false);
-                        if let ProposeError::ShuttingDown | ProposeError::Failed(_) = error {
-                            waiting.close();
-                        }
+    let (mut gathered, mut unaccepted) = (Vec::new(), Vec::new());
+    let mut proposed = FuturesOrdered::new();
+    loop {
+        let has_room = unaccepted.is_empty() && proposed.len() < MAX_PROPOSED_COMMANDS;
+        tokio::select! {
+            biased;
+            Some((mut propose, outcome)) = proposed.next() => match outcome {
+                // A command that the state machine refused also counts as committed, because receivers still get it.
+                Ok(_) | Err(ProposeError::Refused { .. } | ProposeError::ResponseForgotten { .. }) => {
+                    unconfirmed.record_outcome(true)
+                }
+                Err(error) if prepare_retry(&mut propose, &error) => unaccepted.push(propose),
+                Err(error) => {
+                    tracing::warn!("a broadcast command failed and is not retried: {error}");
+                    unconfirmed.record_outcome(false);
+                    if let ProposeError::ShuttingDown | ProposeError::Failed(_) = error {
+                        waiting.close();
                     }
                 }
+            },
+            1.. = waiting.recv_many(&mut gathered, MAX_QUEUED_COMMANDS), if has_room => {
+                unaccepted.extend(gathered.drain(..).map(waiting_proposal));
             }
-            if again.is_empty() {
-                break;
-            }
-            proposals = again;
-            tokio::time::sleep(RETRY_PAUSE).await;
+            () = tokio::time::sleep(RETRY_PAUSE), if !unaccepted.is_empty() => {}
+            else => return,
+        }
+        if unaccepted.is_empty() {
+            continue;
+        }
+        // If the node has ended, its remaining commands stay pending, so they are reported as missing.
+        let Ok(outcomes) = node.send(OfferProposals(unaccepted.clone())).await else {
+            return;
+        };
+        for (propose, outcome) in unaccepted.drain(..outcomes.len()).zip(outcomes) {
+            let ended = Err(ProposeError::ShuttingDown);
+            proposed.push_back(async { (propose, outcome.await.unwrap_or(ended)) });
         }
     }
+}
+
+/// Creates a proposal that the node repeats for as long as possible, so that it keeps its place in the order.
+fn waiting_proposal(command: Bytes) -> Propose {
+    let mut propose = Propose::new(command).timeout(MAX_TIMEOUT);
+    propose.on_busy = OnBusy::Wait;
+    propose
 }
 
 /// Returns whether a proposal can be retried after this error. Changes the proposal's id if necessary.

@@ -15,6 +15,7 @@ use super::{CommandError, RETRY_PAUSE, Raft};
 use crate::ledger::WINDOW;
 use crate::machine::codec;
 use crate::message::IdSource;
+use crate::proposals::OnBusy;
 use crate::{
     Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
     UnknownCause,
@@ -175,6 +176,10 @@ impl Session {
     /// number until its [timeout](Propose::timeout) expires. The default is
     /// [`Config::propose_timeout`](crate::Config::propose_timeout).
     ///
+    /// The command keeps its place in the node's [order](Propose#order), which does not depend on sequence numbers. But
+    /// while the node itself has too many [pending proposals](crate::Config::max_pending_proposals), it does not accept
+    /// the command, and later ones can pass it.
+    ///
     /// # Errors
     /// [`ProposeError`]. After [`ProposeError::Unknown`], which contains the sequence number, the number remains
     /// [outstanding](Self::outstanding).
@@ -205,6 +210,7 @@ impl Session {
         command: impl Into<Propose>,
     ) -> Result<Committed, ProposeError> {
         let mut propose = command.into();
+        propose.on_busy = OnBusy::Wait;
         let id = self.proposal_id(sequence);
         let mut unknown = self.mark_sent(sequence)?;
         let timeout = propose.timeout.unwrap_or(self.0.raft.propose_timeout);

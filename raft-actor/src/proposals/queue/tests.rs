@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use raft_core::{LogId, NodeId};
+use raft_core::{LogId, NodeId, Term};
 use raft_net::{Answer, ForwardOutcome, Frame};
 use tokio::sync::oneshot::{self, Receiver};
 
@@ -26,6 +26,7 @@ const PROPOSAL_ID: ProposalId = ProposalId {
     sequence: 1,
 };
 const LEADER: NodeId = NodeId(2);
+const TERM: Term = Term(1);
 const OTHER_NODE: NodeId = NodeId(3);
 /// A duration that is longer than any timeout or retry delay.
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -68,6 +69,7 @@ fn proposal_from(
 /// Creates a proposal and forwards it to [`LEADER`] as request 1.
 fn forwarded_proposal(message: Propose) -> (View, ProposalRouter, ResultReceiver) {
     let (view, mut router, proposal, caller) = proposal_from(message, 0);
+    router.on_leader_changed(Some(LEADER), TERM);
     router.wait_for_leader(proposal);
     router.mark_forwarded(LEADER, 1);
     (view, router, caller)
@@ -101,7 +103,7 @@ fn a_proposal_gets_a_new_id_only_if_no_other_copy_can_have_been_applied() {
 fn a_proposal_is_refused_as_busy_only_if_no_copy_can_be_applied() {
     for (copies, expected) in [(0, Some(ProposeError::Busy)), (1, None)] {
         let (view, mut router, proposal, mut caller) = proposal_with_id(copies);
-        router.refuse_as_busy(vec![proposal], view.now.instant);
+        router.refuse_as_busy(proposal, view.id, view.now.instant);
         assert_eq!(router.has_work(), expected.is_none());
         assert_eq!(caller.try_recv().ok(), expected.clone().map(Err));
 
@@ -154,9 +156,9 @@ fn only_proposals_with_an_id_are_resent_after_a_disconnect() {
 fn a_new_leader_receives_only_proposals_with_an_id() {
     for (message, is_repeated) in [(Propose::new("x"), true), (proposal_without_id(), false)] {
         let (_, mut router, caller) = forwarded_proposal(message);
-        router.on_leader_changed(Some(LEADER));
+        router.on_leader_changed(Some(LEADER), TERM);
         assert!(!router.has_work());
-        router.on_leader_changed(Some(OTHER_NODE));
+        router.on_leader_changed(Some(OTHER_NODE), Term(2));
         assert_eq!(router.has_work(), is_repeated);
         assert!(caller.is_empty());
     }
@@ -266,20 +268,23 @@ fn long_commands_are_forwarded_in_separate_frames() {
     for _ in 0..2 {
         router.wait_for_leader(proposal_from(Propose::new(vec![0; 1 << 20]), 0).2);
     }
-    assert_eq!(router.next_forward_frame().0, 1);
+    assert_eq!(router.next_forward_frame(true).0, 1);
 }
 
 #[test]
 fn a_forwarded_proposal_is_refused_instead_of_forwarded_again() {
     let (view, mut peer, proposal, _) = proposal_with_id(0);
     peer.wait_for_leader(proposal);
-    let (_, Frame::Forward(sent)) = peer.next_forward_frame() else {
+    let (_, Frame::Forward(sent)) = peer.next_forward_frame(false) else {
         panic!("proposals are forwarded");
     };
     let (_, mut router, _) = new_test_node();
     let now = view.now.instant;
     router.add_peer(OTHER_NODE);
-    assert_eq!(router.accept_forwarded(OTHER_NODE, sent, None, now), []);
+    assert_eq!(
+        router.accept_forwarded(OTHER_NODE, sent, None, TERM, now),
+        []
+    );
     let gathered = std::mem::take(&mut router.from_peers);
     assert!(!gathered[0].may_be_sent_again());
     assert!(gathered[0].waiter.deadline > now + HOUR);

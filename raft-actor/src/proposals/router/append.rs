@@ -10,6 +10,8 @@
 //! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
 //! that nodes with different limits can lead and follow each other.
 
+use std::collections::BTreeSet;
+
 use raft_core::{Input, Raft, Rejection};
 use raft_net::Abilities;
 
@@ -33,6 +35,7 @@ impl<P: Ports> Group<P> {
         }
         gathered.append(&mut self.router.from_peers);
         if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
+            self.router.sort_waiting();
             move_to_front(&mut self.router.waiting, &mut gathered);
             if !gathered.is_empty() {
                 self.append_proposals(gathered);
@@ -53,9 +56,15 @@ impl<P: Ports> Group<P> {
         if proposals.is_empty() {
             return;
         }
-        let commands = encode_proposals(proposals.iter_mut(), self.log_time_ms());
-        let propose = Input::Propose(commands);
-        match self.step(propose) {
+        // The queue accepts proposals that wait even while too many committed entries are not applied.
+        let waits = |proposal: &Proposal| proposal.on_busy != OnBusy::Fail;
+        let proposed = if self.queue.is_lagging() && proposals.iter().any(waits) {
+            Some(Proposed::Rejected(Rejection::Busy))
+        } else {
+            let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
+            self.step(Input::Propose(commands))
+        };
+        match proposed {
             Some(Proposed::Appended {
                 first_index,
                 term,
@@ -72,7 +81,9 @@ impl<P: Ports> Group<P> {
                 });
             }
             Some(Proposed::Rejected(Rejection::Busy)) => {
-                let answers = self.router.refuse_as_busy(proposals, self.view.now.instant);
+                let (id, now) = (self.view.id, self.view.now.instant);
+                let refuse = |proposal| self.router.refuse_as_busy(proposal, id, now);
+                let answers = proposals.into_iter().filter_map(refuse).collect();
                 self.answer_peers(answers);
             }
             // The proposals are not in the log. They wait until the leadership transfer has ended.
@@ -102,22 +113,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Times out expired proposals in this node's log. If the node has stopped leading and is not ready to serve
-    /// requests, sends the remaining proposals to the next leader, which can answer sooner than this node's state
-    /// machine.
+    /// Times out expired proposals in this node's log.
     fn expire_appended(&mut self) {
         let now = self.view.now.instant;
-        let is_stuck = self.view.as_leader().is_none() && !self.view.can_serve(self.view.id);
         let Some(mut waiting) = self.backlog.proposals().try_lock() else {
             return;
         };
         let late = waiting.take_expired(now);
-        let again = is_stuck.then(|| waiting.take(Proposal::may_be_sent_again));
         drop(waiting);
-        for proposal in again.into_iter().flatten() {
-            self.router
-                .resend_if_safe(proposal, UnknownCause::NodeEnded, &self.view);
-        }
         let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
         let answers = late.into_iter().filter_map(time_out);
         // Call this even without any answers, because it also notifies peers of earlier answers that were dropped.
@@ -150,12 +153,26 @@ impl<P: Ports> Group<P> {
                 "refused a command: node {member} accepts at most {max} bytes. Set the same max_command_bytes on all nodes"
             );
         }
-        let (fitting, too_large): (Vec<_>, Vec<_>) = proposals.into_iter().partition(fits);
-        let mut answers = Vec::new();
-        for proposal in too_large {
+        let (mut fitting, mut answers) = (Vec::new(), Vec::new());
+        let mut refused_peers = BTreeSet::new();
+        for proposal in proposals {
             let len = proposal.command_len();
-            let error = ProposeError::TooLarge { len, max };
-            answers.extend(proposal.refuse(error, UnknownCause::OtherCopy, self.view.now.instant));
+            match proposal.waiter.to {
+                // If the answer is lost, the peer repeats the command, and it may fit then. So its successors must wait.
+                ReplyTo::Peer { node, request } if len > max || refused_peers.contains(&node) => {
+                    refused_peers.insert(node);
+                    let outcome = match len > max {
+                        true => ForwardOutcome::TooLarge { max: max as u64 },
+                        false => ForwardOutcome::NotLeader { leader: None },
+                    };
+                    answers.push(self.router.refuse_peer(node, request, outcome));
+                }
+                _ if len > max => {
+                    let error = ProposeError::TooLarge { len, max };
+                    proposal.refuse(error, UnknownCause::OtherCopy, self.view.now.instant);
+                }
+                _ => fitting.push(proposal),
+            }
         }
         self.answer_peers(answers);
         fitting

@@ -1,5 +1,8 @@
 //! Forwards proposals to the leader, and sends the leader's answers back.
 
+use raft_core::Raft;
+use raft_net::Abilities;
+
 use super::*;
 use crate::proposals::Waiter;
 use crate::proposals::queue::MAX_TIMEOUT;
@@ -12,8 +15,9 @@ impl<P: Ports> Group<P> {
         let Some(peer) = self.view.peers.get(&leader).filter(|peer| peer.connected) else {
             return;
         };
+        let knows_runs = peer.abilities.has(Abilities::ORDERED_FORWARDING);
         while self.router.may_forward(leader, now) {
-            let (count, frame) = self.router.next_forward_frame();
+            let (count, frame) = self.router.next_forward_frame(knows_runs);
             let sent = self.ports.send(&peer.link, frame, Urgency::Batched);
             if sent.is_err() {
                 return;
@@ -30,7 +34,10 @@ impl<P: Ports> Group<P> {
             _ => Some(ForwardOutcome::NotLeader { leader: None }),
         };
         let now = self.view.now.instant;
-        let refused = self.router.accept_forwarded(from, proposals, refusal, now);
+        let term = self.view.raft().map_or(Term(0), Raft::term);
+        let refused = self
+            .router
+            .accept_forwarded(from, proposals, refusal, term, now);
         self.answer_peers(refused);
     }
 
@@ -48,24 +55,27 @@ impl<P: Ports> Group<P> {
 }
 
 impl ProposalRouter {
-    /// Accepts the proposals that a peer has forwarded. If `refusal` is set, refuses them all with that answer instead.
-    /// Returns the answers for the refused proposals.
+    /// Accepts the proposals that a peer has forwarded, if they are in order for the leader of `term`. If `refusal` is
+    /// set, refuses them all with that answer instead. Returns the answers for the refused proposals.
     pub(crate) fn accept_forwarded(
         &mut self,
         from: NodeId,
         proposals: Vec<Forwarded>,
         refusal: Option<ForwardOutcome>,
+        term: Term,
         now: Instant,
     ) -> Vec<PeerReply> {
         let mut refused = Vec::new();
+        let budget = self.peer_budgets.get(&from);
+        let run = self.peer_runs.entry(from).or_default();
         for Forwarded { request, data } in proposals {
-            let taken = match (&refusal, self.peer_budgets.get(&from)) {
+            let taken = match (&refusal, budget) {
                 (Some(refusal), _) => Err(refusal.clone()),
                 (None, Some(budget)) => check_and_reserve(&data, self.max_command_bytes, budget),
                 (None, None) => Err(ForwardOutcome::NotLeader { leader: None }),
             };
             match taken {
-                Ok((asked, permit)) => {
+                Ok((mark, asked, permit)) if run.try_accept(request, mark, term) => {
                     let to = ReplyTo::Peer {
                         node: from,
                         request,
@@ -75,7 +85,12 @@ impl ProposalRouter {
                     let waiter = Waiter::new(to, now, now + MAX_TIMEOUT, permit);
                     self.from_peers.push(Proposal::new(asked, waiter));
                 }
-                Err(outcome) => refused.push((from, PeerAnswer { request, outcome })),
+                // A refusal leaves a gap in the request numbers, so the rest of the run is refused as well.
+                taken => {
+                    let not_in_order = ForwardOutcome::NotLeader { leader: None };
+                    let outcome = taken.err().unwrap_or(not_in_order);
+                    refused.push((from, PeerAnswer { request, outcome }));
+                }
             }
         }
         refused
@@ -87,11 +102,11 @@ fn check_and_reserve(
     data: &Bytes,
     max_command_bytes: usize,
     budget: &Arc<Budget>,
-) -> Result<(Request, crate::proposals::Permit), ForwardOutcome> {
+) -> Result<(RunMark, Request, crate::proposals::Permit), ForwardOutcome> {
     let malformed = |_| ForwardOutcome::NotApplied {
         why: NotApplied::Malformed,
     };
-    let (_, asked) = Request::decode(data).map_err(malformed)?;
+    let (mark, asked) = Request::decode(data).map_err(malformed)?;
     if let Request::Plain { command } | Request::InSession { command, .. } = &asked
         && command.len() > max_command_bytes
     {
@@ -99,7 +114,7 @@ fn check_and_reserve(
         return Err(ForwardOutcome::TooLarge { max });
     }
     let permit = budget.try_reserve(data.len()).ok_or(ForwardOutcome::Busy)?;
-    Ok((asked, permit))
+    Ok((RunMark(mark), asked, permit))
 }
 
 /// Sends answers to peers. If the queue to a peer is full, the peer later learns that the outcomes are unknown, and
@@ -194,7 +209,7 @@ fn strip_long_responses(mut answers: Vec<PeerAnswer>) -> Vec<PeerAnswer> {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{LogIndex, Term};
+    use raft_core::LogIndex;
 
     use super::*;
 

@@ -3,7 +3,6 @@
 use raft_core::LogId;
 
 use super::*;
-use crate::SessionId;
 use crate::delivery::Returned;
 use crate::ledger::EntryOutcome;
 use crate::proposals::outcome::{Settled, from_not_applied, from_response};
@@ -22,7 +21,7 @@ impl ProposalRouter {
             match proposal.waiter.to {
                 ReplyTo::Peer { node, request } => {
                     let outcome = ForwardOutcome::NotLeader { leader };
-                    refused.push((node, PeerAnswer { request, outcome }));
+                    refused.push(self.refuse_peer(node, request, outcome));
                 }
                 _ => self.wait_for_leader(proposal),
             }
@@ -30,22 +29,24 @@ impl ProposalRouter {
         refused
     }
 
-    /// Refuses proposals with `Busy`, because the log is not accepting entries. A proposal that may have a copy in
-    /// another log waits instead, because that copy may still be applied. Returns the answers for peers.
+    /// Handles a proposal that `leader` has not appended, because it is busy. The proposal fails with `Busy`, unless it
+    /// [waits](OnBusy::Wait) or may have a copy in another log, which may still be applied. Returns the answer for a peer.
     pub(crate) fn refuse_as_busy(
         &mut self,
-        proposals: Vec<Proposal>,
+        mut proposal: Proposal,
+        leader: NodeId,
         now: Instant,
-    ) -> Vec<PeerReply> {
-        let mut answers = Vec::new();
-        for proposal in proposals {
-            if proposal.copy_count == 0 {
-                answers.extend(proposal.answer(Err(ProposeError::Busy), now));
-            } else {
-                self.wait_for_leader(proposal);
-            }
+    ) -> Option<PeerReply> {
+        if let ReplyTo::Peer { node, request } = proposal.waiter.to {
+            return Some(self.refuse_peer(node, request, ForwardOutcome::Busy));
         }
-        answers
+        if proposal.copy_count == 0 && proposal.on_busy == OnBusy::Fail {
+            return proposal.answer(Err(ProposeError::Busy), now);
+        }
+        proposal.on_busy = OnBusy::KeepWaiting;
+        self.back_off_from(leader, now);
+        self.wait_for_leader(proposal);
+        None
     }
 
     /// Handles the leader's answers to forwarded proposals.
@@ -60,6 +61,14 @@ impl ProposalRouter {
             let Some(mut proposal) = self.take_answered(request, from) else {
                 continue;
             };
+            let is_in_run = request >= self.run.first_request;
+            let is_committed = matches!(
+                outcome,
+                ForwardOutcome::Committed { .. }
+                    | ForwardOutcome::Refused { .. }
+                    | ForwardOutcome::NotApplied { .. }
+            );
+            self.run.is_open &= is_committed || !is_in_run;
             match outcome {
                 ForwardOutcome::Committed {
                     index,
@@ -97,11 +106,16 @@ impl ProposalRouter {
                     let max = usize::try_from(max).unwrap_or(usize::MAX);
                     proposal.answer(Err(ProposeError::TooLarge { len, max }), now);
                 }
-                ForwardOutcome::Busy if proposal.copy_count == 1 => {
-                    proposal.answer(Err(ProposeError::Busy), now);
+                // Later commands may have been applied since. Only proposals without an id outlast their run.
+                ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } if !is_in_run => {
+                    self.on_superseded(proposal, view)
+                }
+                ForwardOutcome::Busy => {
+                    proposal.copy_count -= 1;
+                    self.refuse_as_busy(proposal, from, now);
                 }
                 // This copy of the proposal is definitely not in the leader's log.
-                ForwardOutcome::Busy | ForwardOutcome::NotLeader { .. } => {
+                ForwardOutcome::NotLeader { .. } => {
                     proposal.copy_count -= 1;
                     self.back_off_from(from, now);
                     self.wait_for_leader(proposal);
@@ -131,12 +145,14 @@ impl ProposalRouter {
     /// Handles a broken connection to `peer`. Proposals that were forwarded over it may or may not have arrived.
     pub(crate) fn on_connection_lost<L>(&mut self, peer: NodeId, view: &GroupView<L>) {
         for proposal in self.take_forwarded(|in_flight| in_flight.leader == peer) {
+            self.run.is_open = false;
             self.resend_if_safe(proposal, UnknownCause::ConnectionLost(peer), view);
         }
     }
 
     /// Answers a local proposal with its outcome. If the node's session has expired or is full, and no other copy was
-    /// sent, the proposal is retried with a new id instead.
+    /// sent, the proposal is retried with a new id instead. This requires that all later commands that were sent have
+    /// ids of the same session, so that they fail in the same way.
     pub(crate) fn on_commit<L>(
         &mut self,
         mut proposal: Proposal,
@@ -149,7 +165,9 @@ impl ProposalRouter {
             && let Request::InSession { id, command, .. } = &proposal.request
         {
             self.own_session.on_expired(id.session);
-            if proposal.copy_count == 1 && accepts_proposals(view) {
+            let keeps_order = self.last_id_session == Some(id.session)
+                && proposal.position > self.last_other_position;
+            if proposal.copy_count == 1 && keeps_order && accepts_proposals(view) {
                 proposal.request = Request::Plain {
                     command: command.clone(),
                 };
