@@ -5,8 +5,8 @@
 //! batch of unshared memory, and a slow subscriber does not delay others. [`BatchMemory`] limits the total.
 //!
 //! The task checks that a batch was handled only when the next one is ready, because an extra wakeup would cost as much
-//! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved. It also
-//! does so for a caller that waits until the subscriber has caught up.
+//! as the batch itself. With a cursor, the task waits for the batch at once, because the position must be saved. It
+//! also does so for a caller that waits until the subscriber has caught up.
 //!
 //! Invariants:
 //! - Subscribers receive each applied command once, in log order. The ledger records for each entry in the log whether
@@ -14,6 +14,8 @@
 //! - If the log no longer contains the next entry, the subscriber is notified before it receives later entries.
 //!   Entries that were committed since the subscription began can also come from memory, so a subscriber that keeps
 //!   up misses nothing, however short the log is.
+
+mod compacted;
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -36,10 +38,9 @@ use crate::delivery::recent::RecentEntries;
 use crate::delivery::records::{UpdateRecord, record_updates, to_update_batch};
 use crate::ledger::{ApplyProgress, Request};
 use crate::message::ending::SubscriptionControl;
-use crate::message::{Compacted, Destination, SnapshotReader, Subscriber, SubscriptionEnd};
+use crate::message::{Compacted, Destination, Subscriber, SubscriptionEnd};
 use crate::proposals::Permit;
-use crate::snapshots::file;
-use crate::{Delivered, DeliveredBatch, NodeFailure, UpdateBatch};
+use crate::{Delivered, DeliveredBatch, NodeFailure};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.
 const MAX_UNBATCHED_EVENTS: usize = 64;
@@ -457,79 +458,6 @@ impl Subscription {
             records,
             memory_permit,
         })
-    }
-
-    /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
-    async fn skip_compacted(&mut self) -> Result<(), StopReason> {
-        let (first, last) = self.log.log_start.get();
-        if self.compaction_recipient.is_none() && !self.wants_updates() {
-            return Err(SubscriptionEnd::Compacted { first }.into());
-        }
-        let from = self.next_index;
-        if !self.log.replica.borrow().has_machine() {
-            self.send_compacted(Compacted::Gap { from, first }).await?;
-            self.mark_handled(first.prev());
-            return Ok(());
-        }
-        if last.index.next() < first || last.index < from {
-            // `LogReads` has reported that the log begins later, but this actor has not received the id of the snapshot
-            // that covers the removed entries yet. An older snapshot would repeat entries, or leave a gap.
-            sleep(Duration::from_millis(10)).await;
-            return Ok(());
-        }
-        // Opening the file is quick. The subscriber then reads the file on its own thread.
-        let (reading, machine_version) = match file::open(self.log.snapshots.as_ref(), last) {
-            Ok(opened) => (opened.machine_reader, opened.ledger.versions().machine),
-            // A newer snapshot may have just replaced this one, before this actor has received the new id.
-            Err(_) if self.log.log_start.get().1 == last && self.is_snapshot_deleted(last) => {
-                sleep(Duration::from_millis(10)).await;
-                return Ok(());
-            }
-            Err(_) if self.is_temporarily_unreadable(last) => {
-                sleep(Duration::from_secs(1)).await;
-                return Ok(());
-            }
-            Err(why) => {
-                let message = format!("cannot open the snapshot for a subscriber: {why}");
-                let index = last.index;
-                return Err(StopReason::Failure(NodeFailure::StateMachine {
-                    index,
-                    message,
-                }));
-            }
-        };
-        let Some(reading) = reading else {
-            return Err(SubscriptionEnd::Compacted { first }.into());
-        };
-        let snapshot = SnapshotReader {
-            last,
-            machine_version,
-            reading,
-        };
-        self.send_compacted(Compacted::Snapshot(snapshot)).await?;
-        self.mark_handled(last.index);
-        Ok(())
-    }
-
-    async fn send_compacted(&self, compacted: Compacted) -> Result<(), SubscriptionEnd> {
-        let sent = match (&self.compaction_recipient, &self.subscriber) {
-            (Some(to), _) => to.send(compacted).await,
-            (None, Destination::Updates(to)) => {
-                to.send(UpdateBatch::from_compacted(compacted)).await
-            }
-            (None, Destination::Commands(_)) => Err(MailboxError::Closed),
-        };
-        sent.map_err(|_| SubscriptionEnd::SubscriberGone)
-    }
-
-    fn is_snapshot_deleted(&self, last: LogId) -> bool {
-        let opened = self.log.snapshots.open(last);
-        matches!(opened, Err(StorageError::NoSnapshot { .. }))
-    }
-
-    /// Whether the snapshot file cannot be opened for a temporary reason, such as too many open files.
-    fn is_temporarily_unreadable(&self, last: LogId) -> bool {
-        matches!(self.log.snapshots.open(last), Err(StorageError::Io { .. }))
     }
 
     /// Sends one batch to the subscriber. An empty batch is not sent.

@@ -43,8 +43,8 @@ pub enum CatchUpError {
 
 impl Subscription {
     /// Waits until the subscriber has handled all commands that were acknowledged, on any node, before this future was
-    /// first polled. A read of the subscriber's own state is then linearizable. This adds no entry to the log, and works
-    /// on every node. Returns the [read index](ReadIndex), up to which the subscriber has handled the log.
+    /// first polled. A read of the subscriber's own state is then linearizable. This adds no entry to the log, and
+    /// works on every node. Returns the [read index](ReadIndex), up to which the subscriber has handled the log.
     ///
     /// The subscriber must continue to handle events meanwhile. So the subscribing actor returns or spawns the future,
     /// and does not pass it to `ctx.wait`. A task that receives from a stream calls

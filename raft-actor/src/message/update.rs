@@ -90,8 +90,9 @@ pub enum CommandOutcome {
     Applied,
     /// The state machine returned an error, so the command had no effect.
     Refused,
-    /// The outcome was not recorded: the node has restarted from a snapshot that covers the command, and was written
-    /// before [library version](crate::VersionStatus::library) 2. New clusters never have this outcome.
+    /// The outcome is no longer known. This can happen only to commands from before
+    /// [library version](crate::VersionStatus::library) 2: after the switch to that version, or after a restart from a
+    /// snapshot that covers them. Their log time can then be slightly too low. New clusters start with version 2.
     Unknown,
 }
 
