@@ -22,10 +22,11 @@ pub struct NodeArgs {
     pub id: u64,
     /// The sender name that appears in the node's messages (`--name`).
     pub sender_name: String,
-    /// All nodes as comma-separated `id=address` pairs (`--peers`).
+    /// All nodes as comma-separated `id=address` pairs (`--peers`), or as plain addresses for `start`.
     pub peers: String,
     /// The node's own address (`--at`) and its join list, which replace `--id` and `--peers`. Without a list, the node
-    /// creates a cluster. With an empty list, it waits to be added. Otherwise, it joins through the listed members.
+    /// runs `start` with its `peers`, or `lead` if it has none. With an empty list, it waits to be added. Otherwise, it
+    /// joins through the listed members.
     pub address_and_join_list: Option<(String, Option<String>)>,
     /// The data folder (`--data`).
     pub data_folder: PathBuf,
@@ -85,7 +86,8 @@ impl Node {
             None => command
                 .args(["node", "--id", &args.id.to_string(), "--peers"])
                 .arg(&args.peers),
-            Some((at, None)) => command.args(["lead", "--at", at]),
+            Some((at, None)) if args.peers.is_empty() => command.args(["lead", "--at", at]),
+            Some((at, None)) => command.args(["start", &args.peers, "--at", at]),
             Some((at, Some(members))) => {
                 let members = (!members.is_empty()).then_some(members);
                 command.arg("join").args(members).args(["--at", at])

@@ -88,6 +88,11 @@ pub struct Status {
     /// The members that the node is waiting for while the cluster is forming.
     #[serde(default)]
     pub waiting_for: serde_json::Value,
+    /// The cluster's id, if the node knows it.
+    pub cluster: Option<String>,
+    /// The number of messages that the node has accepted and that have no outcome yet.
+    #[serde(default)]
+    pub proposals_waiting: usize,
 }
 
 /// A member of the cluster, as the answering node sees it.

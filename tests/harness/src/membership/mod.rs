@@ -1,9 +1,10 @@
-//! Tests membership changes under load, membership changes with a process killed at each step, and the refusal of nodes
-//! that must not join.
+//! Tests membership changes under load, membership changes with a process killed at each step, the refusal of nodes
+//! that must not join, and the start from a list of addresses.
 
 mod kills;
 mod lifecycle;
 mod refusals;
+mod start;
 
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub(crate) enum Scenario {
     Kills,
     /// Nodes that must not be admitted are refused for the right reason.
     Refusals,
+    /// One command founds a cluster, restarts its nodes, and brings back nodes that lost their folders.
+    Start,
 }
 
 pub(crate) fn run_membership_tests(
@@ -33,12 +36,13 @@ pub(crate) fn run_membership_tests(
 ) -> Result<bool> {
     report::run("cluster", options, |report| {
         let parts = part.map_or(Scenario::value_variants().to_vec(), |part| vec![part]);
-        report.run_scenarios(&parts, |part, report, _| match part {
+        report.run_scenarios(&parts, |part, report, random| match part {
             Scenario::Run => {
                 lifecycle::test_life_cycles(report, runs.unwrap_or(report.full_or_quick(3, 1)))
             }
             Scenario::Kills => kills::test_kills_at_each_step(report),
             Scenario::Refusals => refusals::test_refusals(report),
+            Scenario::Start => start::test_start_command(report, random),
         })
     })
 }
