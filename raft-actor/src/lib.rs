@@ -3,8 +3,8 @@
 //!
 //! Each of your processes runs a node. Any node can propose a command. The command is committed when a majority of the
 //! voters has it on disk, and every node then receives it. Committed commands survive crashes, power failures and the
-//! loss of any minority of the voters. If you add a [`StateMachine`], every node also applies the commands to its own
-//! replica of the state.
+//! loss of any minority of the voters. If you add a [state machine](SimpleStateMachine), every node also applies the
+//! commands to its own replica of the state.
 //!
 //! You need four items to start: [`Config`] describes a node, [`Raft`] runs it, [`Raft::propose`] appends a command to
 //! the log, and [`Raft::subscribe`] returns the committed commands. This example runs one node of a three-node cluster.
@@ -20,11 +20,13 @@
 //!
 //! | task | handle | message |
 //! |---|---|---|
-//! | start a node | [`Raft::start`], [`start_with`](Raft::start_with), [`lead`](Raft::lead), [`join`](Raft::join) | [`RaftActor::spawn`], [`spawn_with`](RaftActor::spawn_with), [`lead`](RaftActor::lead), [`join`](RaftActor::join) |
+//! | start a node | [`Raft::start`], [`start_with`](Raft::start_with), [`lead`](Raft::lead), [`join`](Raft::join) | [`RaftActor::start`], [`start_with`](RaftActor::start_with), [`spawn`](RaftActor::spawn), [`lead`](RaftActor::lead), [`join`](RaftActor::join) |
 //! | propose commands | [`propose`](Raft::propose), [`apply`](Raft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
 //! | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`], [`Cancel`], [`CloseSession`] |
-//! | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
+//! | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
 //! | receive committed commands | [`subscribe`](Raft::subscribe), [`channels`](Raft::channels), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
+//! | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
+//! | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
 //! | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
 //! | add and replace nodes | [`join`](Raft::join), [`add`](Raft::add), [`replace`](Raft::replace) | [`RaftActor::join`], [`Invite`] |
 //! | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`], [`ChangeMembership`], [`Leave`] |
