@@ -1,5 +1,5 @@
 //! Simulates requests between nodes that are not peers yet, such as join requests. Members run the real code. A joining
-//! node runs short functions in place of `node/join.rs`, which needs sockets and timers.
+//! node runs short functions in place of `node/join.rs` and `node/list_start.rs`, which need sockets and timers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::Node;
 use crate::group::event::Event;
+use crate::membership::joining::list_start::{ListStart, StartDecision};
 use crate::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
 use crate::{Config, NodeFailure, StartError};
 
@@ -89,8 +90,80 @@ fn write_membership(
         cluster,
         ..MetadataUpdate::default()
     };
-    let recorded = disk.open(None)?.store.record(&record);
+    write_metadata(disk, &record)
+}
+
+fn write_metadata(disk: &MemoryDisk, record: &MetadataUpdate) -> Result<(), StartError> {
+    let recorded = disk.open(None)?.store.record(record);
     recorded.map_err(|error| StartError::Node(NodeFailure::from(error)))
+}
+
+/// A node that starts from a list of addresses, until it may start Raft. It uses the real rules.
+#[derive(Debug)]
+pub struct StartingNode(ListStart);
+
+/// What a [`StartingNode`] does after a round of questions.
+#[derive(Debug)]
+pub enum StartStep {
+    /// It starts Raft with this id.
+    Continue(NodeId),
+    /// It asks to join at one of these addresses.
+    Join(Vec<String>),
+    /// It has recorded the founders, and begins the next round.
+    Recorded,
+    /// It begins the next round after a pause.
+    Wait,
+}
+
+impl StartingNode {
+    /// Returns `None` if the disk has taken part in a cluster, so that the node starts at once.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be opened.
+    pub fn new(
+        config: &Config,
+        list: &[String],
+        disk: &MemoryDisk,
+    ) -> Result<Option<Self>, StartError> {
+        Ok(ListStart::new(config, list, &disk.open(None)?).map(Self))
+    }
+
+    /// Returns the question of a round, and the addresses to ask.
+    #[must_use]
+    pub fn question(&self) -> (Bytes, Vec<String>) {
+        (self.0.question().encode(), self.0.other_addresses())
+    }
+
+    /// Answers the question of another starting node. Returns `None` for any other request.
+    pub fn answer(&mut self, request: &[u8]) -> Option<Bytes> {
+        match InquiryRequest::decode(request)? {
+            InquiryRequest::Survey(asker) => Some(self.0.answer(&asker).encode()),
+            _ => None,
+        }
+    }
+
+    /// Decides from the answer of each address in one round.
+    ///
+    /// # Errors
+    /// Fails if the founders cannot be written to the disk.
+    pub fn decide(
+        &mut self,
+        answers: Vec<(String, Option<Bytes>)>,
+        disk: &MemoryDisk,
+    ) -> Result<StartStep, StartError> {
+        let decode = |(address, answer): (_, Option<Bytes>)| {
+            Some((address, Ok(InquiryAnswer::decode(&answer?)?)))
+        };
+        let answers = answers.into_iter().filter_map(decode).collect();
+        match self.0.decide(&answers) {
+            StartDecision::Continue(id) => Ok(StartStep::Continue(id)),
+            StartDecision::Join(addresses) => Ok(StartStep::Join(addresses)),
+            StartDecision::Found(record) => {
+                write_metadata(disk, &record).map(|()| StartStep::Recorded)
+            }
+            StartDecision::Wait(_) => Ok(StartStep::Wait),
+        }
+    }
 }
 
 impl Node {

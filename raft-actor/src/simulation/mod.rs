@@ -54,7 +54,7 @@ use crate::{
 };
 
 pub use recording::Tape;
-pub use subscribers::Received;
+pub use subscribers::{Received, SubscriberKind};
 
 use disk::SimDisk;
 use joining::Reach;
@@ -136,10 +136,23 @@ pub enum Output {
         /// The encoded request, to be passed to [`Node::inquire`] on the node that is asked.
         question: Bytes,
     },
+    /// The node writes an entry for the state machine's timer to its log. The network has nothing to do.
+    TimerEntry(TimerEntry),
     /// The node records that it is no longer a member, so it can never be started again.
     Departs,
     /// The node has stopped running.
     Ended,
+}
+
+/// An entry whose only purpose is to fire the state machine's timer.
+#[derive(Clone, Copy, Debug)]
+pub struct TimerEntry {
+    /// The index and term of the entry.
+    pub id: LogId,
+    /// The log time that the leader has written into the entry.
+    pub timestamp_ms: u64,
+    /// The last entry that the writing node has applied.
+    pub applied: LogId,
 }
 
 /// A snapshot that is sent to a peer.
@@ -265,6 +278,12 @@ impl Node {
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.group.view.id
+    }
+
+    /// The id of the cluster, once the node knows it.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.group.view.cluster
     }
 
     /// Returns what the node has requested from the network since the last call.

@@ -6,20 +6,20 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, NodeId, Persist};
+use raft_core::{EntryKind, LogId, LogIndex, NodeId, Persist};
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerStats};
 use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
-use super::{Bug, Output, TIME_SPENT};
-use crate::NodeFailure;
+use super::{Bug, Output, TIME_SPENT, TimerEntry};
 use crate::delivery::subscription::SubscriptionLog;
 use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event::Event;
 use crate::group::ports::{AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults};
-use crate::ledger::ApplyProgress;
+use crate::ledger::{ApplyProgress, Request};
 use crate::proposals::OwnSessionReply;
 use crate::view::{Link, Now, SendFailure, Urgency};
+use crate::{NodeFailure, SessionId};
 
 /// The state that a simulated node's Raft group shares with its applier (the component that applies commands).
 pub(super) struct SharedQueues {
@@ -147,6 +147,19 @@ impl Ports for SimPorts {
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
+        for entry in writes.iter().flat_map(|write| write.append.iter()) {
+            if let Ok((timestamp_ms, Request::Close { session })) =
+                Request::decode_borrowed(&entry.data)
+                && (entry.kind, session) == (EntryKind::Command, SessionId(0))
+            {
+                let ApplyProgress { term, index, .. } = self.applied();
+                self.queues.output(Output::TimerEntry(TimerEntry {
+                    id: entry.id,
+                    timestamp_ms,
+                    applied: LogId::new(term, index),
+                }));
+            }
+        }
         self.pending_writes.extend(writes);
     }
 

@@ -16,7 +16,8 @@ use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
 use crate::group::start::RecoveredGroup;
 use crate::ledger::ApplyProgress;
-use crate::{Compacted, Delivered, DeliveredBatch};
+use crate::message::Destination;
+use crate::{Compacted, Delivered, DeliveredBatch, Update, UpdateBatch};
 
 /// How many bytes of applied entries stay in memory. The limit is small, so that subscribers often have to read the
 /// log.
@@ -29,8 +30,22 @@ pub enum Received {
     Command(Delivered),
     /// A snapshot that replaces commands that are no longer in the log.
     Compacted(Compacted),
+    /// An event of a subscription to updates.
+    Update(Update),
     /// The subscription has failed. A real node would stop.
     Failed(crate::NodeFailure),
+}
+
+/// The messages that a subscriber asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SubscriberKind {
+    /// One message for each command.
+    #[default]
+    Single,
+    /// Batches of commands.
+    Batched,
+    /// Batches of updates.
+    Updates,
 }
 
 /// The subscriptions of a node.
@@ -103,6 +118,14 @@ impl Handler<DeliveredBatch> for Subscriber {
     }
 }
 
+impl Handler<UpdateBatch> for Subscriber {
+    type Result = ();
+
+    fn handle(&mut self, batch: UpdateBatch, ctx: &mut Self::Context) {
+        batch.for_each(|update| self.forward(Received::Update(update), ctx));
+    }
+}
+
 impl Handler<Compacted> for Subscriber {
     type Result = ();
 
@@ -112,17 +135,17 @@ impl Handler<Compacted> for Subscriber {
 }
 
 impl Node {
-    /// Subscribes to single events or to batches, starting at index `from`. Dropping the receiver ends the
-    /// subscription.
-    pub fn subscribe(&self, from: LogIndex, is_batched: bool) -> Receiver<Received> {
+    /// Subscribes from index `from` onwards. Dropping the receiver ends the subscription.
+    pub fn subscribe(&self, from: LogIndex, kind: SubscriberKind) -> Receiver<Received> {
         let (subscribers, (sender, receiver)) = (&self.applier_ports().subscribers, channel());
         subscribers.subscription_thread.start(|| {
             let to = Subscriber(sender.clone()).start();
             let (log, progress) = (&subscribers.log, subscribers.apply_progress.subscribe());
-            let compacted = Some(to.clone().recipient());
-            let to = match is_batched {
-                true => to.recipient::<DeliveredBatch>().into(),
-                false => to.recipient::<Delivered>().into(),
+            let compacted = (kind != SubscriberKind::Updates).then(|| to.clone().recipient());
+            let to = match kind {
+                SubscriberKind::Updates => Destination::Updates(to.recipient()),
+                SubscriberKind::Batched => to.recipient::<DeliveredBatch>().into(),
+                SubscriberKind::Single => to.recipient::<Delivered>().into(),
             };
             let subscription = Subscription::new(log, progress, from, to, compacted);
             actix_rt::spawn(async move {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_actor::simulation::Node;
 use raft_actor::{Committed, Propose, ProposeBatch, ProposeError, Read, ReadValue, UnknownCause};
 use tokio::sync::oneshot::Receiver;
@@ -10,8 +9,9 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::events::Event;
 use crate::history::CommandId;
-use crate::machine::CountingMachine;
+use crate::machine::{Command, CountingMachine};
 use crate::simulation::{TIMEOUT, World};
+use crate::timers::DeadlineChange;
 
 /// The time after a request's deadline during which a node that is not paused may still answer the request.
 const ANSWER_GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -119,7 +119,14 @@ impl World {
 
     fn propose_random_command(&mut self, at: usize) {
         let is_named = self.random.permille(700);
-        let (command, mut message) = self.command(Duration::ZERO);
+        let has_timers = self.history.lock().library_switched_by.is_some();
+        let mut content = Command::default();
+        if self.random.permille(50) {
+            content.is_refused = true;
+        } else if self.random.permille(self.deadline_permille) && has_timers {
+            content.change = Some(DeadlineChange::random(&mut self.random));
+        }
+        let (command, mut message) = self.command_with(content);
         if !is_named {
             message = message.without_session();
         }
@@ -165,9 +172,16 @@ impl World {
 
     /// Creates a command whose execution takes `apply_time` on every node.
     pub(crate) fn command(&mut self, apply_time: Duration) -> (CommandId, Propose) {
-        let command = self.history.lock().record_proposal(self.queue.now());
-        let data = [command, apply_time.as_millis() as u64].map(u64::to_be_bytes);
-        (command, Propose::new(Bytes::from(data.concat())))
+        self.command_with(Command {
+            apply_ms: apply_time.as_millis() as u64,
+            ..Command::default()
+        })
+    }
+
+    /// Gives a command its number, and creates the proposal.
+    pub(crate) fn command_with(&mut self, content: Command) -> (CommandId, Propose) {
+        let id = self.history.lock().record_proposal(self.queue.now());
+        (id, Propose::new(Command { id, ..content }.encode()))
     }
 
     /// Returns the call that submits a command to the node on host `at`, and records its place in that node's order.
@@ -210,6 +224,14 @@ impl World {
     fn check_outcome(&mut self, command: CommandId, result: &ProposeResult) {
         match result {
             Ok(committed) => self.check_committed(command, committed),
+            Err(ProposeError::Refused { index, .. }) => {
+                self.counts.add(Event::CommandRefused);
+                if self.history.lock().refusal_index(command) != Some(*index) {
+                    self.fail(format!(
+                        "outcome-true: command {command} was not refused at index {index}"
+                    ));
+                }
+            }
             Err(error) if error.is_certainly_not_applied() => {
                 self.history.lock().record_not_applied(command);
                 self.counts.add(match error {

@@ -87,6 +87,11 @@ impl World {
     }
 
     pub(crate) fn crash(&mut self, at: usize) {
+        if self.hosts[at].starting.is_some() {
+            trace!(self, "n{at} crashes while it starts");
+            self.counts.add(Event::StartCrashed);
+            return self.kill_node(at);
+        }
         let Some(node) = &self.hosts[at].node else {
             return;
         };

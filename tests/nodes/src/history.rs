@@ -14,11 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use raft_actor::simulation::TimerEntry;
 use raft_actor::{EntryContext, LogIndex};
 
 use crate::events::Counts;
 use crate::log_time::LogTimeChecker;
 use crate::order::OrderChecker;
+use crate::timers::{Deadlines, TimerChecker};
 
 /// The unique number of a command.
 pub(crate) type CommandId = u64;
@@ -29,6 +31,9 @@ pub(crate) struct AppliedCommand {
     pub(crate) command: CommandId,
     pub(crate) context: EntryContext,
     pub(crate) machine_version: u32,
+    pub(crate) is_refused: bool,
+    /// The deadlines before the command.
+    pub(crate) deadlines: Deadlines,
 }
 
 /// The commands that the nodes of a cluster have applied, and the state needed to check them.
@@ -37,10 +42,13 @@ pub(crate) struct History {
     pub(crate) now: Duration,
     pub(crate) log_time: LogTimeChecker,
     pub(crate) order: OrderChecker,
+    pub(crate) timers: TimerChecker,
     /// The events that the checks of the history have counted.
     pub(crate) counts: Counts,
     /// The highest version that a state machine has used.
     pub(crate) highest_version: u32,
+    /// An index at which the cluster uses library version 2, which has timers and records refusals.
+    pub(crate) library_switched_by: Option<LogIndex>,
     /// When each command was first proposed.
     proposal_times: Vec<Duration>,
     /// The applied commands in log order.
@@ -117,6 +125,12 @@ impl History {
         Some((place, self.log[place as usize - 1].context.index.0))
     }
 
+    /// Returns the index of a command that the state machine has refused.
+    pub(crate) fn refusal_index(&self, command: CommandId) -> Option<LogIndex> {
+        let applied = self.log[*self.positions.get(&command)? as usize - 1];
+        applied.is_refused.then_some(applied.context.index)
+    }
+
     /// Records that a command must never be applied, because its caller received an error that says it was not applied.
     pub(crate) fn record_not_applied(&mut self, command: CommandId) {
         if let Some((_, index)) = self.position_of(command) {
@@ -131,6 +145,9 @@ impl History {
     /// Checks and records the next command of a state machine that has applied `count` commands.
     pub(crate) fn record_applied(&mut self, count: u64, applied: AppliedCommand) {
         let (command, index) = (applied.command, applied.context.index);
+        if applied.deadlines.is_due(applied.context.log_time_ms) {
+            self.record_violation(format!("timer-first: the timer is due at {applied:?}"));
+        }
         if let Some(before) = self.log.get(count as usize) {
             if *before != applied {
                 self.record_violation(format!("one-order: {applied:?} in the place of {before:?}"));
@@ -160,6 +177,22 @@ impl History {
         let term = applied.context.term;
         if let Err(what) = self.order.check_applied(command, term, &mut self.counts) {
             self.record_violation(format!("{what}, at index {index}"));
+        }
+    }
+
+    /// Checks and records a call of the timer, which has changed the deadlines from `before` to `after`.
+    pub(crate) fn record_timer(&mut self, at: EntryContext, before: Deadlines, after: Deadlines) {
+        match self.timers.check_call(at, before, &mut self.counts) {
+            Ok(true) => self.timers.record_deadlines(at.index, after),
+            Ok(false) => {}
+            Err(what) => self.record_violation(what),
+        }
+    }
+
+    /// Checks an entry that a node writes for the timer.
+    pub(crate) fn record_timer_entry(&mut self, entry: TimerEntry) {
+        if let Err(what) = self.timers.check_entry(entry, &mut self.counts) {
+            self.record_violation(what);
         }
     }
 

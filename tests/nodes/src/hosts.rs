@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_actor::simulation::joining::StartingNode;
 use raft_actor::simulation::{Node, Output, Work};
 use raft_actor::{
     Config, Incarnation, MemoryDisk, NodeFailure, NodeId, Role, SnapshotPolicy, StartError,
@@ -26,6 +27,8 @@ pub(crate) struct Host {
     /// Identifies the disk. A wiped disk gets a new number.
     disk_id: u64,
     pub(crate) node: Option<Node>,
+    /// The process while it asks the listed nodes, before it starts the node.
+    pub(crate) starting: Option<StartingNode>,
     pub(crate) pending_requests: Vec<PendingRequest>,
     pub(crate) subscribers: [Subscriber; 2],
     /// Identifies the current process on this host. The id is incremented whenever the process is replaced.
@@ -82,7 +85,10 @@ impl Host {
 impl World {
     pub(crate) fn node_config(&self, at: usize) -> Config {
         let host = &self.hosts[at];
-        let mut config = match host.node_id.filter(|_| host.is_initial_peer) {
+        let mut config = match host
+            .node_id
+            .filter(|_| host.is_initial_peer && !self.starts_from_list)
+        {
             Some(id) => {
                 let peers = (0..self.initial_peer_count)
                     .map(|at| (NodeId(at as u64 + 1), host_address(at)));
@@ -115,7 +121,7 @@ impl World {
     pub(crate) fn start_node(&mut self, at: usize) {
         let config = self.node_config(at);
         let host = &mut self.hosts[at];
-        host.process_id += 1;
+        (host.process_id, host.starting) = (host.process_id + 1, None);
         host.is_work_scheduled = Default::default();
         (host.expects_disk_failure, host.is_stopping) = (false, false);
         host.highest_version = host.highest_version.max(Some(host.supported_version));
@@ -156,6 +162,10 @@ impl World {
     /// Kills the process on a host and breaks its connections. The node is restarted later.
     pub(crate) fn kill_node(&mut self, at: usize) {
         let host = &mut self.hosts[at];
+        if host.starting.take().is_some() {
+            host.process_id += 1;
+            return self.schedule_restart(at);
+        }
         let Some(node) = host.node.take() else {
             return;
         };
@@ -176,11 +186,15 @@ impl World {
         for link_id in self.links_of(at) {
             self.break_connection(link_id, true);
         }
+        self.schedule_restart(at);
+    }
+
+    fn schedule_restart(&mut self, at: usize) {
         let due = self.queue.now() + Duration::from_millis(self.random.between(5, 1_500));
         let process_id = self.hosts[at].process_id;
         self.run_at(due.max(self.hosts[at].down_until), move |world| {
             if world.hosts[at].process_id == process_id {
-                world.start_node(at);
+                world.start_process(at);
             }
         });
     }
@@ -303,9 +317,10 @@ impl World {
         host.has_formed |= role.is_some();
         // Nodes do not persist which versions their peers support. A leader that has restarted since the cluster formed
         // cannot switch versions until it reconnects to its peers, and it accepts commands in the meantime. So the
-        // version of the first command is not checked in this case, which the manual documents.
+        // version of the first command is not checked in this case, which the manual documents. After a start from a
+        // list of addresses, a leader can also be elected before it has met all founders.
         if matches!(role, Some((Role::Leader, term)) if term.0 > self.highest_leader_term)
-            && node.starts() > 1
+            && (node.starts() > 1 || self.starts_from_list)
         {
             let mut peers = (1..=self.initial_peer_count as u64)
                 .map(NodeId)
@@ -317,6 +332,7 @@ impl World {
             host.deadlines_suspended_until = host.deadlines_suspended_until.max(now + TIMEOUT);
         }
         self.check_versions(at);
+        self.check_cluster_id(at);
         match role {
             Some((Role::Leader, term)) if term.0 > self.highest_leader_term => {
                 trace!(self, "n{at} leads term {term}");
@@ -423,6 +439,7 @@ impl World {
                     });
                 });
             }
+            Output::TimerEntry(entry) => self.history.lock().record_timer_entry(entry),
             Output::Departs => {
                 self.hosts[at].is_stopping = true;
                 self.check_removal_committed(at);

@@ -3,9 +3,10 @@
 //! `tests/sim` simulates the protocol. This crate tests the code around the protocol: how proposals reach the leader
 //! and are retried, how callers are answered, when reads are confirmed, and how a node starts, fails and stops.
 //!
-//! Read the modules in this order: `world` and `hosts` (a run and its nodes); `faults`, `members`, `recovery` and
-//! `trials` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order` and `log_time` (what is
-//! checked); `connections`, `links` and `queue` (the network and the time); `events` (what must occur).
+//! Read the modules in this order: `simulation` and `hosts` (a run and its nodes); `faults`, `members`, `list_start`,
+//! `recovery` and `trials` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order`, `timers` and
+//! `log_time` (what is checked); `connections`, `links` and `queue` (the network and the time); `events` (what must
+//! occur).
 
 mod callers;
 mod connections;
@@ -14,6 +15,7 @@ mod faults;
 mod history;
 mod hosts;
 mod links;
+mod list_start;
 mod log_time;
 mod machine;
 mod members;
@@ -23,6 +25,7 @@ mod recovery;
 mod sessions;
 mod simulation;
 mod subscribers;
+mod timers;
 mod trials;
 
 pub use events::{Counts, Event};

@@ -1,4 +1,4 @@
-//! The state machine of each node: it counts the commands, and responds to each with the count.
+//! The state machine of each node: it counts the commands, responds to each with the count, and keeps deadlines.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use bytes::Bytes;
 use raft_actor::simulation::spend;
 use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
 
-use crate::history::{AppliedCommand, SharedHistory, extend_digest};
+use crate::events::Event;
+use crate::history::{AppliedCommand, CommandId, SharedHistory, extend_digest};
+use crate::timers::{DeadlineChange, Deadlines};
 
 /// The time in milliseconds that the state machine of one host takes to apply a command.
 #[derive(Default)]
@@ -44,6 +46,7 @@ pub(crate) struct CountingMachine {
     active_version: u32,
     applied_count: u64,
     digest: u64,
+    deadlines: Deadlines,
 }
 
 impl CountingMachine {
@@ -59,6 +62,7 @@ impl CountingMachine {
             active_version: 0,
             applied_count: 0,
             digest: 0,
+            deadlines: Deadlines::default(),
         }
     }
 
@@ -68,41 +72,104 @@ impl CountingMachine {
     }
 }
 
-/// Decodes a command or a snapshot, each of which consists of two numbers.
-pub(crate) fn read_two_numbers(from: &mut dyn Read) -> io::Result<[u64; 2]> {
-    let mut bytes = [[0; 8]; 2];
+/// A command of the simulated application.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Command {
+    pub(crate) id: CommandId,
+    /// The time that every node takes to apply the command.
+    pub(crate) apply_ms: u64,
+    /// Whether the state machine responds with an error. It still counts the command.
+    pub(crate) is_refused: bool,
+    pub(crate) change: Option<DeadlineChange>,
+}
+
+impl Command {
+    pub(crate) fn encode(self) -> Bytes {
+        let numbers = [self.id, self.apply_ms, self.is_refused.into()];
+        let mut bytes = numbers.map(u64::to_be_bytes).concat();
+        bytes.extend(self.change.into_iter().flat_map(DeadlineChange::encode));
+        bytes.into()
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let [id, apply_ms, is_refused] = read_numbers(&mut bytes).ok()?;
+        Some(Self {
+            id,
+            apply_ms,
+            is_refused: is_refused != 0,
+            change: bytes.first_chunk().copied().map(DeadlineChange::decode),
+        })
+    }
+}
+
+fn read_numbers<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
+    let mut bytes = [[0; 8]; N];
     from.read_exact(bytes.as_flattened_mut())?;
     Ok(bytes.map(u64::from_be_bytes))
 }
 
+/// Decodes a snapshot: the number of commands, their digest, and the deadlines.
+pub(crate) fn read_state(from: &mut dyn Read) -> io::Result<(u64, u64, Deadlines)> {
+    let [count, digest] = read_numbers(from)?;
+    Ok((count, digest, Deadlines::from_numbers(read_numbers(from)?)))
+}
+
 impl BytesStateMachine for CountingMachine {
     fn apply(&mut self, context: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        let numbers = read_two_numbers(&mut &command[..]);
-        let [command, apply_ms] = numbers.map_err(|_| ApplyError::unknown_command())?;
-        self.apply_delay.simulate_delay(apply_ms);
+        let command = Command::decode(command).ok_or_else(ApplyError::unknown_command)?;
+        self.apply_delay.simulate_delay(command.apply_ms);
         let applied = AppliedCommand {
-            command,
+            command: command.id,
             context,
             machine_version: self.active_version,
+            is_refused: command.is_refused,
+            deadlines: self.deadlines,
         };
-        self.history
-            .lock()
-            .record_applied(self.applied_count, applied);
+        let mut history = self.history.lock();
+        let is_first_node = history.len() == self.applied_count;
+        history.record_applied(self.applied_count, applied);
+        if let Some(change) = command.change {
+            let event = self.deadlines.change(change, context.log_time_ms);
+            if is_first_node {
+                history
+                    .timers
+                    .record_deadlines(context.index, self.deadlines);
+                event
+                    .into_iter()
+                    .for_each(|event| history.counts.add(event));
+            }
+        }
         self.applied_count += 1;
-        self.digest = extend_digest(self.digest, command);
-        Ok(Bytes::copy_from_slice(&self.applied_count.to_be_bytes()))
+        self.digest = extend_digest(self.digest, command.id);
+        match command.is_refused {
+            true => Err(ApplyError::new("refused on request")),
+            false => Ok(Bytes::copy_from_slice(&self.applied_count.to_be_bytes())),
+        }
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        self.deadlines.next()
+    }
+
+    fn on_deadline(&mut self, at: EntryContext) {
+        let before = self.deadlines;
+        self.deadlines.fire(at.log_time_ms);
+        self.history.lock().record_timer(at, before, self.deadlines);
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let state = [self.applied_count, self.digest].map(u64::to_be_bytes);
-        Box::new(move |to: &mut dyn Write| to.write_all(&state.concat()))
+        let numbers = [self.applied_count, self.digest].into_iter();
+        let numbers = numbers.chain(self.deadlines.to_numbers());
+        let state: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
+        Box::new(move |to: &mut dyn Write| to.write_all(&state))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        [self.applied_count, self.digest] = read_two_numbers(from)?;
-        self.history
-            .lock()
-            .check_snapshot(self.applied_count, self.digest);
+        (self.applied_count, self.digest, self.deadlines) = read_state(from)?;
+        let mut history = self.history.lock();
+        history.check_snapshot(self.applied_count, self.digest);
+        let has_deadline = self.deadlines.next().is_some();
+        history.counts.add_if(has_deadline, Event::DeadlineRestored);
         Ok(())
     }
 

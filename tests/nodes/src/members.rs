@@ -28,17 +28,27 @@ impl World {
         (host.is_used, host.replaced_node) = (true, replacing);
         host.is_learner = self.random.permille(150);
         host.supported_version = self.old_version + u32::from(self.random.permille(800));
-        self.retry_join(at);
+        match self.starts_from_list {
+            true => self.start_process(at),
+            false => self.retry_join(at),
+        }
     }
 
-    fn retry_join(&mut self, at: usize) {
+    pub(crate) fn retry_join(&mut self, at: usize) {
         let (pause, to) = (self.random.between(10, 200), self.random_host());
-        self.after(pause, move |world| world.send_join_request(at, to));
+        self.after_in_process(at, pause, move |world| match world.starts_from_list {
+            true => world.ask_listed_nodes(at),
+            false => world.send_join_request(at, to),
+        });
     }
 
-    fn send_join_request(&mut self, at: usize, to: usize) {
+    pub(crate) fn send_join_request(&mut self, at: usize, to: usize) {
+        let process_id = self.hosts[at].process_id;
         let request = join_request(&self.node_config(at), self.hosts[at].disk_incarnation());
         self.send_inquiry(at, to, request, move |world, answer| {
+            if world.hosts[at].process_id != process_id {
+                return;
+            }
             // The answer to the join request may be lost. The node then repeats the request although it is already a
             // member.
             let is_lost = world.is_partitioned(at, to)
@@ -47,7 +57,9 @@ impl World {
             match join_answered(&world.hosts[at].disk, &answer) {
                 Ok(Admission::Joined(id)) => world.on_joined(at, id),
                 Ok(Admission::Redirect(to)) => {
-                    world.after(5, move |world| world.send_join_request(at, find_host(&to)));
+                    world.after_in_process(at, 5, move |world| {
+                        world.send_join_request(at, find_host(&to))
+                    });
                 }
                 Ok(Admission::Wait) => world.retry_join(at),
                 Err(error) => world.fail(format!("starts: n{at} cannot join: {error}")),
@@ -58,6 +70,8 @@ impl World {
     fn on_joined(&mut self, at: usize, id: NodeId) {
         trace!(self, "n{at} has joined as node {id}");
         self.counts.add(Event::Joined);
+        self.counts
+            .add_if(self.starts_from_list, Event::JoinedFromList);
         let folder = self.members.folders().get(&id).copied();
         if folder != Some(self.hosts[at].disk_incarnation()) && !self.members.has_departed(id) {
             self.fail(format!(
@@ -80,6 +94,10 @@ impl World {
     ) {
         let remote = SocketAddr::from(([127, 0, 0, at as u8 + 1], 7001));
         let is_reached = !self.is_partitioned(at, to) && !self.is_paused(to);
+        if let Some(starting) = self.hosts[to].starting.as_mut().filter(|_| is_reached) {
+            let answer = starting.answer(&request);
+            return self.after(1, |world| then(world, answer));
+        }
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
         let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
         let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
@@ -152,7 +170,8 @@ impl World {
         let is_member = self.hosts[at]
             .node_id
             .is_some_and(|id| self.members.contains(id));
-        self.lost_member.is_none() && has_formed && has_majority && is_member
+        let is_first_loss = self.lost_member.is_none() && self.expendable_hosts.is_empty();
+        is_first_loss && has_formed && has_majority && is_member
     }
 
     /// Sends a random operator request to a node.

@@ -1,5 +1,6 @@
 //! Heals all faults and checks that the cluster recovers. A recovered cluster has at least three voters. Each of them
-//! runs the newer application version, is ready, has applied all entries, and can commit a proposal.
+//! runs the newer application version, is ready, has applied all entries, and can commit a proposal. All deadlines have
+//! fired, although no more commands were proposed.
 
 use std::time::Duration;
 
@@ -84,6 +85,9 @@ impl World {
         if self.active_client_count > 0 || self.queue.now() < self.callers_stop_at {
             return Err("a client does not know the outcome of its command".to_owned());
         }
+        if let Some(ms) = self.history.lock().timers.deadlines_at(self.commit).next() {
+            return Err(format!("the deadline at {ms} ms has not fired"));
+        }
         self.used_hosts()
             .try_for_each(|at| self.check_node_recovered(at))
     }
@@ -111,7 +115,7 @@ impl World {
         } else if host
             .subscribers
             .iter()
-            .any(|one| self.history.lock().first_after(one.last_index).is_some())
+            .any(|one| one.is_behind(&self.history.lock()))
         {
             "has a subscriber that is behind".to_owned()
         } else if !host.pending_requests.is_empty()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_actor::simulation::{Bug, Work, joining};
-use raft_actor::{Configuration, LogIndex, NodeId};
+use raft_actor::{ClusterId, Configuration, LogIndex, NodeId};
 use raft_net::Frame;
 use sim::Random;
 
@@ -85,6 +85,12 @@ pub(crate) struct World {
     // The following parameters are chosen randomly from the seed.
     /// The number of nodes in the initial peer list, or 0 if a single node created the cluster.
     pub(crate) initial_peer_count: usize,
+    /// Whether all nodes start from the addresses of the initial peers, without ids.
+    pub(crate) starts_from_list: bool,
+    /// The listed hosts that may lose their disks repeatedly. If there are any, no other host loses its disk.
+    pub(crate) expendable_hosts: Vec<usize>,
+    /// How many of 1,000 random commands change a deadline.
+    pub(crate) deadline_permille: u64,
     pub(crate) uses_lease_reads: bool,
     /// Selects how this run loses members. If `true`, operators demote and remove voters. If `false`, a member may lose
     /// its disk instead. A run never does both, because that could destroy the quorum.
@@ -97,6 +103,7 @@ pub(crate) struct World {
 
     // The observed state of the cluster.
     pub(crate) history: SharedHistory,
+    pub(crate) cluster: Option<ClusterId>,
     pub(crate) leader: Option<usize>,
     /// The highest term that has had a leader.
     pub(crate) highest_leader_term: u64,
@@ -184,10 +191,18 @@ impl World {
     fn new(seed: u64, bug: Option<Bug>, prints_trace: bool) -> Self {
         let mut random = Random::new(seed);
         let is_upgrade_automatic = random.permille(850);
+        let starts_from_list = random.permille(250);
         Self {
-            initial_peer_count: random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
+            initial_peer_count: match starts_from_list {
+                true => random.pick(&[3, 3, 3, 4, 5]),
+                false => random.pick(&[3, 3, 3, 3, 5, 2, 0, 0]),
+            },
+            starts_from_list,
+            expendable_hosts: Vec::new(),
+            deadline_permille: random.pick(&[0, 30, 100, 300]),
             uses_lease_reads: random.permille(300),
-            removes_voters: random.permille(600),
+            // An operator who removed all listed nodes would allow them to found a second cluster.
+            removes_voters: !starts_from_list && random.permille(750),
             old_version: random.pick(&[0, 1]),
             callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
@@ -202,6 +217,7 @@ impl World {
             bug,
             prints_trace,
             history: SharedHistory::default(),
+            cluster: None,
             leader: None,
             highest_leader_term: 0,
             past_leaders: Vec::new(),
@@ -226,6 +242,25 @@ impl World {
         for at in 0..HOST_COUNT {
             self.wipe_host(at);
         }
+        match self.starts_from_list {
+            true => self.start_listed_nodes(),
+            false => self.start_first_nodes(),
+        }
+        self.keep_sending_requests();
+        for _ in 0..self.active_client_count {
+            self.open_session();
+        }
+        let first = self.random.between(300, 1_500);
+        self.after(first, Self::keep_injecting_faults);
+        self.after(FAULT_PHASE_MS, |world| {
+            // A cluster that may have lost the disks of a majority cannot recover.
+            world.is_finished = world.expendable_hosts.len() > 1;
+            world.heal_faults(Self::run_persistent_fault)
+        });
+    }
+
+    /// Starts the nodes of a list of peers, or a single node that others join.
+    fn start_first_nodes(&mut self) {
         for at in 0..self.initial_peer_count.max(1) {
             let host = &mut self.hosts[at];
             (host.is_used, host.is_initial_peer) = (true, self.initial_peer_count > 0);
@@ -246,15 +281,6 @@ impl World {
                 self.add_node(None);
             }
         }
-        self.keep_sending_requests();
-        for _ in 0..self.active_client_count {
-            self.open_session();
-        }
-        let first = self.random.between(300, 1_500);
-        self.after(first, Self::keep_injecting_faults);
-        self.after(FAULT_PHASE_MS, |world| {
-            world.heal_faults(Self::run_persistent_fault)
-        });
     }
 
     fn keep_sending_requests(&mut self) {
@@ -310,6 +336,21 @@ impl World {
 
     pub(crate) fn after(&mut self, ms: u64, action: impl FnOnce(&mut Self) + 'static) {
         self.run_at(self.queue.now() + Duration::from_millis(ms), action);
+    }
+
+    /// Calls `action` after `ms` milliseconds, unless the process on host `at` has been replaced by then.
+    pub(crate) fn after_in_process(
+        &mut self,
+        at: usize,
+        ms: u64,
+        action: impl FnOnce(&mut Self) + 'static,
+    ) {
+        let process_id = self.hosts[at].process_id;
+        self.after(ms, move |world| {
+            if world.hosts[at].process_id == process_id {
+                action(world);
+            }
+        });
     }
 
     /// Calls `action` every `ms` milliseconds until it returns `false`.

@@ -1,14 +1,15 @@
 //! Subscribers, which must receive every applied command once and in order, or a snapshot that covers it.
+//! Subscribers of updates must also receive each timer, and the log times and outcomes that the state machines saw.
 
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use raft_actor::simulation::Received;
-use raft_actor::{Compacted, LogIndex};
+use raft_actor::simulation::{Received, SubscriberKind};
+use raft_actor::{CommandOutcome, Compacted, LogIndex, Update};
 
 use crate::events::Event;
 use crate::history::History;
-use crate::machine::read_two_numbers;
+use crate::machine::{Command, read_state};
 use crate::simulation::World;
 
 /// A lagging subscriber resubscribes if it receives nothing for this long. A subscription uses timers to wait for a
@@ -19,7 +20,10 @@ const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Subscriber {
     /// The last index that the subscriber has received.
-    pub(crate) last_index: LogIndex,
+    last_index: LogIndex,
+    /// The same for timers. It is ahead of `last_index` after a timer, because the entry may also have a command.
+    timers_through: LogIndex,
+    kind: SubscriberKind,
     pub(crate) events: Option<Receiver<Received>>,
     last_received_at: Duration,
 }
@@ -36,7 +40,7 @@ impl Subscriber {
                 let expected = history
                     .first_after(through)
                     .map(|next| (next.context.index, next.command));
-                let command = read_two_numbers(&mut &event.command[..]).unwrap_or_default()[0];
+                let command = Command::decode(&event.command).unwrap_or_default().id;
                 if expected != Some((event.index, command)) {
                     return Err(format!(
                         "{event:?} follows entry {through}, instead of {expected:?}"
@@ -45,20 +49,93 @@ impl Subscriber {
                 self.last_index = event.index;
                 Ok(Event::Delivered)
             }
-            Received::Compacted(Compacted::Snapshot(mut snapshot)) => {
-                let [count, digest] =
-                    read_two_numbers(&mut snapshot).map_err(|error| error.to_string())?;
+            Received::Compacted(Compacted::Snapshot(mut snapshot))
+            | Received::Update(Update::Snapshot(mut snapshot)) => {
+                let (count, digest, deadlines) =
+                    read_state(&mut snapshot).map_err(|error| error.to_string())?;
                 history.check_snapshot(count, digest);
-                self.last_index = snapshot.last().index;
-                if self.last_index <= through || count != history.count_through(self.last_index) {
+                self.skip_to(snapshot.last().index);
+                if self.last_index <= through
+                    || count != history.count_through(self.last_index)
+                    || deadlines != history.timers.deadlines_at(self.last_index)
+                {
                     return Err(format!(
-                        "{snapshot:?} with {count} commands follows entry {through}"
+                        "{snapshot:?} with {count} commands and {deadlines:?} follows entry {through}"
                     ));
                 }
                 Ok(Event::SnapshotDelivered)
             }
+            Received::Update(update) => self.check_update(&update, history),
             other => Err(format!("{other:?} follows entry {through}")),
         }
+    }
+
+    /// Checks that an update is the next thing that the state machines have seen, with the same log time and outcome.
+    fn check_update(&mut self, update: &Update, history: &History) -> Result<Event, String> {
+        let next_command = history.first_after(self.last_index);
+        let next_timer = history.timers.first_call_after(self.timers_through);
+        let is_no_command_before =
+            |index| next_command.is_none_or(|next| next.context.index >= index);
+        let is_no_timer_through = |index| next_timer.is_none_or(|next| next.index > index);
+        match update {
+            Update::Timer { at, .. }
+                if next_timer == Some(*at) && is_no_command_before(at.index) =>
+            {
+                self.timers_through = at.index;
+                return Ok(Event::TimerDelivered);
+            }
+            Update::VersionSwitch { at, .. }
+                if at.index > self.last_index
+                    && is_no_command_before(at.index)
+                    && is_no_timer_through(at.index) =>
+            {
+                self.skip_to(at.index);
+                return Ok(Event::SwitchDelivered);
+            }
+            Update::Command {
+                at,
+                outcome,
+                command,
+                ..
+            } => {
+                let id = Command::decode(command).unwrap_or_default().id;
+                if let Some(next) = next_command
+                    && (next.context, next.command) == (*at, id)
+                    && is_no_timer_through(at.index)
+                    && match outcome {
+                        CommandOutcome::Applied => !next.is_refused,
+                        CommandOutcome::Refused => next.is_refused,
+                        _ => history
+                            .library_switched_by
+                            .is_none_or(|index| at.index < index),
+                    }
+                {
+                    self.skip_to(at.index);
+                    return Ok(match outcome {
+                        CommandOutcome::Refused => Event::RefusalDelivered,
+                        _ => Event::Delivered,
+                    });
+                }
+            }
+            _ => {}
+        }
+        Err(format!(
+            "{update:?} arrives, but {next_command:?} and the timer at {next_timer:?} are next"
+        ))
+    }
+
+    fn skip_to(&mut self, index: LogIndex) {
+        (self.last_index, self.timers_through) = (index, index);
+    }
+
+    /// Whether a state machine has seen something that this subscriber must still receive.
+    pub(crate) fn is_behind(&self, history: &History) -> bool {
+        let awaits_timer = self.kind == SubscriberKind::Updates
+            && history
+                .timers
+                .first_call_after(self.timers_through)
+                .is_some();
+        awaits_timer || history.first_after(self.last_index).is_some()
     }
 }
 
@@ -75,6 +152,9 @@ impl World {
         };
         node.run_subscriptions(self.random.permille(500));
         let mut history = self.history.lock();
+        if history.library_switched_by.is_none() && node.versions().library >= 2 {
+            history.library_switched_by = Some(self.commit);
+        }
         for subscriber in &mut host.subscribers {
             while let Some(Ok(received)) = subscriber.events.as_ref().map(Receiver::try_recv) {
                 subscriber.last_received_at = now;
@@ -83,7 +163,7 @@ impl World {
                     Err(what) => history.record_violation(format!("delivered: on n{at}, {what}")),
                 }
             }
-            if history.first_after(subscriber.last_index).is_none() {
+            if !subscriber.is_behind(&history) {
                 subscriber.last_received_at = now;
             }
             // Sometimes rewind the subscriber, so that the node must replay commands.
@@ -97,8 +177,11 @@ impl World {
             if subscriber.events.is_none()
                 || subscriber.last_received_at + RESUBSCRIBE_TIMEOUT < now
             {
-                let is_batched = self.random.permille(700);
-                subscriber.events = Some(node.subscribe(subscriber.last_index.next(), is_batched));
+                use SubscriberKind::{Batched, Single, Updates};
+                subscriber.kind = self.random.pick(&[Single, Batched, Updates, Updates]);
+                subscriber.skip_to(subscriber.last_index);
+                subscriber.events =
+                    Some(node.subscribe(subscriber.last_index.next(), subscriber.kind));
                 subscriber.last_received_at = now;
             }
         }

@@ -6,6 +6,7 @@
 //!   does not report itself as ready, is not reported as healthy by the leader, and is not elected.
 //! - `stable`: a command that is slow on all nodes causes no election, and a node that is paused repeatedly does not
 //!   take the leadership back every time.
+//! - `timer-in-time`: a deadline in an idle cluster fires within [`MAX_TIMER_DELAY_MS`], also if the leader ends.
 //! - `loss-noticed`: a node stops if its disk has lost entries that the node had acknowledged.
 
 use std::collections::VecDeque;
@@ -14,17 +15,21 @@ use std::time::Duration;
 use raft_actor::{ChangeMembership, NodeId, ProposeError};
 
 use crate::events::Event;
-use crate::simulation::{World, trace};
+use crate::machine::Command;
+use crate::simulation::{TIMEOUT, World, trace};
+use crate::timers::{DeadlineChange, RETRY_MS};
 
 /// The time within which a proposal must succeed.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that lags this far behind in applying committed entries must be considered stale. The value is the library's
 /// limit plus the time to detect the lag.
 const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
+/// How late a timer may fire, in milliseconds: without a fault, and if the leader ends.
+const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
 const PERSISTENT_FAULT_MS: u64 = 8_000;
 
-const PERSISTENT_FAULTS: [Event; 9] = [
+const PERSISTENT_FAULTS: [Event; 10] = [
     Event::TrialBlocked,
     Event::TrialSlow,
     Event::TrialReplay,
@@ -34,6 +39,7 @@ const PERSISTENT_FAULTS: [Event; 9] = [
     Event::TrialLostEntries,
     Event::TrialSlowCommand,
     Event::TrialIdle,
+    Event::TrialTimer,
 ];
 
 impl World {
@@ -71,6 +77,7 @@ impl World {
             Event::TrialPauses => lasts = self.pause_repeatedly(faulty, id),
             Event::TrialLostEntries => self.lose_acknowledged_entry(faulty),
             Event::TrialSlowCommand => return self.propose_slow_command(faulty),
+            Event::TrialTimer => return self.run_idle_timer(faulty),
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
@@ -254,6 +261,53 @@ impl World {
         });
     }
 
+    /// Sets a deadline, which may stay in the past for a while, and then leaves the cluster idle. The leader may end.
+    fn run_idle_timer(&mut self, at: usize) {
+        let (delay_ms, ignored_calls) = (self.random.below(2_000), self.random.pick(&[0, 0, 3]));
+        let change = DeadlineChange {
+            slot: 0,
+            delay_ms: Some(delay_ms as u16),
+            ignored_calls,
+        };
+        let (command, message) = self.command_with(Command {
+            change: Some(change),
+            ..Command::default()
+        });
+        self.propose(at, command, (message, TIMEOUT), move |world, result| {
+            if let Err(error) = result {
+                return world.fail(format!("progress: a proposal on n{at} has failed: {error}"));
+            }
+            let ignored_calls = world
+                .history
+                .lock()
+                .timers
+                .deadlines_at(world.commit)
+                .ignored_calls;
+            let due_in_ms = delay_ms + ignored_calls * RETRY_MS;
+            let ends_leader = world.random.permille(600);
+            if ends_leader {
+                let delay = world.random.between(0, due_in_ms + 1);
+                world.after(delay, Self::end_leader);
+            }
+            let limit_ms = due_in_ms + MAX_TIMER_DELAY_MS[usize::from(ends_leader)];
+            world.after(limit_ms, move |world| {
+                let left = world.history.lock().timers.deadlines_at(world.commit);
+                if left.next().is_some() {
+                    world.fail(format!("timer-in-time: {left:?} after {limit_ms} ms"));
+                }
+                world.end_persistent_fault();
+            });
+        });
+    }
+
+    fn end_leader(&mut self) {
+        match (self.leader, self.random.permille(500)) {
+            (Some(leader), true) => self.crash(leader),
+            (Some(leader), false) => self.shut_down(leader),
+            (None, _) => {}
+        }
+    }
+
     /// Leaves the cluster idle for a while, during which a node may restart. Then stops the leader, so that the
     /// timestamp of the next command shows how far the log's clock has fallen behind.
     fn run_idle_cluster(&mut self, at: usize) {
@@ -262,11 +316,7 @@ impl World {
             self.after(2_000, move |world| world.crash(at));
         }
         self.after(5_000, |world| {
-            match (world.leader, world.random.permille(500)) {
-                (Some(leader), true) => world.crash(leader),
-                (Some(leader), false) => world.shut_down(leader),
-                (None, _) => {}
-            }
+            world.end_leader();
             world.after(100, Self::end_persistent_fault);
         });
     }
