@@ -1,1 +1,210 @@
-//! Tests.
+//! Tasks that run only on the leader.
+
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use actix::prelude::*;
+use anyhow::{Context as _, Result};
+use futures_util::FutureExt as _;
+use raft_actor::testing::TestCluster;
+use raft_actor::{NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, block_on};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::timeout;
+
+use crate::support::{Adder, Command, add_command};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const ONE: NodeId = NodeId(1);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Started(Term),
+    Dropped(Term),
+}
+
+struct ReportDrop(Term, UnboundedSender<Step>);
+
+impl Drop for ReportDrop {
+    fn drop(&mut self) {
+        let _ = self.1.send(Step::Dropped(self.0));
+    }
+}
+
+/// A task that never returns, and reports when it is started and dropped.
+async fn report(term: Term, steps: UnboundedSender<Step>) {
+    steps.send(Step::Started(term)).unwrap();
+    let _report = ReportDrop(term, steps);
+    pending().await
+}
+
+type Running = tokio::task::JoinHandle<Result<(), NodeFailure>>;
+
+fn spawn_task(raft: Raft) -> (Running, UnboundedReceiver<Step>) {
+    let (sender, steps) = unbounded_channel();
+    let task = async move { raft.while_leader(|term| report(term, sender.clone())).await };
+    (tokio::spawn(task), steps)
+}
+
+async fn next(steps: &mut UnboundedReceiver<Step>) -> Result<Step> {
+    timeout(TIMEOUT, steps.recv()).await?.context("no step")
+}
+
+/// Starts three nodes whose timeouts are so long that a busy machine causes no election.
+async fn stable_cluster() -> Result<TestCluster> {
+    let (min, max) = (Duration::from_secs(2), Duration::from_secs(3));
+    let cluster = TestCluster::new(3)?.configure(move |config| config.election_timeout(min, max));
+    Ok(cluster.start().await?)
+}
+
+async fn term_of(raft: &Raft) -> Result<Term> {
+    Ok(raft.status().await?.term)
+}
+
+#[tokio::test]
+async fn the_task_follows_the_leadership() -> Result<()> {
+    let mut cluster = stable_cluster().await?;
+    let mut tasks = [1, 2, 3].map(|id| spawn_task(cluster.node(NodeId(id))));
+    let index = |id: NodeId| id.0 as usize - 1;
+    let old = cluster.leader().await?;
+    let first = term_of(&cluster.node(old)).await?;
+    assert_eq!(next(&mut tasks[index(old)].1).await?, Step::Started(first));
+    assert!(tasks.iter().all(|(_, steps)| steps.is_empty()));
+
+    cluster.disconnect(old);
+    assert_eq!(next(&mut tasks[index(old)].1).await?, Step::Dropped(first));
+    let new = cluster.leader().await?;
+    let second = term_of(&cluster.node(new)).await?;
+    assert!(second > first);
+    let (running, steps) = &mut tasks[index(new)];
+    assert_eq!(next(steps).await?, Step::Started(second));
+
+    cluster.kill(new).await?;
+    assert_eq!(next(steps).await?, Step::Dropped(second));
+    assert_eq!(timeout(TIMEOUT, running).await??, Ok(()));
+    assert!(tasks.iter().all(|(_, steps)| steps.is_empty()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_leadership_that_is_lost_and_regained_between_two_polls_starts_a_new_task() -> Result<()>
+{
+    let cluster = stable_cluster().await?;
+    let leader = cluster.leader().await?;
+    let raft = cluster.node(leader);
+    let (sender, mut steps) = unbounded_channel();
+    let (once_sender, mut once) = unbounded_channel();
+    let leadership = raft.addr().send(WatchLeadership).await?;
+    let endless = leadership.clone();
+    let mut endless = pin!(endless.while_leader(|term| report(term, sender.clone())));
+    let mut returning = pin!(leadership.while_leader(async |term| once_sender.send(term).unwrap()));
+    let mut poll_both = || {
+        assert!(endless.as_mut().now_or_never().is_none());
+        assert!(returning.as_mut().now_or_never().is_none());
+    };
+    let first = term_of(&raft).await?;
+    poll_both();
+    poll_both();
+
+    for to in [NodeId(leader.0 % 3 + 1), leader] {
+        raft.transfer_leadership(Some(to)).await?;
+        assert_eq!(cluster.leader().await?, to);
+    }
+    let second = term_of(&raft).await?;
+    poll_both();
+    assert_eq!(steps.try_recv()?, Step::Started(first));
+    assert_eq!(steps.try_recv()?, Step::Dropped(first));
+    assert_eq!(steps.try_recv()?, Step::Started(second));
+    // A task that returns runs once in each term.
+    assert_eq!([once.try_recv()?, once.try_recv()?], [first, second]);
+    assert!(steps.is_empty() && once.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_task_starts_only_when_earlier_commands_are_applied() -> Result<()> {
+    let mut cluster = TestCluster::new(1)?.start_with(Adder::default).await?;
+    cluster
+        .node(ONE)
+        .apply::<Adder>(&Command::Sleep(300))
+        .await?;
+    let last = cluster.node(ONE).propose(add_command(1)).await?.index;
+    cluster.restart(ONE).await?;
+    let raft = cluster.node(ONE);
+    let (sender, mut applied) = unbounded_channel();
+    let task = async |_| sender.send(raft.status().await.unwrap().applied).unwrap();
+    tokio::select! {
+        ended = raft.while_leader(task) => panic!("{ended:?}"),
+        applied = timeout(TIMEOUT, applied.recv()) => assert!(applied? > Some(last)),
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failure_drops_the_task_and_is_returned() -> Result<()> {
+    let cluster = TestCluster::new(1)?.start_with(Adder::default).await?;
+    let raft = cluster.node(ONE);
+    let (running, mut steps) = spawn_task(raft.clone());
+    let term = term_of(&raft).await?;
+    assert_eq!(next(&mut steps).await?, Step::Started(term));
+    assert!(raft.apply::<Adder>(&Command::Panic).await.is_err());
+    assert_eq!(next(&mut steps).await?, Step::Dropped(term));
+    let ended = timeout(TIMEOUT, running).await??;
+    assert!(matches!(
+        ended,
+        Err(NodeFailure::StateMachinePanicked { .. })
+    ));
+    assert_eq!(raft.while_leader(|_| async { panic!() }).await, ended);
+    Ok(())
+}
+
+#[test]
+fn the_task_needs_no_runtime_and_ends_with_a_shutdown() -> Result<()> {
+    let cluster = block_on(TestCluster::new(1)?.start())?;
+    let raft = cluster.node(ONE);
+    block_on(raft.while_leader(async |_| {
+        let _ = raft.shutdown().await;
+        pending().await
+    }))?;
+    Ok(block_on(raft.while_leader(|_| async { panic!() }))?)
+}
+
+struct Worker(Addr<RaftActor>, UnboundedSender<Step>, SpawnHandle);
+
+impl Actor for Worker {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        let (request, steps) = (self.0.send(WatchLeadership), self.1.clone());
+        let work = async move {
+            let task = |term| report(term, steps.clone());
+            request.await.unwrap().while_leader(task).await;
+        };
+        self.2 = ctx.spawn(work.into_actor(self));
+    }
+}
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct CancelTask;
+
+impl Handler<CancelTask> for Worker {
+    type Result = ();
+
+    fn handle(&mut self, _: CancelTask, ctx: &mut Context<Self>) {
+        ctx.cancel_future(self.2);
+    }
+}
+
+#[actix::test]
+async fn an_actor_runs_a_task_and_cancels_it() -> Result<()> {
+    let cluster = TestCluster::new(1)?.start().await?;
+    let raft = cluster.node(ONE);
+    let (sender, mut steps) = unbounded_channel();
+    let worker = Worker(raft.addr().clone(), sender, SpawnHandle::default()).start();
+    let term = term_of(&raft).await?;
+    assert_eq!(next(&mut steps).await?, Step::Started(term));
+    worker.send(CancelTask).await?;
+    assert_eq!(next(&mut steps).await?, Step::Dropped(term));
+    Ok(())
+}
