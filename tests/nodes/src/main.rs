@@ -24,9 +24,6 @@ struct Arguments {
     /// Ignore these checks, to see what else a known bug causes.
     #[arg(long, value_delimiter = ',')]
     skip: Vec<String>,
-    /// Fail if the commands of a sender are reordered.
-    #[arg(long)]
-    order: bool,
 }
 
 fn main() -> ExitCode {
@@ -35,7 +32,6 @@ fn main() -> ExitCode {
         bug: None,
         prints_trace: arguments.seed.is_some(),
         skip: arguments.skip,
-        checks_order: arguments.order,
     };
     if let Some(seed) = arguments.seed {
         let outcome = run_seed(seed, &options);

@@ -33,8 +33,6 @@ pub struct Options {
     pub prints_trace: bool,
     /// The names of the checks whose violations are ignored.
     pub skip: Vec<String>,
-    /// Whether a violation of `sender-order` fails the run.
-    pub checks_order: bool,
 }
 
 /// The result of a run.
@@ -148,9 +146,6 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     let _entered = runtime.enter();
     let mut world = World::new(seed, options.bug, options.prints_trace);
     world.history.lock().skipped.clone_from(&options.skip);
-    if !options.checks_order {
-        world.history.lock().skipped.push("sender-order".to_owned());
-    }
     world.schedule_run();
     world.run_events();
     let history = world.history.lock();
