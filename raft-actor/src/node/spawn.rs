@@ -270,13 +270,21 @@ impl PreparedNode {
         )?;
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
-        let create = move |ctx: &mut _| create_actors(ctx, recovery, local, bound, tls);
-        Ok(if is_current_thread {
-            RaftActor::create(create)
+        // The mailbox is unbounded from the start. A full one would delay messages until their futures are polled, and
+        // so change the order of proposals.
+        let (sender, receiver) = actix::dev::channel::channel(0);
+        let run = move || {
+            let mut ctx = Context::with_receiver(receiver);
+            let actor = create_actors(&mut ctx, recovery, local, bound, tls);
+            ctx.run(actor);
+        };
+        if is_current_thread {
+            run();
         } else {
             let arbiter = Arbiter::try_new().map_err(StartError::System)?;
-            RaftActor::start_in_arbiter(&arbiter.handle(), create)
-        })
+            arbiter.spawn_fn(run);
+        }
+        Ok(Addr::new(sender))
     }
 }
 
