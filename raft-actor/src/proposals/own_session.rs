@@ -176,6 +176,10 @@ impl OwnSession {
         should_open
     }
 
+    pub(crate) fn is_opening(&self) -> bool {
+        matches!(self.state, OwnSessionState::Opening)
+    }
+
     pub(crate) fn on_opened(&mut self, id: SessionId, now: Instant) {
         self.last_logged_error = None;
         self.state = OwnSessionState::Open {

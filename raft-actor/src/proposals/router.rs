@@ -25,7 +25,7 @@ use raft_core::{NodeId, Term};
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplied};
 
 pub(crate) use forwarding::AnswerSender;
-use order::{OwnRun, PeerRun, RunMark};
+use order::{OwnRun, PeerRun, RunMark, RunState};
 
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -121,7 +121,7 @@ impl ProposalRouter {
             run: OwnRun {
                 term: Term(0),
                 first_request: 0,
-                is_open: false,
+                state: RunState::Abandoned,
             },
             pacer: BatchPacer::new(),
             is_hold_timer_set: false,
@@ -169,7 +169,10 @@ impl ProposalRouter {
         library: Option<u32>,
         now: Instant,
     ) {
-        if !self.awaiting_id.is_empty() {
+        if let Some(first) = self.awaiting_id.front() {
+            if first.needs_id && self.own_session.is_opening() {
+                return gathered.drain(..).for_each(|p| self.wait_for_id(p));
+            }
             move_to_front(&mut self.awaiting_id, gathered);
             gathered.sort_unstable_by_key(|proposal| proposal.position);
         }
@@ -230,8 +233,9 @@ impl ProposalRouter {
         };
         let fitting = self.waiting.iter().take(MAX_FRAME_ITEMS).take_while(fits);
         let count = fitting.count();
+        let is_new_run = self.run.state != RunState::Open;
         let marks = match knows_runs {
-            true => [!self.run.is_open, false].map(|begins| RunMark::new(self.run.term, begins).0),
+            true => [is_new_run, false].map(|begins| RunMark::new(self.run.term, begins).0),
             false => [RunMark::NONE.0; 2],
         };
         let data = encode_proposals(self.waiting.range_mut(..count), marks);
@@ -270,8 +274,8 @@ impl ProposalRouter {
 
     /// Records that the first `count` waiting proposals were sent to `leader`.
     pub(crate) fn mark_forwarded(&mut self, leader: NodeId, count: usize) {
-        if !std::mem::replace(&mut self.run.is_open, true) {
-            self.run.first_request = self.last_request + 1;
+        if std::mem::replace(&mut self.run.state, RunState::Open) != RunState::Open {
+            self.begin_run();
         }
         for _ in 0..count {
             let Some(mut proposal) = self.waiting.pop_front() else {

@@ -1,5 +1,7 @@
 //! Tests what happens to a proposal between the queue and the log, and which answer its caller receives.
 
+mod order;
+
 use std::rc::Rc;
 use std::time::Duration;
 

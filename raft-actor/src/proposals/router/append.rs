@@ -38,6 +38,7 @@ impl<P: Ports> Group<P> {
             self.router.sort_waiting();
             move_to_front(&mut self.router.waiting, &mut gathered);
             if !gathered.is_empty() {
+                self.router.begin_run();
                 self.append_proposals(gathered);
             }
             return;

@@ -43,8 +43,17 @@ pub(super) struct OwnRun {
     pub(super) term: Term,
     /// Proposals with lower request numbers belong to earlier runs, so their successors may have been sent again.
     pub(super) first_request: u64,
-    /// Whether the next proposal continues the run. Otherwise, it begins a new one.
-    pub(super) is_open: bool,
+    pub(super) state: RunState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunState {
+    /// The next proposal continues the run.
+    Open,
+    /// The next proposal begins a new run, once this one is answered.
+    Ended,
+    /// The next proposal begins a new run at once.
+    Abandoned,
 }
 
 /// How far this leader has accepted the runs of a peer.
@@ -74,12 +83,24 @@ impl ProposalRouter {
     /// Whether the run has ended, and some of its proposals may still have to be repeated.
     pub(super) fn awaits_end_of_run(&self) -> bool {
         let is_in_run = |request: &u64| *request >= self.run.first_request;
-        !self.run.is_open && self.forwarded.keys().any(is_in_run)
+        self.run.state == RunState::Ended && self.forwarded.keys().any(is_in_run)
+    }
+
+    /// Begins a run. Proposals that were forwarded so far can no longer be repeated before their successors.
+    pub(super) fn begin_run(&mut self) {
+        self.run.first_request = self.last_request + 1;
+    }
+
+    /// Ends the run, because one of its proposals may be missing from the leader's log.
+    pub(super) fn end_run(&mut self) {
+        if self.run.state == RunState::Open {
+            self.run.state = RunState::Ended;
+        }
     }
 
     /// Ends the run without waiting for its answers, and requeues the forwarded proposals that can be sent again.
     fn abandon_run(&mut self) {
-        (self.run.first_request, self.run.is_open) = (self.last_request + 1, false);
+        self.run.state = RunState::Abandoned;
         for proposal in self.take_forwarded(|sent| sent.proposal.may_be_sent_again()) {
             self.wait_for_leader(proposal);
         }

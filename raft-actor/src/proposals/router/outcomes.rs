@@ -68,7 +68,9 @@ impl ProposalRouter {
                     | ForwardOutcome::Refused { .. }
                     | ForwardOutcome::NotApplied { .. }
             );
-            self.run.is_open &= is_committed || !is_in_run;
+            if is_in_run && !is_committed {
+                self.end_run();
+            }
             match outcome {
                 ForwardOutcome::Committed {
                     index,
@@ -145,7 +147,7 @@ impl ProposalRouter {
     /// Handles a broken connection to `peer`. Proposals that were forwarded over it may or may not have arrived.
     pub(crate) fn on_connection_lost<L>(&mut self, peer: NodeId, view: &GroupView<L>) {
         for proposal in self.take_forwarded(|in_flight| in_flight.leader == peer) {
-            self.run.is_open = false;
+            self.end_run();
             self.resend_if_safe(proposal, UnknownCause::ConnectionLost(peer), view);
         }
     }
