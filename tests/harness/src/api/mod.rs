@@ -6,6 +6,7 @@ mod exactly_once;
 pub(crate) mod first;
 mod large_state;
 mod linear;
+mod order;
 mod slow;
 
 use anyhow::Result;
@@ -19,6 +20,8 @@ use crate::report::{self, Report, RunOptions};
 pub(crate) enum ApiScenario {
     /// Increments that are retried on every error count exactly once.
     Once,
+    /// Each sender's commands are applied in order while the leader changes.
+    Order,
     /// Register histories are linearizable, and a stale read is detected.
     Linear,
     /// A subscriber that is killed resumes from its cursor.
@@ -39,6 +42,7 @@ pub(crate) fn run_api_tests(part: Option<ApiScenario>, options: RunOptions) -> R
         parts.retain(|other| part.is_none_or(|part| *other == part));
         report.run_scenarios(&parts, |part, report, random| match part {
             ApiScenario::Once => exactly_once::test_exactly_once(report, random),
+            ApiScenario::Order => order::test_sender_order(report, random),
             ApiScenario::Linear => linear::test_linearizability(report, random),
             ApiScenario::Cursor => cursor::test_cursor_resume(report, random),
             ApiScenario::Slow => slow::test_stalled_subscriber(report),

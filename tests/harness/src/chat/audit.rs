@@ -5,6 +5,8 @@
 //! - A message with the outcome `ack` appears in the history at its index, and one with `err` does not appear. A
 //!   message may or may not appear if its outcome is `unknown`, or if its process was killed before answering.
 //! - No message appears twice, and none appears that was never sent.
+//! - Messages that overtake an earlier one of the same process are listed separately, because released versions do not
+//!   keep this order.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -40,6 +42,8 @@ pub(crate) struct DeliveryAudit {
 pub(crate) struct AuditResult {
     /// A description of each violation, grouped by [kind](VIOLATION_KINDS).
     violations: BTreeMap<&'static str, Vec<String>>,
+    /// A description of each message that was delivered before the previous delivered message of its process.
+    pub(crate) reorderings: Vec<String>,
     pub(crate) sent: u64,
     pub(crate) acks: u64,
     refusals: u64,
@@ -98,12 +102,21 @@ impl DeliveryAudit {
             for fault in &transcript.output_errors {
                 found.add_violation("faults", fault.clone());
             }
+            let mut previous = 0;
             for (text, outcome) in &transcript.sent_messages {
                 let at = indexes
                     .remove(&(&transcript.sender_name, text))
                     .unwrap_or_default();
                 let message = format!("{text:?} from {}", transcript.sender_name);
                 found.check(&message, outcome.as_ref(), &at, *killed);
+                if let Some(&index) = at.first() {
+                    if index < previous {
+                        let what =
+                            format!("{message} is at {index}, its predecessor at {previous}");
+                        found.reorderings.push(what);
+                    }
+                    previous = index;
+                }
             }
         }
         for ((from, text), at) in indexes {
@@ -232,6 +245,22 @@ mod tests {
             (found.sent, outcomes, found.delivered_count),
             (4, (1, 1, 2), 2)
         );
+    }
+
+    #[test]
+    fn the_order_is_checked_for_each_process() {
+        let history = [delivery(2, "c"), delivery(3, "a")];
+        let sent = [("a", None), ("b", None), ("c", None)];
+        let found = audit(vec![transcript(&sent, &history)]);
+        assert_eq!(
+            found.reorderings,
+            [r#""c" from n1 is at 2, its predecessor at 3"#]
+        );
+        let (first, restarted) = (
+            transcript(&sent[..2], &[]),
+            transcript(&sent[2..], &history),
+        );
+        assert!(audit(vec![first, restarted]).reorderings.is_empty());
     }
 
     #[test]

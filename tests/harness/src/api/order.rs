@@ -1,0 +1,101 @@
+//! Tests that commands are applied in the order in which their node accepted them, while the leader keeps changing.
+//!
+//! Each of three chat nodes has a sender that does not wait for outcomes. The order is checked for each process
+//! separately, because it is not guaranteed across a restart. The audit also checks that every acknowledged command is
+//! applied once.
+
+use anyhow::{Context as _, Result};
+use processes::{free_ports, wait_for};
+
+use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::chat::under_load::{LoadedCluster, SendLimits};
+use crate::programs;
+use crate::random::Random;
+use crate::report::Report;
+
+const SEND_LIMITS: SendLimits = SendLimits {
+    max_in_flight: 1_000,
+    max_per_second: 0,
+};
+/// A chat node replays its whole log when it restarts, so a new cluster takes over after this many leader changes.
+const CHANGES_PER_CLUSTER: usize = 4;
+
+/// A way to make another node the leader.
+#[derive(Clone, Copy, Debug)]
+enum LeaderChange {
+    Transfer,
+    Sigterm,
+    Sigkill,
+}
+
+pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Result<()> {
+    use LeaderChange::{Sigkill, Sigterm, Transfer};
+    let count = report.full_or_quick(200, 3);
+    let changes = [Transfer, Sigterm, Sigkill].into_iter().cycle();
+    let changes: Vec<_> = changes.take(count).collect();
+    let demo_chat = programs::demo_chat_path()?;
+    let (mut reorderings, mut acks, mut in_flight) = (0, 0, Vec::new());
+    for (number, changes) in changes.chunks(CHANGES_PER_CLUSTER).enumerate() {
+        let folder = report.dir().join(number.to_string());
+        let mut cluster = Cluster::new(&demo_chat, &folder, &free_ports(3)?)?;
+        cluster.start_all()?;
+        let random = Random::new(random.next_u64());
+        let mut load =
+            LoadedCluster::start_with_limits(&mut cluster, random, u64::MAX, Some(SEND_LIMITS))?;
+        for change in changes {
+            load.wait_recovered()?;
+            let leader = load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+            // The statuses that named the leader also tell how many commands each node is working on.
+            for node in load.cluster.running_nodes() {
+                let latest = node.output.lock().recent_statuses.pop_back();
+                in_flight.extend(latest.map(|(status, _)| status.proposals_waiting));
+            }
+            change_leader(&mut load, leader, *change).with_context(|| format!("{change:?}"))?;
+        }
+        load.wait_recovered()?;
+        let found = load.finish()?.finish();
+        found.add_to_report(report);
+        for reordering in found.reorderings.iter().take(3) {
+            report.print_progress(reordering);
+        }
+        reorderings += found.reorderings.len();
+        acks += found.acks;
+    }
+    let mean_in_flight = in_flight.iter().sum::<usize>() / in_flight.len();
+    let is_loaded = |nodes: &&[usize]| !nodes.contains(&0);
+    let loaded = in_flight.chunks(3).filter(is_loaded).count();
+    let figures = &mut report.metrics;
+    figures.add_exactly("order_leader_changes", in_flight.len() / 3, "count", count);
+    // A node can be idle for a moment, when it has just answered a whole batch.
+    figures.add_at_least(
+        "order_changes_with_all_in_flight",
+        loaded,
+        "count",
+        count / 2,
+    );
+    figures.add_at_least("order_in_flight_mean", mean_in_flight, "count", 100);
+    figures.add_without_limit("order_acks", acks as f64, "count");
+    figures.add_exactly("order_reorderings", reorderings, "count", 0);
+    Ok(())
+}
+
+/// Makes another node than `leader` the leader. Afterwards, all nodes are running again.
+fn change_leader(load: &mut LoadedCluster<'_>, leader: u64, change: LeaderChange) -> Result<()> {
+    match change {
+        LeaderChange::Transfer => {
+            let successor = (leader + load.random.below(2)) % 3 + 1;
+            let node = load.cluster.node(1 + load.random.below(3))?;
+            // A transfer can time out on a busy machine, so the request is repeated.
+            let transferred = wait_for(RECOVERY_TIMEOUT, || {
+                node.send_command(&format!("/transfer {successor}"));
+                let current = load.cluster.wait_leader(RECOVERY_TIMEOUT).ok();
+                current.filter(|current| *current != leader)
+            });
+            return transferred.map(drop).context("the leader did not change");
+        }
+        LeaderChange::Sigterm => load.stop(leader)?,
+        LeaderChange::Sigkill => load.kill(&[leader])?,
+    }
+    load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+    load.restart(leader)
+}
