@@ -29,13 +29,13 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 /// # Order
 /// Commands are applied in the order in which one node accepts them, even if the leader changes or a connection breaks.
 /// So you do not have to wait for one outcome before you propose the next command. A command that fails is skipped, and
-/// one with an unknown outcome is applied before its successors or never. If you propose it again, it takes a new place.
-/// The order covers all commands of the node, with any session or none.
+/// one with an unknown outcome is applied before its successors or never. If you propose it again, it takes a new
+/// place. The order covers all commands of the node, with any session or none.
 ///
 /// The node accepts messages in the order in which you call `send` or `do_send` on its address. The async methods of
-/// [`Raft`](crate::Raft) and [`Session`](crate::Session) send the command when their future is first polled. `join_all`,
-/// `FuturesOrdered` and `buffered` poll futures for the first time in the given order, but spawned tasks can start in
-/// any order.
+/// [`Raft`](crate::Raft) and [`Session`](crate::Session) send the command when their future is first polled.
+/// `join_all`, `FuturesOrdered` and `buffered` poll futures for the first time in the given order, but spawned tasks
+/// can start in any order.
 ///
 /// ```
 /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
@@ -51,9 +51,9 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 /// # }).unwrap();
 /// ```
 ///
-/// There are two exceptions. A leader that runs a release without this guarantee can reorder commands when it is busy or
-/// is replaced. And a command that exceeds the [window](ProposeError::BeyondWindow) of its session can be applied after
-/// its successors, if the node repeats it when there is room again.
+/// There are two exceptions. A leader that runs a release without this guarantee can reorder commands when it is busy
+/// or is replaced. And a command that exceeds the [window](ProposeError::BeyondWindow) of its session can be applied
+/// after its successors, if the node repeats it when there is room again.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<Committed, ProposeError>")]
 pub struct Propose {

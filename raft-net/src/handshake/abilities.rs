@@ -32,8 +32,8 @@ impl Abilities {
     /// In [`features`](Self::features): the node reports how far it has applied the log, and understands the reports of
     /// its peers.
     pub const PROGRESS_REPORTS: u64 = 1 << 1;
-    /// In [`features`](Self::features): as the leader, the node appends [forwarded](crate::Frame::Forward) proposals only
-    /// in their sender's order.
+    /// In [`features`](Self::features): as the leader, the node appends [forwarded](crate::Frame::Forward) proposals
+    /// only in their sender's order.
     pub const ORDERED_FORWARDING: u64 = 1 << 2;
 
     /// Whether the node has all of `features`.

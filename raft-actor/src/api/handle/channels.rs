@@ -55,9 +55,9 @@ impl CommandSender {
     /// waits until there is room.
     ///
     /// This returns before the command is committed. To see the outcome, wait until you receive the command, or use
-    /// [`Raft::propose`] instead. The commands of a sender and its clones keep their [order](Propose#order), also if the
-    /// leader changes or is busy. Only a command that the node has to propose anew loses its place: after a day without
-    /// an outcome, or after a change of the leader while the cluster has no room for the node's session.
+    /// [`Raft::propose`] instead. The commands of a sender and its clones keep their [order](Propose#order), also if
+    /// the leader changes or is busy. Only a command that the node has to propose anew loses its place: after a day
+    /// without an outcome, or after a change of the leader while the cluster has no room for the node's session.
     ///
     /// [`Raft::shutdown`] and [`Raft::leave`] first wait for the queued commands, and so does a node whose last handle
     /// is dropped. The node logs a warning and gives up a command if it exceeds the size limit of another member, or if
@@ -100,8 +100,8 @@ impl CommandReceiver {
     }
 }
 
-/// Offers proposals to the node, which accepts them until it has no room. The response has a receiver for the outcome of
-/// each accepted one.
+/// Offers proposals to the node, which accepts them until it has no room. The response has a receiver for the outcome
+/// of each accepted one.
 #[derive(Message)]
 #[rtype(result = "Vec<oneshot::Receiver<Result<Committed, ProposeError>>>")]
 struct OfferProposals(Vec<Propose>);

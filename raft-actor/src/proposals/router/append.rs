@@ -159,7 +159,8 @@ impl<P: Ports> Group<P> {
         for proposal in proposals {
             let len = proposal.command_len();
             match proposal.waiter.to {
-                // If the answer is lost, the peer repeats the command, and it may fit then. So its successors must wait.
+                // If the answer is lost, the peer repeats the command, and it may fit then. So its successors must
+                // wait.
                 ReplyTo::Peer { node, request } if len > max || refused_peers.contains(&node) => {
                     refused_peers.insert(node);
                     let outcome = match len > max {

@@ -5,8 +5,8 @@
 //! repeat.
 //!
 //! A follower therefore forwards proposals in *runs*. A run has consecutive request numbers and belongs to one term. It
-//! begins with the oldest proposal that has no outcome, and continues in the order of acceptance. Each forwarded proposal
-//! carries a [`RunMark`].
+//! begins with the oldest proposal that has no outcome, and continues in the order of acceptance. Each forwarded
+//! proposal carries a [`RunMark`].
 //!
 //! Invariants:
 //! - A leader appends a prefix of each run, and only of runs that belong to its term. Once it has accepted a newer run

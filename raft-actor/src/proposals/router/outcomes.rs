@@ -30,7 +30,8 @@ impl ProposalRouter {
     }
 
     /// Handles a proposal that `leader` has not appended, because it is busy. The proposal fails with `Busy`, unless it
-    /// [waits](OnBusy::Wait) or may have a copy in another log, which may still be applied. Returns the answer for a peer.
+    /// [waits](OnBusy::Wait) or may have a copy in another log, which may still be applied. Returns the answer for a
+    /// peer.
     pub(crate) fn refuse_as_busy(
         &mut self,
         mut proposal: Proposal,
