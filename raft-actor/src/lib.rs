@@ -87,7 +87,10 @@ mod upgrade;
 mod view;
 
 pub use api::actor::RaftActor;
-pub use api::handle::*;
+pub use api::handle::{
+    CommandError, CommandReceiver, CommandSender, Event, Events, Leadership, NodeEnded, Position,
+    Raft, RecvAppliedError, Session, TypedEvent, TypedEvents, TypedRaft, Updates, WatchLeadership,
+};
 pub use api::logged::LogEntryData;
 pub use api::metrics::GetMetrics;
 #[cfg(feature = "cli")]
@@ -116,6 +119,7 @@ pub use machine::{
     StateMachine, read_snapshot, write_snapshot,
 };
 pub use membership::tolerance::{FailureTolerance, UnhealthyReason};
+pub use message::catch_up::CatchUpError;
 pub use message::change::{
     ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
 };
@@ -123,6 +127,7 @@ pub use message::health::{GetHealth, GetHealthWarnings, Health, HealthWarning, N
 pub use message::status::{
     MemberRole, MemberStatus, Members, NodeStatus, Phase, ReplicationProgress,
 };
+pub use message::update::{CommandOutcome, Update, UpdateBatch};
 pub use message::watch::{NodeView, StatusChanged, Watch, WatchStatus};
 pub use message::{
     Cancel, Cancellation, CloseSession, Committed, Compacted, Consistency, Delivered,

@@ -26,11 +26,11 @@ use tokio::sync::{oneshot, watch};
 
 pub use channels::{CommandReceiver, CommandSender};
 pub use events::{Event, Events, Position};
-pub use leader_task::*;
+pub use leader_task::{Leadership, WatchLeadership};
 pub use session::Session;
 use system::NodeSystem;
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
-pub use updates::*;
+pub use updates::{RecvAppliedError, Updates};
 
 use crate::api::metrics::GetRegistry;
 use crate::api::unconfirmed::{GetUnconfirmed, UnconfirmedCommands};

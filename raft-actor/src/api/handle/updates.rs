@@ -13,11 +13,9 @@ use raft_core::LogIndex;
 
 use super::events::BatchReceiver;
 use super::{Position, Raft, TypedRaft};
-pub use crate::message::catch_up::CatchUpError;
-pub use crate::message::update::{CommandOutcome, Update, UpdateBatch};
 use crate::{
-    CodecError, EntryContext, StateMachine, Subscribe, SubscribeError, Subscription,
-    SubscriptionEnd,
+    CatchUpError, CodecError, CommandOutcome, EntryContext, StateMachine, Subscribe,
+    SubscribeError, Subscription, SubscriptionEnd, Update,
 };
 
 /// A subscription to everything that happens to the replicated state, in log order: commands with their outcomes,
