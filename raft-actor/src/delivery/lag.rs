@@ -56,6 +56,7 @@ impl BacklogCounters {
 
 /// Decides which committed entries are kept in memory until they are applied. When the backlog is too large, further
 /// entries are read back from the log instead.
+#[derive(Clone)]
 pub(crate) struct Backlog {
     counters: Arc<BacklogCounters>,
     /// Committed entries up to this index were not kept in memory, and must be read from the log.

@@ -270,7 +270,7 @@ impl Node {
     /// Enables a deliberate bug in this node.
     pub fn break_with(&mut self, bug: Bug) {
         let ports = &mut self.group.ports;
-        ports.queues.loses_answers.set(bug == Bug::LostAnswer);
+        ports.backlog = Some(self.group.backlog.clone());
         ports.injected_bug = Some(bug);
     }
 

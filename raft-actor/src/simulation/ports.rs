@@ -12,6 +12,7 @@ use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
+use crate::delivery::lag::Backlog;
 use crate::delivery::subscription::SubscriptionLog;
 use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event::Event;
@@ -27,8 +28,6 @@ pub(super) struct SharedQueues {
     events: Arc<Mutex<VecDeque<Event>>>,
     pub(super) outputs: RefCell<Vec<Output>>,
     apply_progress: Cell<ApplyProgress>,
-    /// Whether [`Bug::LostAnswer`] is enabled.
-    pub(super) loses_answers: Cell<bool>,
 }
 
 impl SharedQueues {
@@ -37,7 +36,6 @@ impl SharedQueues {
             events: Arc::default(),
             outputs: RefCell::default(),
             apply_progress: Cell::new(progress),
-            loses_answers: Cell::new(false),
         })
     }
 
@@ -86,6 +84,8 @@ pub(crate) struct SimPorts {
     /// Whether the node has stopped sending frames.
     pub(super) is_muted: bool,
     pub(super) injected_bug: Option<Bug>,
+    /// The proposals that [`Bug::LostAnswer`] drops.
+    pub(super) backlog: Option<Backlog>,
 }
 
 impl SimPorts {
@@ -103,6 +103,7 @@ impl SimPorts {
             replay_abilities: None,
             is_muted: false,
             injected_bug: None,
+            backlog: None,
         }
     }
 }
@@ -125,8 +126,18 @@ impl Ports for SimPorts {
         if !self.connected_peers.contains(&to) {
             return Err(SendFailure::NotConnected);
         }
-        if self.injected_bug == Some(Bug::SentTwice) && matches!(frame, Frame::Forward(_)) {
-            let frame = frame.clone();
+        if self.injected_bug == Some(Bug::SentTwice)
+            && let Frame::Forward(mut copies) = frame.clone()
+        {
+            // The copies lose their marks, by which the leader would recognise them.
+            for copy in &mut copies {
+                let mut data = Vec::new();
+                if let Ok((_, request)) = Request::decode(&copy.data) {
+                    request.encode_into(0, &mut data);
+                }
+                copy.data = data.into();
+            }
+            let frame = Frame::Forward(copies);
             self.queues.output(Output::Frame { to, frame });
         }
         self.queues.output(Output::Frame { to, frame });
@@ -178,6 +189,11 @@ impl Ports for SimPorts {
         match (self.injected_bug, &mut message) {
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
+            (Some(Bug::LostAnswer), ToDelivery::LeadershipChanged { is_leader: false }) => {
+                if let Some(backlog) = &self.backlog {
+                    backlog.proposals().lock().take(|_| true);
+                }
+            }
             _ => {}
         }
         self.applier_inbox.push_back(message);
@@ -307,9 +323,6 @@ impl ApplierPorts for SimApplierPorts {
     }
 
     fn send_to_node(&mut self, message: FromDelivery) {
-        if self.queues.loses_answers.get() && matches!(message, FromDelivery::Returned(_)) {
-            return;
-        }
         match message {
             // A real applier dequeues proposals only after it has applied the committed commands, so the node can fail
             // queued proposals while the applier is blocked. The simulated applier dequeues proposals immediately, so
