@@ -52,8 +52,8 @@ pub enum SubscriberKind {
 pub(super) struct Subscribers {
     pub(super) log: Rc<SubscriptionLog>,
     pub(super) apply_progress: watch::Sender<ApplyProgress>,
-    /// The simulated thread that runs the subscription actors and their subscribers.
-    subscription_thread: SimThread,
+    /// One thread for each subscription and its subscriber. On a shared thread, Tokio would wake them in random order.
+    subscription_threads: Vec<SimThread>,
     /// The thread that reads the log for the subscriptions.
     reader_thread: SimThread,
 }
@@ -80,7 +80,7 @@ impl Subscribers {
         Self {
             log: Rc::new(log),
             apply_progress: watch::Sender::new(replica.borrow().progress()),
-            subscription_thread: SimThread::default(),
+            subscription_threads: Vec::new(),
             reader_thread,
         }
     }
@@ -136,9 +136,10 @@ impl Handler<Compacted> for Subscriber {
 
 impl Node {
     /// Subscribes from index `from` onwards. Dropping the receiver ends the subscription.
-    pub fn subscribe(&self, from: LogIndex, kind: SubscriberKind) -> Receiver<Received> {
-        let (subscribers, (sender, receiver)) = (&self.applier_ports().subscribers, channel());
-        subscribers.subscription_thread.start(|| {
+    pub fn subscribe(&mut self, from: LogIndex, kind: SubscriberKind) -> Receiver<Received> {
+        let subscribers = &mut self.applier_ports_mut().subscribers;
+        let (thread, (sender, receiver)) = (SimThread::default(), channel());
+        thread.start(|| {
             let to = Subscriber(sender.clone()).start();
             let (log, progress) = (&subscribers.log, subscribers.apply_progress.subscribe());
             let compacted = (kind != SubscriberKind::Updates).then(|| to.clone().recipient());
@@ -154,6 +155,7 @@ impl Node {
                 }
             });
         });
+        subscribers.subscription_threads.push(thread);
         receiver
     }
 
@@ -168,7 +170,8 @@ impl Node {
             ports.subscribers.reader_thread.run_until_idle();
         }
         if ports.busy_until.is_none() {
-            ports.subscribers.subscription_thread.run_until_idle();
+            let threads = &mut ports.subscribers.subscription_threads;
+            threads.iter_mut().for_each(SimThread::run_until_idle);
         }
     }
 }
