@@ -198,7 +198,7 @@ mod tests {
         Ok(())
     }
 
-    /// Waits until the timer has released the lock, and checks that this was at least 2 s after `start`, and by `latest`.
+    /// Waits until the timer has released the lock, which must be between 2 s after `start` and `latest`.
     async fn expect_release(cluster: &TestCluster, start: Instant, latest: Instant) -> Result<()> {
         let raft = cluster.node(cluster.leader().await?);
         while run(&raft, "show door").await? != "door is free" {
