@@ -7,10 +7,11 @@
 use anyhow::{Context as _, Result};
 use processes::{free_ports, wait_for};
 
-use crate::chat::cluster::{Cluster, RECOVERY_TIMEOUT};
+use crate::chat::cluster::Cluster;
 use crate::chat::under_load::{LoadedCluster, SendLimits};
 use crate::programs;
 use crate::random::Random;
+use crate::replicas::cluster::WAIT_TIMEOUT;
 use crate::report::Report;
 
 const SEND_LIMITS: SendLimits = SendLimits {
@@ -44,13 +45,22 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
             LoadedCluster::start_with_limits(&mut cluster, random, u64::MAX, Some(SEND_LIMITS))?;
         for change in changes {
             load.wait_recovered()?;
-            let leader = load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+            let leader = load.cluster.wait_leader(WAIT_TIMEOUT)?;
             // The statuses that named the leader also tell how many commands each node is working on.
+            let mut statuses = Vec::new();
             for node in load.cluster.running_nodes() {
                 let latest = node.output.lock().recent_statuses.pop_back();
-                in_flight.extend(latest.map(|(status, _)| status.proposals_waiting));
+                statuses.extend(latest.map(|(status, _)| status));
             }
-            change_leader(&mut load, leader, *change).with_context(|| format!("{change:?}"))?;
+            in_flight.extend(statuses.iter().map(|status| status.proposals_waiting));
+            // A node that is still replaying its log after a restart does not accept a transfer.
+            let followers = statuses.iter().filter(|status| status.id != leader);
+            let successor = followers
+                .max_by_key(|status| status.applied)
+                .context("no follower")?
+                .id;
+            change_leader(&mut load, leader, successor, *change)
+                .with_context(|| format!("{change:?}"))?;
         }
         load.wait_recovered()?;
         let found = load.finish()?.finish();
@@ -79,16 +89,20 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
     Ok(())
 }
 
-/// Makes another node than `leader` the leader. Afterwards, all nodes are running again.
-fn change_leader(load: &mut LoadedCluster<'_>, leader: u64, change: LeaderChange) -> Result<()> {
+/// Replaces `leader`, in a transfer with `successor`. Afterwards, all nodes are running again.
+fn change_leader(
+    load: &mut LoadedCluster<'_>,
+    leader: u64,
+    successor: u64,
+    change: LeaderChange,
+) -> Result<()> {
     match change {
         LeaderChange::Transfer => {
-            let successor = (leader + load.random.below(2)) % 3 + 1;
             let node = load.cluster.node(1 + load.random.below(3))?;
             // A transfer can time out on a busy machine, so the request is repeated.
-            let transferred = wait_for(RECOVERY_TIMEOUT, || {
+            let transferred = wait_for(WAIT_TIMEOUT, || {
                 node.send_command(&format!("/transfer {successor}"));
-                let current = load.cluster.wait_leader(RECOVERY_TIMEOUT).ok();
+                let current = load.cluster.wait_leader(WAIT_TIMEOUT).ok();
                 current.filter(|current| *current != leader)
             });
             return transferred.map(drop).context("the leader did not change");
@@ -96,6 +110,6 @@ fn change_leader(load: &mut LoadedCluster<'_>, leader: u64, change: LeaderChange
         LeaderChange::Sigterm => load.stop(leader)?,
         LeaderChange::Sigkill => load.kill(&[leader])?,
     }
-    load.cluster.wait_leader(RECOVERY_TIMEOUT)?;
+    load.cluster.wait_leader(WAIT_TIMEOUT)?;
     load.restart(leader)
 }
