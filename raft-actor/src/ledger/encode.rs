@@ -19,10 +19,12 @@
 //! only response of session 1, which cannot exist, because the first log entry forms the cluster:
 //!
 //! ```text
-//! refused commands, then fired timers: each like `suppressed`
+//! refused commands, then fired timers: from, count, (first - lowest possible first, last - first)*, all in LEB128
 //! time floors: count u64, (index u64, log time u64)*
 //! overdue timer: 0 none | 1, deadline u64, log time of the next call u64
 //! ```
+//!
+//! The records count towards that release's limits of sessions and responses, so it refuses a ledger that is full.
 //!
 //! Invariants:
 //! - Each ledger has exactly one encoding, and a decoded ledger continues like the original, byte for byte.
@@ -94,7 +96,12 @@ impl Ledger {
         encode_log_id(&mut to, self.last_applied);
         to.put_u64(self.log_time_ms);
         to.put_u128(self.digest);
-        encode_index_set(&mut to, &self.suppressed_indexes);
+        to.put_u64(self.suppressed_indexes.first_tracked.0);
+        to.put_u64(self.suppressed_indexes.ranges.len() as u64);
+        for (first, last) in &self.suppressed_indexes.ranges {
+            to.put_u64(first.0);
+            to.put_u64(last.0);
+        }
         let has_records = self.versions.library >= RECORDS_VERSION;
         to.put_u64(sessions.iter().len() as u64 + u64::from(has_records));
         if has_records {
@@ -128,8 +135,8 @@ impl Ledger {
     }
 
     fn decode_records(&mut self, mut from: Reader) -> Result<(), CorruptLedger> {
-        self.refused_indexes = from.read_index_set(self.last_applied.index)?;
-        self.timer_indexes = from.read_index_set(self.last_applied.index)?;
+        self.refused_indexes = from.read_index_set(self.last_applied.index, true)?;
+        self.timer_indexes = from.read_index_set(self.last_applied.index, true)?;
         for _ in 0..from.read_u64("a time floor")? {
             let index = LogIndex(from.read_u64("a time floor")?);
             let time_ms = from.read_u64("a time floor")?;
@@ -197,7 +204,7 @@ impl Ledger {
             return Err(CorruptLedger::Impossible("an impossible log time"));
         }
         let digest = u128::from_be_bytes(from.array("the digest")?);
-        let suppressed_indexes = from.read_index_set(last_applied.index)?;
+        let suppressed_indexes = from.read_index_set(last_applied.index, false)?;
         let mut sessions = Sessions::default();
         let mut answers = Vec::new();
         let mut before = 0;
@@ -294,12 +301,22 @@ fn records_session() -> Vec<u8> {
     to
 }
 
+/// Encodes a set compactly, because a persistent state machine stores it after every batch of commands.
 fn encode_index_set(to: &mut Vec<u8>, set: &IndexSet) {
-    to.put_u64(set.first_tracked.0);
-    to.put_u64(set.ranges.len() as u64);
+    let mut put = |mut number: u64| {
+        while number >= 0x80 {
+            to.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        to.push(number as u8);
+    };
+    put(set.first_tracked.0);
+    put(set.ranges.len() as u64);
+    let mut min_start = set.first_tracked.0.max(1);
     for (first, last) in &set.ranges {
-        to.put_u64(first.0);
-        to.put_u64(last.0);
+        put(first.0 - min_start);
+        put(last.0 - first.0);
+        min_start = last.0 + 2;
     }
 }
 
@@ -366,15 +383,40 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    fn read_index_set(&mut self, applied: LogIndex) -> Result<IndexSet, CorruptLedger> {
-        let what = "a set of indexes";
+    fn read_leb128(&mut self, what: &'static str) -> Result<u64, CorruptLedger> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.read_u8(what)?;
+            number |= u64::from(byte & 0x7f) << shift;
+            match byte {
+                0 if shift > 0 => break,
+                2.. if shift == 63 => break,
+                ..0x80 => return Ok(number),
+                _ => {}
+            }
+        }
+        Err(CorruptLedger::Impossible("an invalid number"))
+    }
+
+    /// Reads the suppressed indexes or, with `is_compact`, the output of [`encode_index_set`].
+    fn read_index_set(
+        &mut self,
+        applied: LogIndex,
+        is_compact: bool,
+    ) -> Result<IndexSet, CorruptLedger> {
+        let mut read = |base: LogIndex| match is_compact {
+            true => self
+                .read_leb128("a set of indexes")
+                .map(|offset| base.0.saturating_add(offset)),
+            false => self.read_u64("a set of indexes"),
+        };
         let mut set = IndexSet::new();
-        set.first_tracked = LogIndex(self.read_u64(what)?);
+        set.first_tracked = LogIndex(read(LogIndex::ZERO)?);
         // The lowest index at which the next range may begin. Adjacent ranges would have been merged into one.
         let mut min_start = set.first_tracked.max(LogIndex(1));
-        for _ in 0..self.read_u64(what)? {
-            let first = LogIndex(self.read_u64(what)?);
-            let last = LogIndex(self.read_u64(what)?);
+        for _ in 0..read(LogIndex::ZERO)? {
+            let first = LogIndex(read(min_start)?);
+            let last = LogIndex(read(first)?);
             if first < min_start || last < first || last > applied {
                 return Err(CorruptLedger::Impossible("an index out of order"));
             }

@@ -322,7 +322,8 @@ pub trait BytesStateMachine: Send + 'static {
     ///
     /// `ledger` contains the library's own records: the last applied entry, the sessions, and the outcomes and
     /// responses that the cluster stores for clients. It replaces the previous one and has to be written with every
-    /// batch. With few clients, it is a few hundred bytes long, but it can grow to more than 100 MiB.
+    /// batch. With few clients, it is a few hundred bytes long, plus about 2 bytes for each refused command or fired
+    /// timer that is still in the log. It can grow to more than 100 MiB.
     ///
     /// The transaction does not have to be synced: after a crash, the node applies the missing commands again.
     ///

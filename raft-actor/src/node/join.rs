@@ -213,7 +213,7 @@ pub(super) async fn join_cluster(
 }
 
 /// Starts the member `id`, after asking at its join addresses where the other members are.
-pub(super) async fn continue_as_member(
+async fn continue_as_member(
     mut prepared: PreparedNode,
     id: NodeId,
 ) -> Result<Addr<RaftActor>, StartError> {

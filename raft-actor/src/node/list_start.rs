@@ -14,7 +14,7 @@ use raft_net::{AddressProblem, InquiryError, Limits, Tls, inquire};
 use tokio::time::{Instant, sleep};
 
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
-use super::join::{continue_as_member, prepare_node, record_admission};
+use super::join::{prepare_node, record_admission};
 use super::spawn::PreparedNode;
 use crate::machine::Machine;
 use crate::membership::joining::list_start::{ListStart, StartDecision};
@@ -36,7 +36,8 @@ pub(super) async fn start_from_list(
     let own = prepared.config.advertised_address().unwrap_or_default();
     prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
     let Some(start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
-        return continue_as_member(prepared, node.unwrap_or_default()).await;
+        // The running node asks the listed nodes if it cannot reach a member.
+        return prepared.start(node.unwrap_or_default());
     };
     if !start.is_listed() {
         tracing::warn!(

@@ -263,6 +263,13 @@ impl ProposalQueue {
         }
     }
 
+    /// Whether pending proposals use more than half of their limit, in number or in bytes.
+    pub(crate) fn is_half_full(&self) -> bool {
+        !self
+            .budget
+            .has_room(self.budget.count(), self.budget.bytes())
+    }
+
     fn reserve_permit(&self, bytes: usize, on_busy: OnBusy) -> Result<Permit, ProposeError> {
         self.check_accepting(on_busy)?;
         self.budget.try_reserve(bytes).ok_or(ProposeError::Busy)

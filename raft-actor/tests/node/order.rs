@@ -176,3 +176,24 @@ async fn the_first_messages_to_an_actor_keep_the_order() {
     assert_in_order(outcomes);
     node.send(Shutdown).await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn a_fast_channel_leaves_room_for_other_callers() {
+    // The other nodes never start, so all proposals stay pending.
+    let (config, _) = node_configs(3).remove(0);
+    let config = config.max_pending_proposals(1000, 64 << 20);
+    let config = config.propose_timeout(Duration::from_millis(100));
+    let raft = Raft::start(config).await.unwrap();
+    let (sender, _receiver) = raft.channels(Position::Now).await.unwrap();
+    for _ in 0..2000 {
+        if timeout(Duration::from_secs(1), sender.send("command"))
+            .await
+            .is_err()
+        {
+            break;
+        }
+    }
+    let other = Propose::new("other").timeout(Duration::from_millis(10));
+    let error = raft.propose(other).await.unwrap_err();
+    assert!(matches!(error, ProposeError::NoLeader { .. }), "{error}");
+}

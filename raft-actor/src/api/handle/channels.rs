@@ -104,19 +104,32 @@ impl CommandReceiver {
 /// of each accepted one.
 #[derive(Message)]
 #[rtype(result = "Vec<oneshot::Receiver<Result<Committed, ProposeError>>>")]
-struct OfferProposals(Vec<Propose>);
+struct OfferProposals {
+    proposals: Vec<Propose>,
+    /// How many commands of the channel are already in flight.
+    in_flight: usize,
+}
 
 impl Handler<OfferProposals> for RaftActor {
     type Result = MessageResult<OfferProposals>;
 
     fn handle(&mut self, offer: OfferProposals, ctx: &mut Self::Context) -> Self::Result {
-        let accept = |propose: Propose| {
+        let accept = |(in_flight, propose): (usize, Propose)| {
+            // A fast channel must leave room for other callers.
+            if in_flight >= MAX_QUEUED_COMMANDS && self.queue.is_half_full() {
+                return None;
+            }
             let reply = Some(self.handle(propose, ctx)).filter(|reply| !reply.is_busy())?;
             let (caller, outcome) = oneshot::channel();
             reply.enqueue(Some(caller));
             Some(outcome)
         };
-        MessageResult(offer.0.into_iter().map_while(accept).collect())
+        MessageResult(
+            (offer.in_flight..)
+                .zip(offer.proposals)
+                .map_while(accept)
+                .collect(),
+        )
     }
 }
 
@@ -156,7 +169,14 @@ async fn propose_commands(
             continue;
         }
         // If the node has ended, its remaining commands stay pending, so they are reported as missing.
-        let Ok(outcomes) = node.send(OfferProposals(unaccepted.clone())).await else {
+        let (proposals, in_flight) = (unaccepted.clone(), proposed.len());
+        let Ok(outcomes) = node
+            .send(OfferProposals {
+                proposals,
+                in_flight,
+            })
+            .await
+        else {
             return;
         };
         for (propose, outcome) in unaccepted.drain(..outcomes.len()).zip(outcomes) {

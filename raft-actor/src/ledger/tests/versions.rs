@@ -94,6 +94,22 @@ fn a_version_switch_changes_the_digest() {
 }
 
 #[test]
+fn a_refusal_adds_two_bytes_to_the_encoding() {
+    let mut log = TestLog::new();
+    append_version_switch(&mut log, versions(2, 0));
+    let before = log.ledger.encode().len();
+    for index in 2..1002 {
+        log.apply(&plain_request(b"command"));
+        if index % 2 == 0 {
+            log.ledger.record_refusal(LogIndex(index));
+        }
+    }
+    let encoded = log.ledger.encode();
+    assert_eq!(encoded.len(), before + 2 * 500 + 1);
+    assert_eq!(Ledger::decode(&encoded).unwrap(), log.ledger);
+}
+
+#[test]
 fn refusals_and_timers_are_encoded_from_version_2_on() {
     let mut log = TestLog::new();
     let append = |log: &mut TestLog, is_refused| {
