@@ -55,6 +55,13 @@ fn a_failover_can_be_tested_without_a_runtime() -> Result<()> {
 
 #[tokio::test]
 async fn a_killed_leader_does_not_hand_over() -> Result<()> {
+    assert!(!hands_over(true).await?);
+    assert!(hands_over(false).await?);
+    Ok(())
+}
+
+/// Kills the leader or shuts it down, and returns whether it has started an election on another node.
+async fn hands_over(is_killed: bool) -> Result<bool> {
     let mut cluster = TestCluster::new(3)?.start().await?;
     let old = cluster.leader().await?;
     // From now on, the other nodes become leader only by a transfer.
@@ -72,15 +79,24 @@ async fn a_killed_leader_does_not_hand_over() -> Result<()> {
         cluster.restart(id).await?;
     }
     assert_eq!(cluster.leader().await?, old);
+    // A leader hands over only to a node that it knows to be ready.
+    for id in others.clone() {
+        cluster.node(id).propose("a").await?;
+    }
+    tokio::time::sleep(Duration::from_millis(500)).await;
     let term = cluster.node(old).status().await?.term;
 
-    cluster.kill(old).await?;
+    match is_killed {
+        true => cluster.kill(old).await?,
+        false => cluster.node(old).shutdown().await?,
+    }
+    let mut has_new_term = false;
     for id in others {
         let raft = cluster.node(id);
         wait_for(&raft, |view| !view.connected.contains(&old)).await?;
-        assert!(raft.addr().send(GetStatus).await?.term <= term);
+        has_new_term |= raft.addr().send(GetStatus).await?.term > term;
     }
-    Ok(())
+    Ok(has_new_term)
 }
 
 #[tokio::test]

@@ -324,7 +324,10 @@ async fn a_command_of_another_state_machine_is_not_proposed() {
     let error = raft.apply::<OtherMachine>(&None).await.unwrap_err();
     assert!(matches!(error, CommandError::Codec(_)), "{error}");
     let text = error.to_string();
-    assert!(text.contains("Other") && text.contains("Store"), "{text}");
+    assert!(
+        text.contains("Other") && text.contains("Versioned"),
+        "{text}"
+    );
     assert_eq!(raft.status().await.unwrap().last, last);
     raft.shutdown().await.unwrap();
 
