@@ -230,10 +230,10 @@ impl RaftNetworkV2<Types> for Connection {
 
 /// The in-memory log of a node. Clones share the entries.
 #[derive(Clone, Default)]
-struct MemoryLog(Arc<Mutex<LogState>>);
+struct MemoryLog(Arc<Mutex<LogContent>>);
 
 #[derive(Default)]
-struct LogState {
+struct LogContent {
     vote: Option<VoteOf<Types>>,
     last_purged: Option<LogIdOf<Types>>,
     /// The index of the first entry in `retained`.
@@ -241,7 +241,7 @@ struct LogState {
     retained: VecDeque<EntryOf<Types>>,
 }
 
-impl LogState {
+impl LogContent {
     /// Returns the number of retained entries before `index`.
     fn count_before(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.first_index))
@@ -429,7 +429,7 @@ mod tests {
     }
 
     fn log_with_indexes(indexes: std::ops::Range<u64>) -> LogState {
-        let mut log = LogState::default();
+        let mut log = LogContent::default();
         for index in indexes {
             log.append(EntryOf::<Types> {
                 log_id: log_id(index),
@@ -439,7 +439,7 @@ mod tests {
         log
     }
 
-    fn indexes_in_range(log: &LogState, range: impl RangeBounds<u64>) -> Vec<u64> {
+    fn indexes_in_range(log: &LogContent, range: impl RangeBounds<u64>) -> Vec<u64> {
         log.entries_in_range(range)
             .iter()
             .map(|entry| entry.log_id.index())
