@@ -428,7 +428,7 @@ mod tests {
         LogIdOf::<Types>::new(leader.to_committed(), index)
     }
 
-    fn log_with_indexes(indexes: std::ops::Range<u64>) -> LogState {
+    fn log_with_indexes(indexes: std::ops::Range<u64>) -> LogContent {
         let mut log = LogContent::default();
         for index in indexes {
             log.append(EntryOf::<Types> {
