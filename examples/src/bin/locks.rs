@@ -1,6 +1,6 @@
 //! Named locks with leases and fencing tokens. Each process runs one node, and reads commands from its standard input.
 //!
-//! A lock is released when its lease ends, so a holder that has crashed blocks nobody for long. A holder that was only
+//! A lock is released when its lease ends, so a crashed holder cannot keep it for longer than that. A holder that was
 //! paused may not know that it has lost the lock. So each holder receives a fencing token, which is higher than all
 //! earlier ones. The resource that the lock protects must refuse a lower token than the highest that it has seen.
 //!

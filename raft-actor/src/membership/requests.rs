@@ -344,7 +344,7 @@ impl PendingRequest {
     /// Whether this request is a transfer without a specific target, and was sent to a node other than the current
     /// `leader`.
     fn is_fulfilled_by(&self, leader: NodeId) -> bool {
-        let anybody = matches!(self.op, Op::Transfer { target: None });
-        anybody && self.may_be_executed && self.sent_to.is_some_and(|to| to != leader)
+        let has_no_target = matches!(self.op, Op::Transfer { target: None });
+        has_no_target && self.may_be_executed && self.sent_to.is_some_and(|to| to != leader)
     }
 }

@@ -54,9 +54,9 @@ fn each_setting_has_a_minimum() {
 
 #[test]
 fn a_node_needs_an_id_valid_members_and_a_possible_lease() {
-    let mut nobody = config(3);
-    nobody.id = NodeId(0);
-    assert_eq!(config_error(nobody), Some(ConfigError::NodeIdZero));
+    let mut id_zero = config(3);
+    id_zero.id = NodeId(0);
+    assert_eq!(config_error(id_zero), Some(ConfigError::NodeIdZero));
     let mut twofold = config(3);
     twofold.initial.learners.insert(NodeId(3));
     let members = ConfigError::Members(ChangeError::NotAMember(NodeId(3)));
