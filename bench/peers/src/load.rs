@@ -6,13 +6,12 @@
 //! - There is no timer or task per command. A client that is still waiting ten seconds after the measurement counts as
 //!   an error, and is abandoned when the process exits.
 
-use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use bench_common::{ClientLocation, MeasurementWindow, Responses, Row, UsageSample, Workload};
 use processes::lock;
 use serde::{Deserialize, Serialize};
@@ -33,36 +32,17 @@ pub(crate) struct Job {
     /// The folder for the system's data, configuration and logs.
     pub(crate) folder: PathBuf,
     pub(crate) ports: Vec<u16>,
-    /// The index of the cluster member that this process runs, starting at 0. It is used only if the system is an
-    /// embedded library.
-    pub(crate) member: usize,
-    /// Whether the system runs inside the client processes, so that its CPU time includes that of the clients.
+    /// Whether the system runs inside the client process, so that its CPU time includes that of the clients.
     pub(crate) embedded: bool,
-    /// A file with the ids of the system's processes, one per line. It is complete before the measurement starts.
-    pub(crate) pids_file: PathBuf,
+    /// The process ids of the system's servers.
+    pub(crate) server_pids: Vec<u32>,
     pub(crate) load: Workload,
-}
-
-impl Job {
-    /// Returns the id of this process, followed by those of the system's other processes.
-    fn pids(&self) -> Result<Vec<u32>> {
-        let context = || format!("the process ids in {}", self.pids_file.display());
-        let mut pids = vec![std::process::id()];
-        for line in fs::read_to_string(&self.pids_file)
-            .with_context(context)?
-            .lines()
-        {
-            let pid: u32 = line.parse().with_context(context)?;
-            pids.extend((pid != pids[0]).then_some(pid));
-        }
-        Ok(pids)
-    }
 }
 
 /// A client of the measured system.
 pub(crate) trait Client: Send + 'static {
-    /// Sends one command, or one pipeline of commands, and waits for the response. Returns the number of commands.
-    fn commit(&mut self) -> impl Future<Output = Result<u64>> + Send;
+    /// Sends one command, and waits for the response.
+    fn commit(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// Runs the clients during the warm-up and the measurement.
@@ -78,7 +58,7 @@ pub(crate) async fn run_closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Re
     }
 
     tokio::time::sleep_until(window.start.into()).await;
-    let pids = job.pids()?;
+    let pids = [&[std::process::id()], &job.server_pids[..]].concat();
     let start = UsageSample::take(&pids)?;
     tokio::time::sleep_until(window.end.into()).await;
     let end = UsageSample::take(&pids)?;
@@ -113,7 +93,8 @@ async fn run_client(
 ) {
     let mut sent_at = Instant::now();
     loop {
-        let outcome = client.commit().await.map_err(|error| format!("{error:#}"));
+        let outcome = client.commit().await;
+        let outcome = outcome.map(|()| 1).map_err(|error| format!("{error:#}"));
         let now = Instant::now();
         let failed = outcome.is_err();
         lock(&responses).record(outcome, now - sent_at, window.contains(now));
@@ -138,11 +119,11 @@ mod tests {
     struct FakeClient {
         request_count: u64,
         /// Maps the number of a request to its result. `None` makes the request hang.
-        response_for: fn(u64) -> Option<Result<u64, &'static str>>,
+        response_for: fn(u64) -> Option<Result<(), &'static str>>,
     }
 
     impl Client for FakeClient {
-        async fn commit(&mut self) -> Result<u64> {
+        async fn commit(&mut self) -> Result<()> {
             self.request_count += 1;
             tokio::time::sleep(Duration::from_millis(10)).await;
             match (self.response_for)(self.request_count) {
@@ -152,10 +133,9 @@ mod tests {
         }
     }
 
-    async fn measure(response_for: fn(u64) -> Option<Result<u64, &'static str>>) -> Row {
+    async fn measure(response_for: fn(u64) -> Option<Result<(), &'static str>>) -> Row {
         let job = Job {
             embedded: true,
-            pids_file: "/dev/null".into(),
             load: Workload::proposals(2, 16, 200),
             ..Job::default()
         };
@@ -168,35 +148,24 @@ mod tests {
 
     #[tokio::test]
     async fn only_responses_during_the_measurement_count() {
-        let row = measure(|_| Some(Ok(1))).await;
-        // Each of the two clients completes at most 20 requests in 200 ms.
-        assert!((10..=40).contains(&row.measured.commits), "{row}");
+        let row = measure(|_| Some(Ok(()))).await;
+        // Each of the two clients completes at most 21 requests in 200 ms, and one more after the measurement.
+        assert!(row.measured.commits <= 42, "{row}");
         assert!(row.measured.commits < row.measured.commits_in_all);
-        assert!((10_000..100_000).contains(&row.measured.median_us), "{row}");
         assert_eq!((row.measured.errors, row.servers_cpu_us()), (0, None));
     }
 
     #[tokio::test]
-    async fn every_command_of_a_pipeline_counts() {
-        let commits = measure(|_| Some(Ok(64))).await.measured.commits;
-        assert!(commits >= 64 && commits.is_multiple_of(64), "{commits}");
-    }
-
-    #[tokio::test]
     async fn a_client_continues_after_an_error() {
-        let row = measure(|number| Some([Ok(1), Err("busy")][number as usize % 2])).await;
-        assert!(
-            row.measured.errors >= 2 && row.measured.commits >= 2,
-            "{row}"
-        );
+        let row = measure(|number| Some(if number == 1 { Err("busy") } else { Ok(()) })).await;
+        assert!(row.measured.commits_in_all >= 2, "{row}");
+        assert_eq!(row.measured.errors, 2);
         assert_eq!(row.measured.first_error.as_deref(), Some("busy"));
     }
 
     #[tokio::test]
     async fn a_request_without_a_response_is_an_error() {
-        let measured = measure(|number| (number <= 3).then_some(Ok(1)))
-            .await
-            .measured;
+        let measured = measure(|_| None).await.measured;
         assert_eq!(measured.errors, 2);
         assert_eq!(
             measured.first_error.unwrap(),

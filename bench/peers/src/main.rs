@@ -22,7 +22,7 @@ use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Compares raft-actor with etcd, NATS JetStream, Redis, openraft and d-engine.
+/// Compares raft-actor with etcd, NATS JetStream and openraft.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {

@@ -1,18 +1,14 @@
 //! The systems that raft-actor is compared with. Each has a small module that implements a common trait.
 //!
 //! The runner starts a system's servers and then, for each number of clients, a client process that connects to them. A
-//! library has no servers. It is embedded in the client processes, and there is one such process per cluster member.
+//! library has no servers. All its members run in the client process.
 
-#[cfg(feature = "d-engine")]
-mod d_engine;
 #[cfg(feature = "etcd")]
 mod etcd;
 #[cfg(feature = "nats")]
 mod nats;
 #[cfg(feature = "openraft")]
 mod openraft;
-#[cfg(feature = "redis")]
-mod redis;
 
 use std::future::Future;
 use std::path::Path;
@@ -28,8 +24,7 @@ use crate::load::Job;
 /// How long servers may take to accept connections, or a cluster to elect a leader.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A future for the result of a running measurement. It never completes in a process whose embedded cluster member is
-/// not the leader.
+/// A future for the result of a running measurement.
 pub(crate) type MeasurementFuture<'a> = Pin<Box<dyn Future<Output = Result<Row>> + 'a>>;
 
 /// A system that raft-actor is compared with.
@@ -56,11 +51,6 @@ pub(crate) trait System: Sync {
         Ok(Vec::new())
     }
 
-    /// Returns the number of client processes, which is more than one if each embeds a member of the cluster.
-    fn members(&self) -> usize {
-        1
-    }
-
     /// Runs the clients. This is called in a client process.
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a>;
 }
@@ -74,12 +64,6 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         &nats::Nats { sync: true },
         #[cfg(feature = "nats")]
         &nats::Nats { sync: false },
-        #[cfg(feature = "redis")]
-        &redis::Redis { pipeline_depth: 1 },
-        #[cfg(feature = "redis")]
-        &redis::Redis { pipeline_depth: 64 },
-        #[cfg(feature = "d-engine")]
-        &d_engine::DEngine,
         #[cfg(feature = "openraft")]
         &openraft::Openraft,
     ]
@@ -87,15 +71,7 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
 
 /// The names of all compared systems, including those disabled in this build, in the order in which the first round
 /// measures them.
-pub(crate) const SYSTEM_NAMES: [&str; 7] = [
-    "etcd",
-    "nats",
-    "nats_no_fsync",
-    "redis",
-    "redis_pipelined",
-    "d_engine",
-    "openraft_memory",
-];
+pub(crate) const SYSTEM_NAMES: [&str; 4] = ["etcd", "nats", "nats_no_fsync", "openraft_memory"];
 
 pub(crate) fn find_system(name: &str) -> Result<&'static dyn System> {
     let found = all().into_iter().find(|peer| peer.name() == name);
@@ -117,16 +93,16 @@ pub(crate) fn program_version(program: &str) -> Option<String> {
         .then(|| version.unwrap_or("unknown".to_owned()))
 }
 
-/// Returns the first word that looks like a version number, without a leading `v` or trailing punctuation.
+/// Returns the first word that looks like a version number, without a leading `v`.
 fn parse_version(text: &str) -> Option<String> {
     text.split_whitespace()
-        .map(|word| word.trim_start_matches("v=").trim_start_matches('v'))
+        .map(|word| word.trim_start_matches('v'))
         .find(|word| word.starts_with(|c: char| c.is_ascii_digit()) && word.contains('.'))
-        .map(|word| word.trim_end_matches([',', ';']).to_owned())
+        .map(str::to_owned)
 }
 
 /// Returns the version of a dependency, from Cargo.lock.
-#[cfg(any(feature = "openraft", feature = "d-engine"))]
+#[cfg(feature = "openraft")]
 fn locked_version(krate: &str) -> &'static str {
     let lock = include_str!("../Cargo.lock");
     let name = format!("name = \"{krate}\"");
@@ -172,9 +148,7 @@ mod tests {
     #[test]
     fn versions_are_parsed_from_program_output() {
         let etcd = "etcd Version: 3.4.23\nGit SHA: Not provided\nGo Version: go1.19.8\n";
-        let redis = "Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0 bits=64 build=1\n";
         assert_eq!(parse_version(etcd).as_deref(), Some("3.4.23"));
-        assert_eq!(parse_version(redis).as_deref(), Some("7.0.15"));
         assert_eq!(
             parse_version("nats-server: v2.15.1\n").as_deref(),
             Some("2.15.1")

@@ -13,7 +13,7 @@ use bench_common::{
     Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder, current_executable,
     target_folder,
 };
-use processes::{command, free_ports, wait_for};
+use processes::{command, free_ports};
 
 use crate::load::Job;
 use crate::ours::{self, RunMode, StoreKind};
@@ -249,7 +249,6 @@ impl SystemRunner<'_> {
             folder: self.data_folder.clone(),
             ports: free_ports(system.ports())?,
             embedded: system.program().is_none(),
-            pids_file: self.data_folder.join("pids"),
             ..Job::default()
         };
         let mut servers = Vec::new();
@@ -260,13 +259,14 @@ impl SystemRunner<'_> {
         for (server, port) in servers.iter().zip(&job.ports) {
             server.wait_for_port(*port, START_TIMEOUT, &self.interrupted)?;
         }
+        job.server_pids = servers.iter().map(Process::pid).collect();
         let mut outcome = Ok(());
         for clients in &self.plan.client_counts {
             self.interrupted.fail_if_set()?;
             job.load =
                 Workload::proposals(*clients, self.plan.payload_bytes, self.plan.secs * 1_000);
             job.load.compressible = self.plan.use_compressible_commands;
-            match self.run_job(&mut job, system.members(), &servers) {
+            match self.run_job(&job) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error.context(format!("{clients} clients"))),
             }
@@ -274,42 +274,19 @@ impl SystemRunner<'_> {
         outcome
     }
 
-    /// Starts one client process per member, and waits until one of them exits with the result.
-    fn run_job(&self, job: &mut Job, members: usize, servers: &[Process]) -> Result<Row> {
-        let mut client_processes = Vec::new();
-        for member in 0..members {
-            job.member = member;
-            let mut command = command(current_executable()?);
-            command.args(["load", &serde_json::to_string(job)?]);
-            client_processes.push(Process::start(
-                &format!("load{member}"),
-                command,
-                &job.folder,
-            )?);
-        }
-        let system = if job.embedded {
-            &client_processes[..]
-        } else {
-            servers
-        };
-        let pids: Vec<_> = system.iter().map(|one| one.pid().to_string()).collect();
-        fs::write(&job.pids_file, pids.join("\n")).context("cannot write the process ids")?;
-
+    /// Runs the client process, and returns its result.
+    fn run_job(&self, job: &Job) -> Result<Row> {
+        let mut command = command(current_executable()?);
+        command.args(["load", &serde_json::to_string(job)?]);
+        let load = Process::start("load", command, &job.folder)?;
         let timeout = job.load.duration() + Duration::from_secs(60);
-        let exited = wait_for(timeout, || {
-            let exited = client_processes
-                .iter()
-                .find_map(|load| Some((load, load.exit_status()?)));
-            self.interrupted.fail_if_set().map(|()| exited).transpose()
-        });
-        let timed_out =
-            || client_processes[0].error(&format!("reported no measurement within {timeout:?}"));
-        let (load, status) = exited.ok_or_else(timed_out)??;
+        let status = load.wait(timeout, &self.interrupted)?;
         ensure!(
             status.success(),
             load.error(&format!("has exited ({status})"))
         );
-        parse_row(&load.output())
+        let output = load.output();
+        serde_json::from_str(&output).with_context(|| format!("no measurement in {output:?}"))
     }
 }
 
@@ -320,27 +297,9 @@ fn remove_folder(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Finds the result in the output of a client process. An embedded system may print other lines around it.
-fn parse_row(output: &str) -> Result<Row> {
-    let row = output
-        .lines()
-        .rev()
-        .find_map(|line| serde_json::from_str(line).ok());
-    row.with_context(|| format!("no measurement in {output:?}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_result_is_found_among_log_lines() {
-        let line = serde_json::to_string(&Row::default()).unwrap();
-        for output in [line.clone(), format!("[WARN] slow\n{line}\n[INFO] bye\n")] {
-            assert_eq!(parse_row(&output).unwrap(), Row::default());
-        }
-        assert!(parse_row("[WARN] slow\n").is_err());
-    }
 
     #[test]
     fn the_other_system_is_measured_between_raft_actor_modes() {

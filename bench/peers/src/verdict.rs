@@ -9,9 +9,7 @@ use serde::Serialize;
 
 use crate::ours::{RunMode, StoreKind};
 use crate::run::group_name;
-use Metric::{
-    CpuTime, HttpBatchThroughput, HttpThroughput, Latency, SeparateClientThroughput, Throughput,
-};
+use Metric::{CpuTime, HttpBatchThroughput, HttpThroughput, SeparateClientThroughput, Throughput};
 
 /// The quantity that a ratio compares. A higher ratio is always better for raft-actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +23,6 @@ enum Metric {
     /// The commits per second of raft-actor with batches over HTTP, divided by those with clients in a learner's
     /// process. The other system only determines when both are measured.
     HttpBatchThroughput,
-    /// The median latency of the other system, divided by that of raft-actor.
-    Latency,
     /// The CPU time per commit of the other system, divided by that of raft-actor. Both include the clients.
     CpuTime,
 }
@@ -39,7 +35,6 @@ impl Metric {
             SeparateClientThroughput => "_outside",
             HttpThroughput => "_http",
             HttpBatchThroughput => "_http_batches",
-            Latency => "_latency",
             CpuTime => "_cpu",
         }
     }
@@ -65,7 +60,6 @@ impl Metric {
             Throughput | SeparateClientThroughput | HttpThroughput | HttpBatchThroughput => {
                 ours.commits_per_s as f64 / other.commits_per_s as f64
             }
-            Latency => other.measured.median_us as f64 / ours.measured.median_us.max(1) as f64,
             CpuTime if ours.cpu_us_per_commit <= 0.0 => return None,
             CpuTime => other.cpu_us_per_commit / ours.cpu_us_per_commit,
         })
@@ -73,15 +67,13 @@ impl Metric {
 }
 
 /// The comparisons, each as (other system, metric, number of clients, minimum ratio, target ratio).
-const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 20] = [
-    ("d_engine", Latency, 1, None, 1.0),
+const COMPARISONS: [(&str, Metric, usize, Option<f64>, f64); 18] = [
     ("etcd", Throughput, 64, Some(6.0), 15.0),
     ("nats", Throughput, 64, Some(3.0), 7.0),
     ("etcd", Throughput, 256, Some(9.0), 25.0),
     ("nats", Throughput, 256, Some(3.0), 8.0),
     ("etcd", Throughput, 1_024, Some(11.0), 33.0),
     ("nats", Throughput, 1_024, Some(4.0), 11.0),
-    ("redis_pipelined", Throughput, 1_024, None, 1.0),
     ("etcd", SeparateClientThroughput, 1_024, Some(7.0), 15.0),
     ("nats", SeparateClientThroughput, 1_024, Some(3.0), 5.0),
     ("etcd", HttpThroughput, 1_024, None, 3.0),
@@ -265,12 +257,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn lower_latency_and_cpu_time_give_a_higher_ratio() {
+    fn lower_cpu_time_gives_a_higher_ratio() {
         let (mut ours, mut other) = (row(1, 1), row(1, 1));
         assert_eq!(CpuTime.ratio(&ours, &other), None);
-        (ours.measured.median_us, other.measured.median_us) = (300, 330);
         (ours.cpu_us_per_commit, other.cpu_us_per_commit) = (8.0, 60.0);
-        assert_eq!(Latency.ratio(&ours, &other), Some(1.1));
         assert_eq!(CpuTime.ratio(&ours, &other), Some(7.5));
     }
 
@@ -289,7 +279,7 @@ pub(crate) mod tests {
     fn only_raft_actor_errors_fail_the_run() {
         let (mut rounds, mut failing) = (Rounds::default(), row(64, 1_000));
         failing.measured.errors = 2;
-        add_pair(&mut rounds, 0, "redis", failing.clone(), failing);
+        add_pair(&mut rounds, 0, "etcd", failing.clone(), failing);
         assert_figure(&rounds, 64, "FIGURE peers.our_errors 2 count 0 missed");
     }
 

@@ -106,10 +106,10 @@ struct PutClient {
 }
 
 impl Client for PutClient {
-    async fn commit(&mut self) -> Result<u64> {
+    async fn commit(&mut self) -> Result<()> {
         self.kv
             .put(self.key.clone(), self.commands.next(), None)
             .await?;
-        Ok(1)
+        Ok(())
     }
 }

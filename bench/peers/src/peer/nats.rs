@@ -161,12 +161,12 @@ struct Publisher {
 }
 
 impl Client for Publisher {
-    async fn commit(&mut self) -> Result<u64> {
+    async fn commit(&mut self) -> Result<()> {
         self.context
             .publish(SUBJECT, self.commands.next())
             .await?
             .await?;
-        Ok(1)
+        Ok(())
     }
 }
 

@@ -116,11 +116,11 @@ struct WriteClient {
 }
 
 impl Client for WriteClient {
-    async fn commit(&mut self) -> Result<u64> {
+    async fn commit(&mut self) -> Result<()> {
         self.raft
             .client_write(Command(self.commands.next()))
             .await?;
-        Ok(1)
+        Ok(())
     }
 }
 
@@ -492,7 +492,7 @@ mod tests {
             commands: CommandGenerator::new(1, false),
         };
         for _ in 0..10 {
-            assert_eq!(writer.commit().await.unwrap(), 1);
+            writer.commit().await.unwrap();
         }
     }
 }
