@@ -74,4 +74,6 @@ pub const VERSION_SWITCH: u8 = 6;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]
+mod sync_test;
+#[cfg(test)]
 mod test_stores;

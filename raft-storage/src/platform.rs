@@ -4,6 +4,7 @@
 //! - A sync reaches the medium, or fails. `sync_data` and `sync_all` of the standard library call `F_FULLFSYNC` on
 //!   Apple systems and `FlushFileBuffers` on Windows, and never fall back to a weaker call. For RocksDB, see
 //!   `rocksdb_syncs_fully`.
+//! - Every sync on which durability depends goes through this module, except those of RocksDB.
 //! - The name of a deleted file is gone at once, and whoever has the file open can still read it.
 //! - Lock files are empty and are never read, because a lock on Windows also prevents reading.
 
@@ -13,6 +14,8 @@ use std::{
     path::Path,
 };
 
+#[cfg(test)]
+use crate::sync_test::record as record_sync;
 pub use system::*;
 
 /// Files and folders that a system creates by itself, even on an empty disk. The list is the same everywhere, because
@@ -33,8 +36,21 @@ pub(crate) const SYSTEM_FILES: [&str; 11] = [
 
 /// Makes the list of files in a folder durable.
 pub fn sync_folder(dir: &Path) -> io::Result<()> {
-    open_folder(dir)?.sync_all()
+    sync_all(&open_folder(dir)?, dir)
 }
+
+/// Makes the content of the file at `path` durable. Tests use the path to check which files an operation syncs.
+pub(crate) fn sync_data(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_data().map(|()| record_sync(path))
+}
+
+/// Like [`sync_data`], but includes all metadata.
+pub(crate) fn sync_all(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_all().map(|()| record_sync(path))
+}
+
+#[cfg(not(test))]
+fn record_sync(_path: &Path) {}
 
 /// Returns whether the error means that the file system does not support the call.
 pub(crate) fn is_unsupported(error: &io::Error) -> bool {

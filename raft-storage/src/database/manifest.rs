@@ -145,7 +145,7 @@ impl TornManifest {
         let truncate = || {
             let file = OpenOptions::new().write(true).open(&self.manifest_path)?;
             file.set_len(self.valid_len)?;
-            file.sync_all()
+            platform::sync_all(&file, &self.manifest_path)
         };
         truncate().map_err(StorageError::io(
             "remove the incomplete end of",

@@ -37,6 +37,10 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StorageError> {
 pub(crate) struct WatchedFile(PathBuf, (u64, u64));
 
 impl WatchedFile {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
     pub(crate) fn new(path: &Path) -> Result<Self, StorageError> {
         let id = platform::file_id(path).map_err(StorageError::io("access", path))?;
         let path = path::absolute(path).map_err(StorageError::io("access", path))?;

@@ -127,7 +127,7 @@ impl Mark {
         let length = mark.file.set_len(FILE_LEN);
         length.map_err(StorageError::io("allocate space for", &path_new))?;
         mark.sync_both_copies()?;
-        let all = mark.file.sync_all();
+        let all = platform::sync_all(&mark.file, &path_new);
         all.map_err(StorageError::io("sync", &path_new))?;
         platform::rename(&path_new, &path).map_err(StorageError::io("rename", &path_new))?;
         sync_folder(dir)?;
@@ -146,7 +146,7 @@ impl Mark {
         let (sequence_number, record, slot) = read_newest_copy(&file, &path)?;
         // The file holds two copies of the record. If the process that wrote the newer copy was killed, that copy may
         // only be in the page cache. Sync it before the older copy is overwritten.
-        file.sync_data().map_err(StorageError::io("sync", &path))?;
+        platform::sync_data(&file, &path).map_err(StorageError::io("sync", &path))?;
         Ok(Some(Self {
             file,
             path,
@@ -269,8 +269,7 @@ impl Mark {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.file
-            .sync_data()
+        platform::sync_data(&self.file, &self.path)
             .map_err(StorageError::io("sync", &self.path))?;
         self.next_copy_index = 1 - self.next_copy_index;
         (self.unsynced_since, self.synced_segment) = (None, self.record.frame.segment);

@@ -303,7 +303,7 @@ fn sync_parent(dir: &Path) -> Result<(), StorageError> {
     let above = parent(dir).unwrap_or(Path::new("/"));
     let synced = match platform::open_folder(above) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
-        opened => opened.and_then(|folder| folder.sync_all()),
+        opened => opened.and_then(|folder| platform::sync_all(&folder, above)),
     };
     match synced {
         Err(error) if !cannot_be_synced(&error) => {

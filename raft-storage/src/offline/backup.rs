@@ -219,7 +219,7 @@ pub(super) fn create_snapshot_file(
     let file = private_file_options().create_new(true).open(&path);
     let mut file = file.map_err(StorageError::io("create", &path))?;
     fill(&mut file, &path)?;
-    file.sync_all().map_err(StorageError::io("sync", &path))?;
+    platform::sync_all(&file, &path).map_err(StorageError::io("sync", &path))?;
     sync_folder(&folder)
 }
 

@@ -151,9 +151,7 @@ impl TemporaryFile {
     }
 
     fn rename_to(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
-        self.file
-            .sync_all()
-            .map_err(StorageError::io("sync", &self.path))?;
+        platform::sync_all(&self.file, &self.path).map_err(StorageError::io("sync", &self.path))?;
         let renamed = if replace {
             platform::rename(&self.path, target)
         } else {

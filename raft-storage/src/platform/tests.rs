@@ -11,6 +11,16 @@ fn names_in(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+fn a_sync_reaches_the_system_and_returns_its_error() {
+    #[cfg(unix)]
+    let unsyncable = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
+    #[cfg(windows)]
+    let unsyncable = File::open(std::env::current_exe().unwrap()).unwrap();
+    sync_data(&unsyncable, Path::new("")).unwrap_err();
+    sync_all(&unsyncable, Path::new("")).unwrap_err();
+}
+
+#[test]
 fn rocksdb_on_apple_systems_needs_the_flag() {
     let flag = Some("-DHAVE_FULLFSYNC");
     for (variables, expected) in [

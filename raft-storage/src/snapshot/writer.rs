@@ -107,7 +107,7 @@ impl SnapshotWriter {
         let trailer = format::encode_trailer(&self.info);
         self.write_slices(&[&trailer])?;
         let path = self.path.clone();
-        let synced = self.file()?.sync_all();
+        let synced = platform::sync_all(self.file()?, &path);
         synced.map_err(StorageError::io("sync", &path))?;
         // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may
         // belong to another store.

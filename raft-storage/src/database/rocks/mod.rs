@@ -261,3 +261,21 @@ fn database_error(
         cause: Arc::new(cause),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_write_is_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let rocks = RocksDb::open(dir.path(), OpenMode::Create).unwrap();
+        for _ in 0..3 {
+            let mut change = Change::new();
+            change.put_record(b"key", b"value");
+            rocks.write(&mut change).unwrap();
+        }
+        let stats = rocks.db.property_value("rocksdb.dbstats").unwrap().unwrap();
+        assert!(stats.contains("WAL: 3 writes, 3 syncs"), "{stats}");
+    }
+}

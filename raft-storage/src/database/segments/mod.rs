@@ -34,7 +34,7 @@ use crate::{
     Damage, StorageError, StoredItem,
     folder::{files::WatchedFile, mark::MarkRecord},
     lock::lock,
-    platform::FileExt,
+    platform::{self, FileExt},
     snapshot::random_id,
 };
 pub(crate) use files::SEGMENT_EXTENSION;
@@ -221,11 +221,15 @@ impl SegmentDatabase {
         })
     }
 
-    fn write_synced(&self, file: &File, frame: &[u8], at: Position) -> Result<(), StorageError> {
-        let failed = |action, error| StorageError::io(action, self.files.path(at.segment))(error);
+    fn write_synced(
+        file: &File,
+        path: &Path,
+        frame: &[u8],
+        at: Position,
+    ) -> Result<(), StorageError> {
         let written = file.write_all_at(frame, at.offset);
-        written.map_err(|error| failed("write", error))?;
-        file.sync_data().map_err(|error| failed("sync", error))
+        written.map_err(StorageError::io("write", path))?;
+        platform::sync_data(file, path).map_err(StorageError::io("sync", path))
     }
 
     /// Asks for a zero-filled file to be prepared for the next segment, if small frames have filled half of the current
@@ -299,7 +303,8 @@ impl Database for SegmentDatabase {
         // Write the last frame again. After a failed sync, the page cache can contain a frame that the disk lacks, and
         // another sync alone would not write that frame.
         if let Some((at, frame)) = self.unconfirmed_frame.take() {
-            self.write_synced(&self.files.open(at.segment)?, &frame, at)?;
+            let path = self.files.path(at.segment);
+            Self::write_synced(&self.files.open(at.segment)?, &path, &frame, at)?;
         }
         let segment = lock(&self.writer).end_position.segment;
         self.files.start_writing(segment)?;
@@ -329,8 +334,8 @@ impl Database for SegmentDatabase {
             }
         }
         let frame = frame::encode(change, writer.log_uid, frame_number, at);
-        let (file, _) = writer.file.as_ref().ok_or(StorageError::Closed)?;
-        self.write_synced(file, frame, at)?;
+        let (file, watched) = writer.file.as_ref().ok_or(StorageError::Closed)?;
+        Self::write_synced(file, watched.path(), frame, at)?;
         lock(&self.index).apply_frame(frame, at);
         (writer.last_frame_number, writer.end_position) = (frame_number, at.plus(frame.len()));
         writer.average_frame_bytes = (7 * writer.average_frame_bytes + frame.len() as u64) / 8;
