@@ -1,12 +1,11 @@
 //! Runs the models and reports the results.
 
-use std::collections::VecDeque;
-use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use processes::lock;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use crate::action::Action;
@@ -216,61 +215,44 @@ fn format_counterexample(path: &[(State, Option<Action>)]) -> Vec<String> {
     lines
 }
 
-/// Checks all `scenarios` on `threads` threads and prints their reports. Exits the process at the first violation.
+/// Checks all `scenarios` on `threads` threads and prints their reports. Returns whether all of them passed. After a
+/// violation, it returns without waiting for the other threads.
 ///
 /// # Errors
-/// Fails if the file with the measurements cannot be written.
-pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<ExitCode> {
-    let begin = Instant::now();
-    // Do not print panics of the Raft core, because they are reported as violations of the `no-panic` invariant.
-    std::panic::set_hook(Box::new(|_| {}));
-    let queue = Mutex::new(VecDeque::from(scenarios));
+/// Fails if a thread panics, or if the file with the measurements cannot be written.
+pub fn check_scenarios(scenarios: Vec<Scenario>, threads: usize) -> Result<bool> {
+    let (begin, count) = (Instant::now(), scenarios.len());
+    let queue = Arc::new(Mutex::new(scenarios.into_iter()));
     let (done, reports) = mpsc::channel();
-    let mut all = Vec::new();
-    thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            let (queue, done) = (&queue, done.clone());
-            scope.spawn(move || {
-                let next = || {
-                    queue
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .pop_front()
-                };
-                while let Some(scenario) = next() {
-                    if done.send(check_scenario(scenario)).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-        drop(done);
-        for report in reports {
-            report.print();
-            if let Some(violation) = &report.violation {
-                let (model, property) = (report.model_name, violation.invariant_name);
-                figures::print_violation();
-                println!("VIOLATION model={model} property={property}");
-                std::process::exit(1);
-            }
-            all.push(report);
-        }
-    });
-    let complete = figures::report_measurements(&all, begin.elapsed())?;
-    let missed = all
-        .iter()
-        .flat_map(|report| report.properties.iter().map(move |v| (report, v)));
-    let mut missed = missed.filter(|(_, verdict)| !verdict.passed);
-    let Some((report, verdict)) = missed.next() else {
-        return Ok(if complete {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::FAILURE
+    for _ in 0..threads.max(1) {
+        let (queue, done) = (Arc::clone(&queue), done.clone());
+        let next = std::iter::from_fn(move || lock(&queue).next());
+        thread::spawn(move || {
+            next.map(check_scenario)
+                .all(|report| done.send(report).is_ok())
         });
-    };
-    println!(
-        "MISSED model={} scene={} property={}",
-        report.model_name, report.scenario_name, verdict.name
-    );
-    Ok(ExitCode::FAILURE)
+    }
+    drop(done);
+    let mut all = Vec::new();
+    for report in reports {
+        report.print();
+        if let Some(violation) = &report.violation {
+            let (model, property) = (report.model_name, violation.invariant_name);
+            println!("VIOLATION model={model} property={property}");
+            return Ok(false);
+        }
+        all.push(report);
+    }
+    ensure!(all.len() == count, "the model checker panicked");
+    let passed = figures::report_measurements(&all, begin.elapsed())?;
+    for report in &all {
+        let (model, scene) = (report.model_name, report.scenario_name);
+        for property in report.properties.iter().filter(|property| !property.passed) {
+            println!(
+                "MISSED model={model} scene={scene} property={}",
+                property.name
+            );
+        }
+    }
+    Ok(passed)
 }

@@ -1,10 +1,9 @@
-//! Reports the measurements that decide whether a run passes, as `FIGURE model.name value unit limit ok|missed`.
-//! The lines go to standard output and to `model.txt` in the folder that `FIGURES_DIR` names.
+//! Reports the size and the cost of a run in which no invariant was violated.
 
 use std::time::Duration;
 
 use anyhow::Result;
-use sim::Metrics;
+use processes::{Measurements, Outcome, write_measurements};
 
 use crate::check::Report;
 use crate::models;
@@ -16,46 +15,35 @@ const MAX_RUN_SECONDS: u64 = 30 * 60;
 /// The limit for the peak memory of a run.
 const MAX_MEMORY_MIB: u64 = 12 << 10;
 
-/// Prints the violation count, which is the only measurement reported after a violation.
-pub(crate) fn print_violation() {
-    println!("FIGURE model.violations 1 count 0 missed");
-}
-
 /// Prints and saves the measurements of a completed run. Returns whether all of them are within their limits.
 pub(crate) fn report_measurements(reports: &[Report], time: Duration) -> Result<bool> {
-    let mut figures = Metrics::new("model");
+    let mut figures = Measurements::new("model");
     for model in models::MODEL_NAMES {
         let of = reports.iter().filter(|report| report.model_name == model);
         let states: u64 = of.map(|report| report.unique_state_count).sum();
         if states > 0 {
-            figures.add_at_least(&format!("{model}_states"), states, "states", 0);
+            figures.add_without_limit(&format!("{model}_states"), states, "states");
         }
     }
     // The minimum number of states is required only if all scenarios ran with their full bounds.
     let whole = reports.len() == models::all_scenarios(false).len();
-    let largest = reports
-        .iter()
-        .map(|report| report.unique_state_count)
-        .max()
-        .unwrap_or_default();
-    let floor = if whole && !reports.iter().any(|report| report.is_quick_run) {
-        MIN_STATES
-    } else {
-        0
-    };
-    figures.add_at_least("largest_states", largest, "states", floor);
+    if whole && !reports.iter().any(|report| report.is_quick_run) {
+        let largest = reports.iter().map(|report| report.unique_state_count).max();
+        figures.add_at_least("largest_states", largest.unwrap_or(0), "states", MIN_STATES);
+    }
     let missed = reports
         .iter()
         .flat_map(|r| &r.properties)
         .filter(|v| !v.passed)
         .count() as u64;
     figures.add_at_most("unreached", missed, "count", 0);
-    figures.add_at_most("violations", 0, "count", 0);
     figures.add_at_most("seconds", time.as_secs(), "s", MAX_RUN_SECONDS);
     if let Some(peak) = peak_memory_mib() {
         figures.add_at_most("memory", peak, "MiB", MAX_MEMORY_MIB);
     }
-    figures.write_file("model.txt")
+    print!("{}", figures.text());
+    write_measurements("model.txt", figures.text(), "target".as_ref())?;
+    Ok(figures.overall_result() == Outcome::Ok)
 }
 
 /// Returns the peak resident memory of this process, on systems with `/proc`.

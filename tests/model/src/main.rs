@@ -61,7 +61,10 @@ fn main() -> Result<ExitCode> {
         } => {
             let scenarios = models::select_scenarios(quick, only.as_deref(), scene.as_deref());
             anyhow::ensure!(!scenarios.is_empty(), "no model has such a scene");
-            check::check_scenarios(scenarios, threads)
+            // Do not print panics of the Raft core, because they are reported as violations of `no-panic`.
+            std::panic::set_hook(Box::new(|_| {}));
+            let passed = check::check_scenarios(scenarios, threads)?;
+            Ok(ExitCode::from(u8::from(!passed)))
         }
         Command::Explore { name, scene, port } => {
             let scenarios = models::select_scenarios(false, Some(&name), scene.as_deref());

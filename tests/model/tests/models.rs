@@ -1,6 +1,6 @@
 //! Runs the models with very small bounds, and checks that they can detect the violations they look for.
 
-use model::check::{Report, check_scenario};
+use model::check::{Report, check_scenario, check_scenarios};
 use model::invariant::Event;
 use model::models;
 use model::node::NodeOptions;
@@ -98,6 +98,7 @@ fn sending_before_the_sync_violates_durability() {
         violated_invariant(&check_scenario(election_scenario(options))),
         "durable-before-said"
     );
+    assert!(!check_scenarios(vec![election_scenario(options)], 1).unwrap());
 }
 
 /// A scenario fails if one of its expected events never occurs.

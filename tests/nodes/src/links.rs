@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use processes::Random;
 use raft_core::{Message, NodeId, OpenMessage};
 use raft_net::Frame;
 use raft_net::simulation::End;
-use sim::Random;
 
 /// Identifies a link by the index of the connecting host and the id of the peer that the host connects to.
 pub(crate) type LinkId = (usize, NodeId);

@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 
+use processes::Random;
 use raft_actor::simulation::TimerEntry;
 use raft_actor::{EntryContext, LogIndex, Term};
-use sim::Random;
 
 use crate::events::{Counts, Event};
 

@@ -1,5 +1,6 @@
 //! Reports the measurements that decide whether a run passes. Each measurement is printed on one line, as `FIGURE
-//! area.name value unit limit ok|missed`. The target value follows, if there is one.
+//! area.name value unit limit ok|missed`. The target value follows, if there is one. A measurement without a limit
+//! ends after its unit.
 
 use std::fmt::{self, Display, Write as _};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ impl Display for Outcome {
 }
 
 /// A list of measurements whose names share a prefix.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Measurements {
     name_prefix: String,
     report_text: String,
@@ -108,8 +109,12 @@ impl Measurements {
     }
 
     /// Adds a measurement that is only reported and has no limit.
-    pub fn add_without_limit(&mut self, name: &str, value: f64, unit: &str) {
-        self.push_line(name, value, unit, "-", true);
+    pub fn add_without_limit(&mut self, name: &str, value: impl Display, unit: &str) {
+        // Round floats to three decimals. Integers are printed unchanged.
+        let value = format!("{value:.3}");
+        let value = value.strip_suffix(".000").unwrap_or(&value);
+        let area = &self.name_prefix;
+        let _ = writeln!(self.report_text, "FIGURE {area}.{name} {value} {unit}");
     }
 
     fn push_line(
@@ -120,15 +125,10 @@ impl Measurements {
         floor: impl Display,
         ok: bool,
     ) {
-        // Round floats to three decimals. Integers are printed unchanged.
-        let value = format!("{value:.3}");
-        let value = value.strip_suffix(".000").unwrap_or(&value);
+        self.add_without_limit(name, value, unit);
+        self.report_text.pop();
         let verdict = if ok { "ok" } else { "missed" };
-        let area = &self.name_prefix;
-        let _ = writeln!(
-            self.report_text,
-            "FIGURE {area}.{name} {value} {unit} {floor} {verdict}"
-        );
+        let _ = writeln!(self.report_text, " {floor} {verdict}");
         if !ok && self.overall_result != Outcome::Failed {
             let is_slow = LOAD_SENSITIVE_UNITS.contains(&unit);
             self.overall_result = if is_slow {
@@ -188,6 +188,7 @@ mod tests {
         figures.add_with_target("less", 1.2, "ratio", 1.35, 1.1);
         figures.add_with_target("well", 1.0, "ratio", 1.35, 1.1);
         assert_eq!(figures.overall_result(), Outcome::Ok);
+        figures.add_without_limit("plain", 7, "count");
         figures.add_with_target("bad", 1.4, "ratio", 1.35, 1.1);
         assert_eq!(figures.overall_result(), Outcome::Failed);
         assert_eq!(
@@ -196,6 +197,7 @@ mod tests {
                 "FIGURE area.more 0.700 ratio 0.6 ok target 0.8",
                 "FIGURE area.less 1.200 ratio 1.35 ok target 1.1",
                 "FIGURE area.well 1 ratio 1.35 ok target 1.1",
+                "FIGURE area.plain 7 count",
                 "FIGURE area.bad 1.400 ratio 1.35 missed target 1.1",
             ]
         );

@@ -8,7 +8,8 @@
 //! - [`Hosts`]: network namespaces, each of which can be cut off from the others
 //! - [`require_linux`]: the error of a tool that does not run on other systems
 //! - [`CommandGenerator`]: the commands that benchmarks propose
-//! - [`Measurements`]: the measurements that decide whether a run passes, in all programs that start processes
+//! - [`Measurements`]: the measurements that decide whether a run passes
+//! - [`Random`]: random numbers that follow from a seed
 //!
 //! Every wait in this crate has a timeout.
 
@@ -20,6 +21,7 @@ mod platform;
 mod ports;
 mod process;
 mod proxy;
+mod random;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -33,6 +35,7 @@ pub use platform::require_linux;
 pub use ports::free_ports;
 pub use process::{CleanupProcess, Process, ProcessOutput, command, process_exists, run};
 pub use proxy::Proxy;
+pub use random::Random;
 pub use rustix::process::Signal;
 
 /// Calls `poll` every 10 ms until it returns a value. Returns `None` after `timeout`.

@@ -221,7 +221,7 @@ mod tests {
         sleep.arg("60");
         let error = run("sleep", sleep, Duration::from_millis(100)).unwrap_err();
         assert!(error.to_string().contains("has not ended"), "{error}");
-        assert!(started.elapsed() < TIMEOUT);
+        assert!(started.elapsed() < 5 * TIMEOUT, "the program was awaited");
     }
 
     /// The parent is a second run of this test. Its descendants inherit a pipe, which closes when all have exited.

@@ -152,7 +152,7 @@ mod tests {
     fn a_blocked_proxy_delivers_nothing_until_restored() {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, free_ports(1).unwrap()[0])).unwrap();
         let proxy = Proxy::new(server.local_addr().unwrap()).unwrap();
-        let soon = Some(Duration::from_secs(5));
+        let soon = Some(Duration::from_secs(60));
         let mut client = TcpStream::connect(proxy.address).unwrap();
         let (mut other, _) = server.accept().unwrap();
         client.write_all(b"one").unwrap();

@@ -6,10 +6,10 @@
 //! After every step of every node, all invariants are checked over the whole history ([`Violation`] names the
 //! violated one). The table of [`Event`]s shows that the situations under test did occur.
 //!
-//! Read the modules in this order: `params` (the parameters of a seed), `time` (the schedule), `world` (the main loop),
+//! Read the modules in this order: `params` (the parameters of a seed), `time` (the schedule), `simulation` (the main loop),
 //! `node`, `disk`, `network`, `machine` (the simulated components), `process`, `faults`, `operator`, `client`,
 //! `snapshots` (their behaviour), `step`, `effects` (one step of a core), `shadow`, `observe`, `inspect`, `claims`,
-//! `history` (the checks), `final_phase` (the final checks), `campaign` (running a range of seeds). `byzantine` is
+//! `history` (the checks), `final_phase` (the final checks), `seed_runner` (a range of seeds). `byzantine` is
 //! separate: it tests one node against arbitrary messages from a fuzzer.
 #![allow(clippy::unwrap_used)]
 
@@ -21,7 +21,6 @@ mod disk;
 mod effects;
 mod events;
 mod faults;
-mod figures;
 mod final_phase;
 mod hasher;
 mod history;
@@ -34,7 +33,6 @@ mod observe;
 mod operator;
 mod params;
 mod process;
-mod random;
 mod run;
 mod seed_runner;
 mod sets;
@@ -48,9 +46,7 @@ mod violation;
 
 pub use byzantine::run_fuzz_input;
 pub use events::{Counts, Event};
-pub use figures::Metrics;
 pub use log::{Log, drop_outdated_messages};
-pub use random::Random;
 pub use run::{Outcome, run_seed, run_traced};
 pub use seed_runner::{Report, SeedRunner};
 pub use text::format_message;

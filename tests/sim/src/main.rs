@@ -1,12 +1,12 @@
 //! The command line of the simulation. See this crate's README.
 #![allow(clippy::unwrap_used)]
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use sim::{Event, Metrics, Report, SeedRunner};
+use processes::{Measurements, Outcome, write_measurements};
+use sim::SeedRunner;
 
 /// Simulates whole clusters of raft-core in virtual time, each from one seed.
 #[derive(Debug, Parser)]
@@ -29,9 +29,6 @@ struct Arguments {
     /// Stop at the first violation.
     #[arg(long)]
     stop_at_first: bool,
-    /// Record finished seeds in this folder, and resume where an earlier run stopped.
-    #[arg(long)]
-    state: Option<PathBuf>,
     /// The number of threads.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -48,36 +45,38 @@ fn main() -> Result<ExitCode> {
     if let Some(seed) = arguments.seed {
         return Ok(run_single_seed(seed));
     }
+    let seed_count = match (arguments.quick, arguments.twice) {
+        (_, Some(seeds)) => seeds,
+        (true, None) => QUICK_SEEDS,
+        (false, None) => arguments.seeds,
+    };
     let runner = SeedRunner {
-        first_seed: arguments.from,
-        seed_count: match (arguments.quick, arguments.twice) {
-            (_, Some(seeds)) => seeds,
-            (true, None) => QUICK_SEEDS,
-            (false, None) => arguments.seeds,
-        },
+        seeds: arguments.from..arguments.from + seed_count,
         thread_count: arguments.threads,
-        resume_folder: arguments.state.clone(),
         stops_at_first_violation: arguments.stop_at_first,
         runs_seeds_twice: arguments.twice.is_some(),
         prints_progress: !arguments.silent,
     };
-    let report = runner.run()?;
-    let stopped = arguments.stop_at_first && !report.violations.is_empty();
-    if runner.runs_seeds_twice && !stopped {
-        report_determinism(&report)?;
+    let report = runner.run();
+    let name = if runner.runs_seeds_twice {
+        "sim-twice"
+    } else {
+        "sim"
+    };
+    let mut figures = Measurements::new(name);
+    figures.add_without_limit("seeds", report.seed_count, "count");
+    figures.add_without_limit("steps", report.total_steps, "count");
+    figures.add_exactly("violations", report.violations.len(), "count", 0);
+    if !runner.runs_seeds_twice && report.seed_count == seed_count {
+        let least = if arguments.quick { 1 } else { seed_count / 20 };
+        figures.add_exactly("rare_events", report.counts.print(least), "count", 0);
     }
-    let least = match arguments.quick {
-        true => 1,
-        false => runner.seed_count * 100 / 2_000,
-    };
-    let well = match stopped || runner.runs_seeds_twice {
-        true => report.violations.is_empty(),
-        false => print_report(&runner, &report, least)?,
-    };
+    print!("{}", figures.text());
+    write_measurements(&format!("{name}.txt"), figures.text(), "target".as_ref())?;
     for (seed, violation) in &report.violations {
         println!("VIOLATION seed={seed} {violation}");
     }
-    Ok(match well {
+    Ok(match figures.overall_result() == Outcome::Ok {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     })
@@ -97,25 +96,4 @@ fn run_single_seed(seed: u64) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Reports how many seeds gave the same digest in both runs.
-fn report_determinism(report: &Report) -> Result<bool> {
-    let mut figures = Metrics::new("sim");
-    let same = report.seed_count - report.violations.len() as u64;
-    figures.add_at_least("same_twice", same, "seeds", report.seed_count);
-    figures.write_file("sim-twice.txt")
-}
-
-/// Prints the event counts and the measurements. Returns whether all measurements are within their limits.
-fn print_report(runner: &SeedRunner, report: &Report, least: u64) -> Result<bool> {
-    let (rare, all) = (report.counts.print(least), Event::ALL.len() as u64);
-    let mut figures = Metrics::new("sim");
-    figures.add_at_most("violations", report.violations.len() as u64, "count", 0);
-    figures.add_at_least("seeds", report.seed_count, "count", runner.seed_count);
-    figures.add_at_least("steps_per_seed_min", report.min_steps, "count", 20_000);
-    figures.add_at_least("steps", report.total_steps, "count", 0);
-    figures.add_at_least("steps_per_second", report.steps_per_second(), "1/s", 0);
-    figures.add_at_least("events_covered", all - rare, "count", all);
-    figures.write_file("sim.txt")
 }

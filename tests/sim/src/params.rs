@@ -4,10 +4,9 @@
 //! two rare events at once would hardly ever occur.
 
 use bytes::Bytes;
+use processes::Random;
 use raft_core::membership::Configuration;
 use raft_core::{Config, NodeId};
-
-use crate::random::Random;
 
 /// The length of one tick of a clock without drift, in units of virtual time.
 pub(crate) const TICK: u64 = 1_000;

@@ -3,6 +3,7 @@
 //! A run has two phases. The first injects the faults that [`RunParams`] specifies. In the second, recoverable faults
 //! end and the cluster must converge (see `final_phase`).
 
+use processes::Random;
 use raft_core::membership::Configuration;
 use raft_core::{Envelope, Message, NodeId};
 
@@ -12,7 +13,6 @@ use crate::history::History;
 use crate::network::Network;
 use crate::node::{Lifecycle, Node};
 use crate::params::{RunParams, TICK};
-use crate::random::Random;
 use crate::sets::{MAX_NODE_IDS, NodeSet, possible_voter_sets};
 use crate::time::{EventQueue, Frame, SimEvent};
 use crate::violation::{Check, Violation};
@@ -90,7 +90,7 @@ impl World {
     /// Adds a node with an empty disk, without starting it. Returns its index.
     pub(crate) fn add_node(&mut self, initial: Configuration) -> usize {
         let id = NodeId(self.nodes.len() as u64 + 1);
-        let seed = self.random.next();
+        let seed = self.random.next_u64();
         let (slowest, fastest) = self.params.clock_rate_range;
         let rate = match self.params.provokes_stale_reads {
             true => self.random.pick(&[slowest, fastest, fastest]),

@@ -3,6 +3,7 @@
 use super::cases::{Case, Input};
 use super::forge::{Body, Handshake, connect, encode, kind, read_to_eof, send};
 use super::impostor::Impostor;
+use crate::random::Random;
 
 /// The invalid inputs that non-members send, in the order in which they are sent.
 pub(crate) const NON_MEMBER_CASES: &[Case] = &[
@@ -87,14 +88,8 @@ const fn hello(name: &'static str, reason: &'static str, change: fn(&mut Handsha
 }
 
 fn garbage_bytes(node: u64) -> Vec<u8> {
-    let mut state = node | 1;
-    let mut byte = || {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 56) as u8
-    };
-    (0..1024).map(|_| byte()).collect()
+    let mut random = Random::new(node);
+    (0..1024).map(|_| random.next_u64() as u8).collect()
 }
 
 /// Records a handshake and replays it on a new connection, followed by a message.

@@ -241,9 +241,9 @@ pub fn summarize_snapshot(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> 
     }
 }
 
-/// Generates chunk `n` of the bulk data for `seed`.
+/// Generates chunk `n` of the bulk data for `seed`. Replicas of released versions must generate the same bytes.
 fn generate_chunk(seed: u64, n: u32) -> Arc<[u8]> {
-    let mut random = Random::new(seed ^ u64::from(n) << 32);
+    let mut random = Random::from_state(seed ^ u64::from(n) << 32);
     let mut bytes = Vec::with_capacity(CHUNK_BYTES);
     while bytes.len() < CHUNK_BYTES {
         bytes.extend_from_slice(&random.next_u64().to_le_bytes());

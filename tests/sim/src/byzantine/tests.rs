@@ -1,4 +1,5 @@
-use crate::random::Random;
+use processes::Random;
+
 use crate::run_fuzz_input;
 
 #[path = "../../../fuzz/corpus.rs"]
