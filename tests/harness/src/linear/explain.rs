@@ -11,13 +11,12 @@
 //! So if the remainder is not linearizable, it explains why the whole history is not.
 
 use std::fmt;
-use std::time::{Duration, Instant};
 
 use super::search::{DeadEnd, SearchResult, search};
-use super::{Answer, Operation};
+use super::{Answer, Limits, Operation};
 
-/// The time limit for minimizing a history.
-const MINIMIZE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit on the work for minimizing a history.
+const MAX_COMPARISONS: usize = 10_000_000;
 
 /// A history that is not linearizable.
 #[derive(Clone, Debug)]
@@ -36,8 +35,11 @@ pub struct Violation {
 
 /// Minimizes the `operations` of register `key`, for which the search failed at `dead_end`.
 #[must_use]
-pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: usize) -> Violation {
-    let deadline = Instant::now() + MINIMIZE_TIMEOUT;
+pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd) -> Violation {
+    let mut limits = Limits {
+        max_comparisons: MAX_COMPARISONS,
+        ..Limits::default()
+    };
     let culprit = operations[dead_end.operation_index];
     let end = culprit.answer.map_or(u64::MAX, |(at, _)| at);
     let mut minimal_history: Vec<_> = operations.to_vec();
@@ -50,7 +52,7 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
     let mut rounds = 0;
     loop {
         let before = minimal_history.len();
-        minimal_history = minimize_history(minimal_history, limit, deadline);
+        minimal_history = minimize_history(minimal_history, &mut limits);
         rounds += 1;
         // One round may remove the last read of a value, which lets the next round remove the write of that value.
         if minimal_history.len() == before || rounds == 20 {
@@ -68,22 +70,18 @@ pub fn explain(key: u64, operations: &[Operation], dead_end: &DeadEnd, limit: us
 
 /// Shrinks a non-linearizable history by removing ranges of operations, longest first, as long as the rest is still not
 /// linearizable.
-fn minimize_history(
-    mut minimal_history: Vec<Operation>,
-    limit: usize,
-    deadline: Instant,
-) -> Vec<Operation> {
+fn minimize_history(mut minimal_history: Vec<Operation>, limits: &mut Limits) -> Vec<Operation> {
     let mut length = minimal_history.len().next_power_of_two();
     while length > 0 {
         let mut from = 0;
         while from < minimal_history.len() {
-            if Instant::now() > deadline {
+            if limits.max_comparisons == 0 {
                 return minimal_history;
             }
             let run = from..(from + length).min(minimal_history.len());
             let rest = remove_ops(&minimal_history, &run);
             let less = rest.len() < minimal_history.len();
-            if less && matches!(search(&rest, limit, deadline), SearchResult::NoOrder(_)) {
+            if less && matches!(search(&rest, limits), SearchResult::NoOrder(_)) {
                 // Skip the operations of this range that could not be removed.
                 from += length - (minimal_history.len() - rest.len()).min(length);
                 minimal_history = rest;

@@ -14,7 +14,7 @@
 //!   takes effect at any moment after its call, or never;
 //! - an operation that certainly failed is not part of a history, and neither is a read without an answer;
 //! - calls and answers at the same nanosecond are concurrent: the checker never invents an order;
-//! - memory and time are limited; exceeding a limit yields [`Outcome::Undecided`], which is a failure.
+//! - memory and work are limited; exceeding a limit yields [`Outcome::Undecided`], which is a failure.
 //!
 //! Registers are independent of each other, and linearizability is local: a history is linearizable if and only if
 //! each register's own part of it is. So each register is checked separately.
@@ -26,7 +26,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::{Duration, Instant};
 
 pub use explain::Violation;
 use search::SearchResult;
@@ -129,20 +128,20 @@ impl fmt::Display for Operation {
     }
 }
 
-/// The limits on the memory and time for checking a history.
+/// The limits on the memory and work for checking a history.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The maximum number of search states (configurations) that are kept at a time. Each takes less than 200 bytes.
     pub max_configurations: usize,
-    /// The time limit for all keys together.
-    pub timeout: Duration,
+    /// The maximum number of comparisons between search states, for all keys together.
+    pub max_comparisons: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
             max_configurations: 200_000,
-            timeout: Duration::from_secs(120),
+            max_comparisons: 200_000_000,
         }
     }
 }
@@ -154,25 +153,23 @@ pub enum Outcome {
     Linearizable,
     /// The history is not linearizable. The value explains why.
     Violated(Box<Violation>),
-    /// The check exceeded a time or memory limit. The fields are the register's key and a description of the limit.
+    /// The check exceeded one of its [`Limits`]. The fields are the register's key and a description of the limit.
     Undecided(u64, &'static str),
 }
 
 /// Checks the registers of a history in key order, and stops at the first that is not linearizable.
 #[must_use]
-pub fn check(history: &[Operation], limits: Limits) -> Outcome {
-    let deadline = Instant::now() + limits.timeout;
+pub fn check(history: &[Operation], mut limits: Limits) -> Outcome {
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
     for operation in history {
         keys.entry(operation.key).or_default().push(*operation);
     }
     let mut undecided = None;
     for (key, operations) in keys {
-        match search::search(&operations, limits.max_configurations, deadline) {
+        match search::search(&operations, &mut limits) {
             SearchResult::OrderFound => {}
             SearchResult::NoOrder(dead_end) => {
-                let violation =
-                    explain::explain(key, &operations, &dead_end, limits.max_configurations);
+                let violation = explain::explain(key, &operations, &dead_end);
                 return Outcome::Violated(Box::new(violation));
             }
             SearchResult::LimitReached(why) => undecided = Some((key, why)),

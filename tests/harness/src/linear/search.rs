@@ -16,9 +16,8 @@
 //! outcome stays in flight forever.
 
 use std::collections::HashMap;
-use std::time::Instant;
 
-use super::{INITIAL_VALUE, Operation};
+use super::{INITIAL_VALUE, Limits, Operation};
 
 /// The result of searching for a valid sequential order of one register's operations.
 #[derive(Clone, Debug)]
@@ -27,7 +26,7 @@ pub enum SearchResult {
     OrderFound,
     /// No valid order exists.
     NoOrder(DeadEnd),
-    /// The search reached a time or memory limit, which the text describes, before it had a result.
+    /// The search reached a limit, which the text describes, before it had a result.
     LimitReached(&'static str),
 }
 
@@ -110,11 +109,13 @@ impl SearchStateSet {
         &mut self,
         new: SearchState,
         in_flight: &InFlightOperations<'_>,
+        limits: &mut Limits,
     ) -> bool {
         let key = (new.value, new.applied.intersection(&in_flight.writes));
         let read_only = new.applied.intersection(&in_flight.read_only);
         let unknown = new.applied.intersection(&in_flight.unknown_outcome);
         let alike = self.map.entry(key).or_default();
+        limits.max_comparisons = limits.max_comparisons.saturating_sub(1 + alike.len());
         if alike
             .iter()
             .any(|(p, u)| read_only.is_subset(p) && u.is_subset(&unknown))
@@ -201,10 +202,10 @@ impl<'h> InFlightOperations<'h> {
 /// A call or a response: its time, whether it is a response, and the operation's position in the history.
 type HistoryEvent = (u64, bool, usize);
 
-/// Searches for a valid order of one register's `operations`, which need not be sorted. Gives up at `deadline`, or when
-/// more than `limit` search states are needed.
+/// Searches for a valid order of one register's `operations`, which need not be sorted. Subtracts its comparisons
+/// from `limits`, and gives up when it reaches a limit.
 #[must_use]
-pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> SearchResult {
+pub fn search(operations: &[Operation], limits: &mut Limits) -> SearchResult {
     let mut events: Vec<HistoryEvent> = Vec::new();
     for (position, operation) in operations.iter().enumerate() {
         match operation.answer {
@@ -227,9 +228,6 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Sear
         applied: OperationSet::default(),
     }];
     for (_, is_answer, position) in events {
-        if Instant::now() > deadline {
-            return SearchResult::LimitReached("timed out");
-        }
         if !is_answer {
             let Some(slot) = in_flight.start_operation(&operations[position]) else {
                 return SearchResult::LimitReached("too many operations were in flight at once");
@@ -245,7 +243,7 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Sear
         let Some(slot) = slots.remove(&position) else {
             continue;
         };
-        match extend_until_applied(&now, slot, &in_flight, limit, deadline) {
+        match extend_until_applied(&now, slot, &in_flight, limits) {
             Err(why) => return SearchResult::LimitReached(why),
             Ok(Err(possible_values)) => {
                 return SearchResult::NoOrder(DeadEnd {
@@ -258,7 +256,7 @@ pub fn search(operations: &[Operation], limit: usize, deadline: Instant) -> Sear
                 let mut next = SearchStateSet::default();
                 for configuration in ready {
                     // Adding the state to a new set clears the bit of the finished operation.
-                    next.add_unless_dominated(configuration, &in_flight);
+                    next.add_unless_dominated(configuration, &in_flight, limits);
                 }
                 now = next.to_vec();
             }
@@ -273,33 +271,31 @@ fn extend_until_applied(
     now: &[SearchState],
     slot: usize,
     in_flight: &InFlightOperations<'_>,
-    limit: usize,
-    deadline: Instant,
+    limits: &mut Limits,
 ) -> Result<Result<Vec<SearchState>, Vec<u64>>, &'static str> {
     let mut ready = SearchStateSet::default();
     let mut seen = SearchStateSet::default();
     let mut pending = Vec::new();
     let mut consider = |configuration: SearchState, pending: &mut Vec<_>| {
         if configuration.applied.contains(slot) {
-            ready.add_unless_dominated(configuration, in_flight);
-        } else if seen.add_unless_dominated(configuration, in_flight) {
+            ready.add_unless_dominated(configuration, in_flight, limits);
+        } else if seen.add_unless_dominated(configuration, in_flight, limits) {
             pending.push(configuration);
         }
-        ready.state_count + seen.state_count
+        if ready.state_count + seen.state_count > limits.max_configurations {
+            Err("too many configurations were possible at once")
+        } else if limits.max_comparisons == 0 {
+            Err("the search needed too many comparisons")
+        } else {
+            Ok(())
+        }
     };
     for configuration in now {
-        consider(*configuration, &mut pending);
+        consider(*configuration, &mut pending)?;
     }
-    let mut steps = 0_u32;
     while let Some(from) = pending.pop() {
-        steps += 1;
-        if steps.is_multiple_of(1024) && Instant::now() > deadline {
-            return Err("timed out");
-        }
         for to in in_flight.successors(from) {
-            if consider(to, &mut pending) > limit {
-                return Err("too many configurations were possible at once");
-            }
+            consider(to, &mut pending)?;
         }
     }
     if ready.state_count > 0 {

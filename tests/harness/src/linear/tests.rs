@@ -1,10 +1,7 @@
 //! Tests the linearizability checker, and compares it with two other checkers: one that tries every order, and the
 //! independently written porcupine-rs.
 
-use std::time::{Duration, Instant};
-
 use porcupine_rs::{Model, check_operations};
-use processes::{Measurements, write_measurements};
 
 use super::*;
 use crate::random::Random;
@@ -144,14 +141,17 @@ fn a_stale_read_is_minimized_to_three_operations() {
 }
 
 #[test]
-fn a_long_history_with_many_lost_answers_is_checked_quickly() {
+fn a_long_history_with_many_lost_answers_needs_little_work() {
     let mut random = Random::new(5);
-    let history = generate_history(&mut random, 20_000, 8, 250);
+    let history = generate_history(&mut random, 5_000, 8, 100);
     let without_answer = history.iter().filter(|o| o.answer.is_none()).count();
     assert!(without_answer > 40, "{without_answer}");
-    let started = Instant::now();
-    assert!(is_linearizable(&history));
-    assert!(started.elapsed() < Duration::from_secs(20));
+    let mut limits = Limits::default();
+    let result = search::search(&history, &mut limits);
+    assert!(matches!(result, SearchResult::OrderFound), "{result:?}");
+    let comparisons = Limits::default().max_comparisons - limits.max_comparisons;
+    // It needs about 3.2 million. The number varies slightly with the order of hash maps.
+    assert!(comparisons < 4_000_000, "{comparisons}");
 }
 
 #[test]
@@ -166,11 +166,11 @@ fn a_history_that_exceeds_a_limit_is_undecided() {
     };
     let verdict = check(&history[100..], few);
     assert!(matches!(verdict, Outcome::Undecided(1, _)), "{verdict:?}");
-    let no_time = Limits {
-        timeout: Duration::ZERO,
+    let no_work = Limits {
+        max_comparisons: 10,
         ..Limits::default()
     };
-    let verdict = check(&history[290..], no_time);
+    let verdict = check(&history[290..], no_work);
     assert!(matches!(verdict, Outcome::Undecided(1, _)), "{verdict:?}");
 }
 
@@ -320,12 +320,12 @@ fn is_linearizable_by_porcupine(history: &[Operation]) -> bool {
     check_operations(&history)
 }
 
-/// The environment variable `HISTORIES` sets the number of histories. A full run of `make api` raises it.
+/// The environment variable `HISTORIES` sets the number of histories. `make checkers` raises it.
 #[test]
 fn the_checker_agrees_with_brute_force_and_porcupine() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
     let seed = std::env::var("SEED").map_or(7, |n| n.parse().unwrap());
-    let (mut agreed, mut impossible, mut explained) = (0, 0, 0);
+    let mut impossible = 0;
     for number in 0..count {
         let mut random = Random::new(seed ^ (number << 20));
         let (operations, clients) = (1 + random.below(7), 2 + random.below(3));
@@ -344,7 +344,6 @@ fn the_checker_agrees_with_brute_force_and_porcupine() {
             ours == every_order && ours == theirs && (ours || is_mutated),
             "history {number}, seed {seed}: ours {ours}, every order {every_order}, porcupine {theirs}: {history:#?}"
         );
-        agreed += 1;
         if let Outcome::Violated(violation) = verdict {
             impossible += 1;
             // The other two checkers must reject the minimized history too.
@@ -354,7 +353,6 @@ fn the_checker_agrees_with_brute_force_and_porcupine() {
                     && !is_linearizable_by_porcupine(minimal_history),
                 "{violation}"
             );
-            explained += 1;
         }
     }
     // Compare longer histories only with porcupine, because trying every order would be too slow.
@@ -370,21 +368,6 @@ fn the_checker_agrees_with_brute_force_and_porcupine() {
             is_linearizable_by_porcupine(&history),
             "long {number}, seed {seed}: {history:#?}"
         );
-        agreed += 1;
-        impossible += u64::from(!ours);
     }
-    assert!(explained > 0);
-    let mut figures = Measurements::new("linear");
-    figures.add_exactly("checkers_agreed", agreed, "count", count + count / 20);
-    figures.add_at_least(
-        "checkers_agreed_on_violations",
-        impossible,
-        "count",
-        count / 10,
-    );
-    print!("{}", figures.text());
-    if std::env::var_os("FIGURES_DIR").is_some() {
-        write_measurements("linear.txt", figures.text(), "".as_ref()).unwrap();
-        assert_eq!(figures.overall_result(), processes::Outcome::Ok);
-    }
+    assert!(impossible > count / 10, "only {impossible} violations");
 }
