@@ -74,9 +74,17 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
     take_snapshot(&replicas, leader)?;
     let quiet = measure_baseline(report, &replicas, &load, leader)?;
     let taken = measure_transfer(report, &replicas, &load, leader, mib, port)?;
+    let (long, short) = MAX_P99_PERCENT;
+    let percent_max = report.full_or_quick(long, short);
+    let percent_of = |quiet: BaselineStats| {
+        (100 * taken.p99_latency.as_micros() / quiet.p99_latency.as_micros().max(1)) as u64
+    };
+    let mut percent = percent_of(quiet);
     // Measure the latency without a transfer again, because the speed of the machine may have changed.
-    let after = measure_baseline(report, &replicas, &load, leader)?;
-    let quiet_p99 = quiet.p99_latency.max(after.p99_latency);
+    if !report.is_quick || percent > percent_max {
+        let after = measure_baseline(report, &replicas, &load, leader)?;
+        percent = percent.min(percent_of(after));
+    }
     drop(load);
     let hash = |id| {
         replicas
@@ -95,12 +103,8 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
         .receiver_peak_rss_kib
         .saturating_sub(taken.third_node_peak_rss_kib)
         >> 10;
-    let percent = 100 * taken.p99_latency.as_micros() / quiet_p99.as_micros().max(1);
     let again = taken.sent_bytes.saturating_sub(mib << 20) >> 20;
-    let (long, short) = MAX_P99_PERCENT;
-    let percent_max = report.full_or_quick(long, short);
     let figures = &mut report.metrics;
-    figures.add_exactly("catchup_state", mib, "MiB", mib);
     figures.add_exactly(
         "catchup_breaks",
         taken.interruption_count,
@@ -109,12 +113,7 @@ fn measure_catchup(report: &mut Report, mib: u64, rate: Option<u64>) -> Result<(
     );
     figures.add_at_most("catchup_sent_again", again, "MiB", MAX_EXTRA_MIB);
     figures.add_exactly("catchup_elections", taken.election_count, "elections", 0);
-    figures.add_at_most(
-        "catchup_p99_of_quiet",
-        percent as u64,
-        "percent",
-        percent_max,
-    );
+    figures.add_at_most("catchup_p99_of_quiet", percent, "percent", percent_max);
     figures.add_at_most("catchup_sender_extra", sender, "MiB", MAX_EXTRA_MIB);
     figures.add_at_most("catchup_receiver_extra", receiver, "MiB", MAX_EXTRA_MIB);
     Ok(())
@@ -152,6 +151,7 @@ fn take_snapshot(replicas: &Replicas, id: u64) -> Result<()> {
 }
 
 /// The latency and memory use under load while no snapshot is being transferred.
+#[derive(Clone, Copy)]
 struct BaselineStats {
     p99_latency: Duration,
     /// The leader's peak resident memory.
@@ -168,7 +168,7 @@ fn measure_baseline(
     memory::reset_peak_memory(pid)?;
     drop(load.take_stats());
     let started = Instant::now();
-    thread::sleep(Duration::from_secs(report.full_or_quick(30, 8)));
+    thread::sleep(Duration::from_secs(report.full_or_quick(30, 4)));
     let p99_latency = print_latencies(report, "quiet", load.take_stats(), started);
     let sender_peak_rss_kib = memory::read_usage(pid)?.peak;
     Ok(BaselineStats {

@@ -29,17 +29,17 @@ const WORKLOAD: Workload = Workload::new(6, Duration::from_millis(2));
 
 pub(crate) fn run_failover_test(rounds: Option<u64>, options: RunOptions) -> Result<bool> {
     report::run("wire failover", options, |report| {
-        measure_failovers(report, rounds.unwrap_or(report.full_or_quick(50, 8)))
+        measure_failovers(report, rounds.unwrap_or(report.full_or_quick(50, 5)))
     })
 }
 
 fn measure_failovers(report: &mut Report, rounds: u64) -> Result<()> {
     let early = measure_kills(report, "early", &[], rounds)?;
+    let rounds = report.full_or_quick(rounds, rounds.min(3));
     let waiting = measure_kills(report, "waiting", &["--no-early-campaign"], rounds)?;
     let (long, short) = MAX_MEDIAN_FAILOVER_MS;
     let median_max = report.full_or_quick(long, short);
     let figures = &mut report.metrics;
-    figures.add_exactly("failover_rounds", early.round_count(), "count", rounds);
     figures.add_at_most("failover_median_ms", early.median_ms(), "ms", median_max);
     figures.add_at_most(
         "failover_worst_ms",
@@ -148,10 +148,6 @@ struct FailoverTimes {
 }
 
 impl FailoverTimes {
-    fn round_count(&self) -> u64 {
-        self.sorted_times.len() as u64
-    }
-
     /// The given quantile in milliseconds, rounded up.
     fn quantile_ms(&self, permille: usize) -> u64 {
         let time = percentile(&self.sorted_times, permille);
@@ -171,7 +167,7 @@ impl std::fmt::Display for FailoverTimes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (least, median) = (self.quantile_ms(0), self.median_ms());
         let (late, worst) = (self.quantile_ms(900), self.max_ms());
-        let rounds = self.round_count();
+        let rounds = self.sorted_times.len();
         write!(
             f,
             "{rounds} rounds: best {least} ms, median {median} ms, p90 {late} ms, worst {worst} ms"

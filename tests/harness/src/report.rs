@@ -16,8 +16,9 @@ use crate::crash::{corruption, mounts};
 use crate::programs;
 use crate::random::{Random, fresh_seed};
 
-/// How many times a `--quick` run is attempted before it fails for being too slow.
-const MAX_ATTEMPTS: u32 = 3;
+/// How many times a `--quick` run repeats something that was too slow. A busy machine is slow temporarily, but a
+/// regression is slow every time.
+const MAX_RETRIES: u32 = 2;
 
 /// The options that all test subcommands have.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -50,6 +51,7 @@ pub(crate) struct Report {
     fault_counts: BTreeMap<&'static str, u64>,
     kept_folder_count: u64,
     skipped_count: u64,
+    retries_left: u32,
     started_at: Instant,
 }
 
@@ -63,19 +65,24 @@ pub(crate) fn run(
     work: impl Fn(&mut Report) -> Result<()>,
 ) -> Result<bool> {
     let seed = options.seed.unwrap_or_else(fresh_seed);
-    retry_if_slow(options.quick, || {
-        let mut report = Report::new(name, options.quick, seed)?;
+    let mut retries_left = if options.quick { MAX_RETRIES } else { 0 };
+    loop {
+        let mut report = Report::new(name, options.quick, seed, retries_left)?;
         let worked = work(&mut report);
         worked.with_context(|| {
             let dir = report.dir.display();
             format!("{}, seed {seed}; logs and data are in {dir}", report.title)
         })?;
-        report.finish()
-    })
+        retries_left = report.retries_left;
+        let outcome = report.finish()?;
+        if !take_retry(outcome, &mut retries_left) {
+            return Ok(outcome == Outcome::Ok);
+        }
+    }
 }
 
 impl Report {
-    fn new(name: &str, is_quick: bool, seed: u64) -> Result<Self> {
+    fn new(name: &str, is_quick: bool, seed: u64, retries_left: u32) -> Result<Self> {
         let (area, part) = name.split_once(' ').unwrap_or((name, ""));
         let folder = programs::cargo_target_dir()?.join("harness");
         let own = format!("{}-", name.replace(' ', "-"));
@@ -108,11 +115,13 @@ impl Report {
             fault_counts: BTreeMap::from([("faults", 0)]),
             kept_folder_count: 0,
             skipped_count: 0,
+            retries_left,
             started_at: Instant::now(),
         })
     }
 
-    /// Runs the test scenarios in order, each with its own folder and random number generator.
+    /// Runs the test scenarios in order, each with its own folder and random number generator. A `--quick` run repeats
+    /// only the scenario that was too slow.
     pub(crate) fn run_scenarios<P: ValueEnum>(
         &mut self,
         parts: &[P],
@@ -123,15 +132,27 @@ impl Report {
             let name = part.to_possible_value().context("a part has a name")?;
             let name = name.get_name();
             let started = Instant::now();
-            let before = (self.fault_counts.clone(), self.metrics.overall_result());
+            let (faults, metrics) = (self.fault_counts.clone(), self.metrics.clone());
             self.title = format!("{title} {name}");
             self.dir = dir.join(name);
-            create_empty_folder(&self.dir)?;
             let letters = name.bytes().fold(0, |n, byte| n << 8 | u64::from(byte));
-            run(part, self, Random::new(self.seed ^ letters))?;
-            self.print_new_measurements();
+            loop {
+                create_empty_folder(&self.dir)?;
+                run(part, self, Random::new(self.seed ^ letters))?;
+                self.print_new_measurements();
+                let outcome = self.metrics.overall_result();
+                if self.fault_counts.values().any(|count| *count > 0)
+                    || !take_retry(outcome, &mut self.retries_left)
+                {
+                    break;
+                }
+                self.metrics = metrics.clone();
+                self.printed_bytes = metrics.text().len();
+            }
             self.print_progress(&format!("{:.0} s", started.elapsed().as_secs_f64()));
-            if (self.fault_counts.clone(), self.metrics.overall_result()) == before {
+            if self.fault_counts == faults
+                && self.metrics.overall_result() == metrics.overall_result()
+            {
                 let _ = fs::remove_dir_all(&self.dir);
             }
         }
@@ -242,36 +263,45 @@ pub(crate) fn create_empty_folder(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))
 }
 
-/// Calls `run`, and returns whether all checks passed. A `--quick` run that is only too slow gets up to
-/// [`MAX_ATTEMPTS`] attempts: a busy machine is slow temporarily, but a regression is slow every time.
-fn retry_if_slow(quick: bool, mut run: impl FnMut() -> Result<Outcome>) -> Result<bool> {
-    for _ in 1..MAX_ATTEMPTS {
-        match run()? {
-            Outcome::TooSlow if quick => {
-                println!("too slow: retrying, the machine may be busy")
-            }
-            verdict => return Ok(verdict == Outcome::Ok),
-        }
+/// Returns whether an attempt with this `outcome` is repeated, and counts the retry.
+fn take_retry(outcome: Outcome, retries_left: &mut u32) -> bool {
+    let is_repeated = outcome == Outcome::TooSlow && *retries_left > 0;
+    if is_repeated {
+        *retries_left -= 1;
+        println!("too slow: retrying, the machine may be busy");
     }
-    Ok(run()? == Outcome::Ok)
+    is_repeated
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+
     use super::*;
+    use crate::api::ApiScenario::{Once, Slow};
 
     #[test]
-    fn a_quick_run_that_is_only_slow_is_retried() {
-        let run = |quick, verdicts: [Outcome; 3]| {
-            let mut left = verdicts.into_iter();
-            let ok = retry_if_slow(quick, || left.next().context("a fourth time")).unwrap();
-            (ok, 3 - left.count())
+    fn a_quick_run_repeats_only_the_scenario_that_is_too_slow() {
+        // The attempts of `Slow` miss limits with these `units`, and then pass.
+        let attempt = |quick, units: &[&str]| {
+            let (units, parts) = (RefCell::new(units.iter()), RefCell::new(Vec::new()));
+            let passed = run("retries", RunOptions { quick, seed: None }, |report| {
+                report.run_scenarios(&[Once, Slow], |part, report, _| {
+                    parts.borrow_mut().push(*part);
+                    if *part == Slow
+                        && let Some(unit) = units.borrow_mut().next()
+                    {
+                        report.metrics.add_at_most("value", 1, unit, 0);
+                    }
+                    Ok(())
+                })
+            });
+            (passed.unwrap(), parts.into_inner().len())
         };
-        use Outcome::{Failed, Ok, TooSlow};
-        assert_eq!(run(true, [Ok, TooSlow, TooSlow]), (true, 1));
-        assert_eq!(run(true, [TooSlow, Ok, TooSlow]), (true, 2));
-        assert_eq!(run(true, [TooSlow, TooSlow, TooSlow]), (false, 3));
-        assert_eq!(run(true, [TooSlow, Failed, Ok]), (false, 2));
-        assert_eq!(run(false, [TooSlow, Ok, Ok]), (false, 1));
+        assert_eq!(attempt(true, &["ms", "ms", "ms"]), (false, 4));
+        assert_eq!(attempt(true, &["ms", "count"]), (false, 3));
+        assert_eq!(attempt(false, &["ms"]), (false, 2));
+        assert_eq!(attempt(true, &["ms", "ms"]), (true, 4));
+        assert_eq!(attempt(true, &[]), (true, 2));
     }
 }

@@ -39,8 +39,6 @@ pub(crate) fn test_exactly_once(report: &mut Report, mut random: Random) -> Resu
         ));
     }
     let figures = &mut report.metrics;
-    figures.add_exactly("once_increments", increments, "count", increments);
-    figures.add_exactly("once_strikes", faults, "count", faults);
     let wrong = totals.final_counter_value.abs_diff(increments);
     figures.add_exactly("once_lost_or_twice", wrong, "count", 0);
     figures.add_at_least("once_attempts_repeated", totals.retries, "count", faults);

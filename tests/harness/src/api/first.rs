@@ -71,7 +71,7 @@ pub(crate) fn test_readme_example(report: &mut Report) -> Result<()> {
     if report.is_quick {
         report
             .metrics
-            .add_without_limit("first_build_cpu", seconds as f64, "s");
+            .add_without_limit("first_build_cpu", seconds, "s");
     } else {
         report
             .metrics

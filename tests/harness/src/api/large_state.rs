@@ -62,7 +62,6 @@ pub(crate) fn test_large_state(report: &mut Report) -> Result<()> {
         gap.as_millis()
     ));
     let figures = &mut report.metrics;
-    figures.add_exactly("big_state", u64::from(chunks), "MiB", u64::from(chunks));
     for (name, mib) in peaks {
         figures.add_at_most(name, mib, "MiB", MAX_EXTRA_MIB);
     }

@@ -62,9 +62,6 @@ pub(crate) fn test_linearizability(report: &mut Report, mut random: Random) -> R
         .add_at_least("linear_operations", operations, "count", floor);
     report
         .metrics
-        .add_exactly("linear_clients", CLIENT_COUNT, "count", CLIENT_COUNT);
-    report
-        .metrics
         .add_exactly("linear_violations", violations, "count", 0);
     report
         .metrics

@@ -75,7 +75,6 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
     let is_loaded = |nodes: &&[usize]| !nodes.contains(&0);
     let loaded = in_flight.chunks(3).filter(is_loaded).count();
     let figures = &mut report.metrics;
-    figures.add_exactly("order_leader_changes", in_flight.len() / 3, "count", count);
     // A node can be idle for a moment, when it has just answered a whole batch.
     figures.add_at_least(
         "order_changes_with_all_in_flight",
@@ -84,7 +83,7 @@ pub(crate) fn test_sender_order(report: &mut Report, mut random: Random) -> Resu
         count / 2,
     );
     figures.add_at_least("order_in_flight_mean", mean_in_flight, "count", 100);
-    figures.add_without_limit("order_acks", acks as f64, "count");
+    figures.add_without_limit("order_acks", acks, "count");
     figures.add_exactly("order_reorderings", reorderings, "count", 0);
     Ok(())
 }

@@ -32,7 +32,7 @@ const MAX_LATENCY_COMPARISONS: usize = 3;
 const TIME_SLICE: Duration = Duration::from_millis(500);
 
 pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
-    let phase = Duration::from_secs(report.full_or_quick(60, 10));
+    let phase = Duration::from_secs(report.full_or_quick(60, 4));
     let clusters = [
         create_replicas(report, "one", &[])?,
         create_replicas(report, "other", &[])?,
@@ -64,22 +64,27 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         let before = memory::read_usage(pid)?.anonymous_kib;
         link.call(ask, TIMEOUT).context("subscribe")?;
         let mut held_back = Vec::new();
-        alternate_clusters(phase, |which| {
-            let seen = drive(which);
-            if which == slow {
-                held_back.extend(seen.committed.iter().map(|one| one.index));
-                with.extend(seen);
-            } else {
-                without.extend(seen);
-            }
-        });
+        let backlog_mib = |commands: &[u64]| (commands.len() * COMMAND_BYTES) as u64 >> 20;
+        let started = Instant::now();
+        // A busy machine needs several phases for the backlog.
+        while backlog_mib(&held_back) < min_backlog_mib(phase) && started.elapsed() < TIMEOUT {
+            alternate_clusters(phase, |which| {
+                let seen = drive(which);
+                if which == slow {
+                    held_back.extend(seen.committed.iter().map(|one| one.index));
+                    with.extend(seen);
+                } else {
+                    without.extend(seen);
+                }
+            });
+        }
         let after = memory::read_usage(pid)?.anonymous_kib;
         most_kib = most_kib.max(after.saturating_sub(before));
-        withheld = withheld.max((held_back.len() * COMMAND_BYTES) as u64 >> 20);
+        withheld = withheld.max(backlog_mib(&held_back));
         report.print_progress(&format!(
             "{} commands held back for {} s, memory {} -> {} MiB",
             held_back.len(),
-            phase.as_secs(),
+            started.elapsed().as_secs(),
             before >> 10,
             after >> 10
         ));

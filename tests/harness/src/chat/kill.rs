@@ -58,7 +58,6 @@ fn test_kills(report: &mut Report, stores: &[StoreKind], rounds: u64) -> Result<
     })?;
     found.add_to_report(report);
     let figures = &mut report.metrics;
-    figures.add_at_least("rounds", done, "count", rounds);
     // Require a minimum number of acknowledged messages, because the check for lost messages would otherwise prove
     // nothing.
     figures.add_at_least("acks", found.acks, "count", 50 * rounds);

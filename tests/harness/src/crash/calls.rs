@@ -55,7 +55,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         "the run makes {calls} calls, and reuses {reused} log files"
     ));
 
-    let (mut cuts, mut right) = (0, 0);
+    let (mut cuts, mut right) = (0_u64, 0);
     for call in random.sample_evenly(calls, max_calls) {
         let mut crashed = new.clone();
         crashed.disk.power_off_after_calls(call);
@@ -81,9 +81,9 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     }
     report
         .metrics
-        .add_exactly("calls_cut", right, "count", cuts);
+        .add_exactly("calls_cut", right, "count", cuts.max(1));
 
-    let (mut failed, mut right) = (0, 0);
+    let (mut failed, mut right) = (0_u64, 0);
     let store = store.with_segment_bytes(64 << 10);
     let new = SimulatedFolder { store, ..new };
     let mut complete = new.clone();
@@ -104,7 +104,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
         right += u64::from(folder.check_reopen(report, &format!("{what}, then the power"))?);
     }
     let figures = &mut report.metrics;
-    figures.add_exactly("syncs_failed", right, "count", failed);
+    figures.add_exactly("syncs_failed", right, "count", failed.max(1));
     Ok(())
 }
 

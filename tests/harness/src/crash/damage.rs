@@ -99,9 +99,6 @@ pub(crate) fn test_file_damage(
     }
     report
         .metrics
-        .add_exactly("damages", rounds, "count", rounds);
-    report
-        .metrics
         .add_exactly("damages_judged_right", whole + refused, "count", rounds);
     if store.has_segments() {
         damage_each_byte(report, &mut random, store.with_segment_bytes(2048))?;

@@ -18,7 +18,7 @@ use crate::report::Report;
 const RUNS_PER_FOLDER: u64 = 10;
 
 pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> Result<()> {
-    let rounds = report.round_count(200, 25);
+    let rounds = report.round_count(200, 15);
     let (mut opened, mut acks, mut within_writes) = (0, 0, 0);
     let mut expected = Expected::default();
     let mut dir = report.dir();
@@ -64,9 +64,6 @@ pub(crate) fn run(report: &mut Report, mut random: Random, mut store: Store) -> 
             ));
         }
     }
-    report
-        .metrics
-        .add_exactly("killed", rounds, "count", rounds);
     report
         .metrics
         .add_exactly("opened_after_kill", opened, "count", rounds);

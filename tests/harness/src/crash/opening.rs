@@ -21,7 +21,6 @@ const MARK_RECORD_OFFSETS: [usize; 2] = [0, 4096];
 const MARK_FILE_MAGIC: &[u8] = b"raftmark";
 
 pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Result<()> {
-    let mut right = 0;
     let dir = report.dir().join("node");
     Writer::complete(
         store,
@@ -33,7 +32,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
 
     let found = inspect(store, &dir, 7)?;
     let what = "another node's folder";
-    right += expect_refusal(report, found, &dir, what, &["node 1", "node 7"]);
+    expect_refusal(report, found, &dir, what, &["node 1", "node 7"]);
 
     let empty = report.dir().join("empty");
     fs::create_dir(&empty)?;
@@ -41,35 +40,34 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
     let is_fresh =
         matches!(&found, OpenResult::Opened { starts: 1, state } if *state == Default::default());
     let what = format!("an empty folder starts anew: {found:?}");
-    right += check_condition(report, is_fresh, &what);
+    check_condition(report, is_fresh, &what);
 
     let strange = report.dir().join("strange");
     fs::create_dir(&strange)?;
     fs::write(strange.join("thesis.tex"), "x")?;
     let found = inspect(store, &strange, 1)?;
     let what = "a folder of other files";
-    right += expect_refusal(report, found, &strange, what, &["thesis.tex"]);
+    expect_refusal(report, found, &strange, what, &["thesis.tex"]);
 
     let newer = report.dir().join("newer");
     super::corruption::copy_data_folder(&dir, &newer)?;
     bump_format_version(&newer.join("mark"))?;
     let found = inspect(store, &newer, 1)?;
     let what = "a newer format";
-    right += expect_refusal(report, found, &newer, what, &["version", "newer program"]);
+    expect_refusal(report, found, &newer, what, &["version", "newer program"]);
 
     let used = report.dir().join("used");
     let mut writer = Writer::start(store, &used, Expected::default(), random.next_u64(), &[])?;
     wait_for(TIMEOUT, || (writer.expected().acks > 0).then_some(()));
     let found = inspect(store, &used, 1)?;
     let acks = writer.expected().acks;
-    right += expect_refusal(report, found, &used, "a folder in use", &["in use"]);
+    expect_refusal(report, found, &used, "a folder in use", &["in use"]);
     wait_for(TIMEOUT, || (writer.expected().acks > acks).then_some(()));
     let continues = writer.expected().acks > acks && !writer.has_exited();
-    right += check_condition(report, continues, "the first process keeps running");
+    check_condition(report, continues, "the first process keeps running");
     writer.kill();
     writer.wait_for_exit(TIMEOUT)?;
 
-    report.metrics.add_exactly("openings", right, "count", 6);
     if store.has_segments() {
         test_many_segments(report, &mut random, store)?;
     }
@@ -99,29 +97,20 @@ fn test_many_segments(report: &mut Report, random: &mut Random, store: Store) ->
     Ok(())
 }
 
-/// Returns 1 if the folder was refused with a message that contains its path and all of `texts`. Otherwise records a
-/// fault and returns 0.
-fn expect_refusal(
-    report: &mut Report,
-    found: OpenResult,
-    dir: &Path,
-    what: &str,
-    texts: &[&str],
-) -> u64 {
+/// Records a fault unless the folder was refused with a message that contains its path and all of `texts`.
+fn expect_refusal(report: &mut Report, found: OpenResult, dir: &Path, what: &str, texts: &[&str]) {
     let is_refused = matches!(&found, OpenResult::Refused(why)
     if why.contains(&*dir.to_string_lossy()) && texts.iter().all(|text| why.contains(text)));
     if !is_refused {
         let message = format!("{what}: {found:?}");
         report.record_fault_of_kind("nameless_refusals", &message, Some(dir));
     }
-    u64::from(is_refused)
 }
 
-fn check_condition(report: &mut Report, is_ok: bool, what: &str) -> u64 {
+fn check_condition(report: &mut Report, is_ok: bool, what: &str) {
     if !is_ok {
         report.record_fault_of_kind("other_faults", &format!("check failed: {what}"), None);
     }
-    u64::from(is_ok)
 }
 
 /// Rewrites the durability mark file with a higher format version and a valid checksum.

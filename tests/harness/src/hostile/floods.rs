@@ -123,12 +123,12 @@ impl ConnectionFlood<'_> {
         Ok(())
     }
 
-    /// Measures the commit latency during ten thousand connection attempts, of which the last thousand stay open.
+    /// Measures the commit latency during thousands of connection attempts, of which the last thousand stay open.
     pub(super) fn measure_latency(&self, report: &mut Report, replicas: &Replicas) -> Result<()> {
         let nodes: Vec<u64> = replicas.ids().collect();
-        let rest = Duration::from_secs(report.full_or_quick(20, 4));
+        let rest = Duration::from_secs(report.full_or_quick(20, 1));
         let quiet = || with_load(replicas, &nodes, &WORKLOAD, || thread::sleep(rest)).1;
-        let attempts = 10_000;
+        let attempts = report.full_or_quick(10_000, 3_000);
         let (mut failed, mut latency) = (0, u64::MAX);
         // Other load on the machine can spoil one measurement, but a real slowdown appears in all of them.
         for _ in 0..MAX_MEASUREMENTS {

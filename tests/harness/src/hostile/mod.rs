@@ -6,7 +6,7 @@
 //! - `hostile_in_core`: messages that the protocol accepted from the impersonated node.
 //! - `hostile_elections`: leaders that any node saw after the first, and new terms that any node entered.
 //! - `hostile_connection_memory`: process memory per connection in mid-handshake, as reported by the kernel.
-//! - `hostile_crowd_latency`: median commit latency while ten thousand non-members connect, relative to when none do.
+//! - `hostile_crowd_latency`: median commit latency while thousands of non-members connect, relative to when none do.
 //! - `hostile_slow_cut`: the longest time that a connection sending one byte per second stayed open.
 //! - `hostile_hung_memory`: the leader's extra memory when a peer reads nothing.
 //!

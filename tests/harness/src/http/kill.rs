@@ -178,14 +178,13 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
         }
     }
     let figures = &mut report.metrics;
-    figures.add_at_least("kill_rounds", done, "count", rounds);
     figures.add_at_least(
         "kill_acks",
         acks,
         "count",
         ACKS_PER_RESTART / 2 * rounds as usize,
     );
-    figures.add_without_limit("kill_errors_without_effect", without_effect as f64, "count");
+    figures.add_without_limit("kill_errors_without_effect", without_effect, "count");
     Ok(())
 }
 

@@ -154,7 +154,7 @@ fn stall_readers_and_requests(
         "count",
         positions.len() * 3 / 4,
     );
-    figures.add_without_limit("stalled_connections", connections as f64, "count");
+    figures.add_without_limit("stalled_connections", connections, "count");
     figures.add_at_most("stalled_memory_growth", growth_mib, "MiB", 256);
     figures.add_exactly(
         "stalled_elections",
@@ -162,12 +162,8 @@ fn stall_readers_and_requests(
         "elections",
         0,
     );
-    figures.add_without_limit("stalled_commit", commit_time.as_millis() as f64, "ms");
-    figures.add_without_limit(
-        "stalled_until_closed",
-        started.elapsed().as_millis() as f64,
-        "ms",
-    );
+    figures.add_without_limit("stalled_commit", commit_time.as_millis(), "ms");
+    figures.add_without_limit("stalled_until_closed", started.elapsed().as_millis(), "ms");
     Ok(())
 }
 

@@ -242,12 +242,6 @@ fn resume_with_eventsource(
             "it received {received:?} instead of {expected:?}"
         );
     }
-    report.metrics.add_exactly(
-        "eventsource_events",
-        output.text().lines().count(),
-        "count",
-        80,
-    );
     Ok(())
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
     let steps = report.full_or_quick(&Step::ALL[..], &QUICK_KILL_STEPS);
     let members = new_cluster(report, "kills")?;
     let first = members.start_first_node()?;
-    let (mut killed, mut orphan_members) = (0, 0);
+    let mut orphan_members = 0;
     let mut random = Random::new(report.seed ^ 1 << 40);
     let stats = with_exactly_once_load(&members, &mut random, |timeline, _| {
         let mut current_members = vec![first];
@@ -50,7 +50,6 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
         for step in steps {
             timeline.start_phase(&step.name());
             cluster.test_kill_at(*step).with_context(|| step.name())?;
-            killed += 1;
         }
         if !report.is_quick {
             for step in [Step::JoinTold, Step::JoinRecorded] {
@@ -64,9 +63,8 @@ pub(crate) fn test_kills_at_each_step(report: &mut Report) -> Result<()> {
         }
         Ok(())
     })?;
-    report.print_progress(&format!("{killed} steps, {stats}"));
+    report.print_progress(&format!("{} steps, {stats}", steps.len()));
     let figures = &mut report.metrics;
-    figures.add_exactly("kill_steps", killed, "count", steps.len() as u64);
     figures.add_exactly("phantoms", orphan_members as u64, "count", 0);
     figures.add_exactly(
         "kill_lost_or_twice",

@@ -36,7 +36,6 @@ pub(crate) fn test_life_cycles(report: &mut Report, runs: u64) -> Result<()> {
     let figures = &mut report.metrics;
     figures.add_exactly("lost", lost, "count", 0);
     figures.add_exactly("twice", twice, "count", 0);
-    figures.add_exactly("runs", runs, "count", runs);
     figures.add_at_most("gap_worst_ms", worst.as_millis(), "ms", MAX_GAP.as_millis());
     Ok(())
 }

@@ -26,10 +26,8 @@ pub(crate) fn test_refusals(report: &mut Report) -> Result<()> {
         founder,
         followers,
     };
-    let mut refused = 0;
-    let mut check = |what: &str, done: Result<()>| -> Result<()> {
+    let check = |what: &str, done: Result<()>| -> Result<()> {
         done.with_context(|| what.to_owned())?;
-        refused += 1;
         report.print_progress(&format!("refused: {what}"));
         Ok(())
     };
@@ -60,7 +58,6 @@ pub(crate) fn test_refusals(report: &mut Report) -> Result<()> {
         "swapped folders (found at new addresses)",
         ours.test_swapped_folders(),
     )?;
-    report.metrics.add_exactly("refusals", refused, "count", 9);
     Ok(())
 }
 

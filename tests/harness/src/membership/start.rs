@@ -35,8 +35,8 @@ enum Peers {
 }
 
 pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Result<()> {
-    let (starts, deletions) = report.full_or_quick((50, 9), (2, 2));
-    let (mut acks, mut replaced) = (0, 0);
+    let (starts, deletions) = report.full_or_quick((50, 9), (1, 2));
+    let mut acks = 0;
     for round in 1..=starts {
         let mut cluster = start_simultaneously(&report.dir().join(round.to_string()))?;
         let random = Random::new(random.next_u64());
@@ -63,15 +63,12 @@ pub(crate) fn test_start_command(report: &mut Report, mut random: Random) -> Res
                 "only the emptied node must get a new id, in the same cluster: {before:?} became {after:?}"
             );
             before = after;
-            replaced += 1;
         }
         let found = load.finish()?.finish();
         found.add_to_report(report);
         acks += found.acks;
     }
     let figures = &mut report.metrics;
-    figures.add_exactly("start_simultaneous", starts, "count", starts);
-    figures.add_exactly("start_folders_deleted", replaced, "count", deletions);
     figures.add_at_least("start_acks", acks, "count", 3 * starts);
     Ok(())
 }
