@@ -5,13 +5,14 @@
 //! - A leader that cannot serve transfers the leadership only to a voter that has been ahead of it for a while. So a
 //!   command that is slow on all nodes causes no election.
 //! - The leadership moves only by a transfer, which first ends the leader's lease.
-//! - A voter ignores the pre-votes of a node that cannot serve only while a better candidate can be elected, and for at
-//!   most [`MAX_IGNORED_ELECTIONS`] election timeouts.
+//! - A voter ignores the pre-votes of a node that cannot serve only while a better candidate can be elected, or
+//!   while the voter has just started and cannot tell yet. It does so for at most [`MAX_IGNORED_ELECTIONS`] election
+//!   timeouts.
 
 use std::time::Instant;
 
 use raft_core::quorum::majority;
-use raft_core::{Input, NodeId, PreVote};
+use raft_core::{Input, NodeId, PreVote, Raft};
 use raft_net::Frame;
 
 use crate::config::TICK;
@@ -87,6 +88,7 @@ impl<P: Ports> Group<P> {
             due: view.serving.own_due,
             time: view.log_clock.read(view.now.instant),
             library: self.encoding_version().filter(|_| view.leads()),
+            last: view.raft().map(Raft::last),
         }
     }
 
@@ -170,7 +172,7 @@ impl<P: Ports> Group<P> {
 
     /// Requests the leadership from a leader whose release is too old for the cluster. A release that sends no status
     /// reports does not transfer the leadership on its own.
-    fn replace_outdated_leader(&mut self) {
+    pub(super) fn replace_outdated_leader(&mut self) {
         if let Some(leader) = self.view.leader()
             && let Some(peer) = self.view.peers.get(&leader)
             && peer.connected
@@ -183,8 +185,10 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether to ignore a pre-vote, because its sender cannot serve requests and a node that can serve them is able to
-    /// win the election. That node is either this one, or a member of a majority that does not need the sender's vote.
+    /// Whether to ignore a pre-vote, because its sender cannot serve requests and a voter that can serve them is able
+    /// to win the election. That voter either has a log that is as up to date as the sender's, or belongs to a majority
+    /// that does not need the sender's vote. It does not matter whether this node can serve: after a restart, it often
+    /// cannot until there is a leader.
     pub(crate) fn ignores_pre_vote(&self, from: NodeId, vote: &PreVote) -> bool {
         let view = &self.view;
         let Some(raft) = view.raft() else {
@@ -192,13 +196,21 @@ impl<P: Ports> Group<P> {
         };
         let limit = TICK * view.core_config.election_timeout_ticks_max * MAX_IGNORED_ELECTIONS;
         let voters = &raft.configuration().voters;
-        let is_up = |id: &NodeId| *id == view.id || view.has_reported(*id);
-        let able = voters.iter().filter(|id| is_up(id) && view.can_serve(**id));
+        let mut others = voters.iter().copied().filter(|id| *id != from);
+        let mut able = others.clone().filter(|id| match *id == view.id {
+            true => self.would_serve_as_leader(),
+            false => view.has_reported(*id) && view.can_serve(*id),
+        });
+        let last_of = |id| match id == view.id {
+            true => Some(raft.last()),
+            false => view.peers.get(&id)?.report()?.last,
+        };
         !vote.transfer
             && raft.configuration().votes(from)
             && !view.can_serve(from)
-            && self.would_serve_as_leader()
             && view.now.instant < self.leader_handover.leader_seen_at + limit
-            && (raft.last() >= vote.last || able.count() >= majority(voters.len()))
+            && (able.clone().count() >= majority(voters.len())
+                || able.any(|id| last_of(id) >= Some(vote.last))
+                || others.any(|id| view.awaits_first_report(id)))
     }
 }

@@ -11,12 +11,14 @@
 //! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
 
 pub(crate) mod handover;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_core::{LogIndex, NodeId, Role, Term};
+use raft_core::{LogId, LogIndex, NodeId, Role, Term};
 use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +41,8 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 /// count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
-/// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`] and a MessagePack array of
-/// the fields, and is not answered. Later versions can append bytes to the encoding.
+/// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`], a MessagePack array of
+/// all fields but `last`, and then `last`. It is not answered. Later versions can append bytes to the encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
     pub(crate) serves: bool,
@@ -51,18 +53,25 @@ pub(crate) struct StatusReport {
     pub(crate) time: LogTime,
     /// The library version that applies to new log entries, if the sender is the leader and knows that version.
     pub(crate) library: Option<u32>,
+    /// The last entry in the sender's log, which decides whose votes it can get. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) last: Option<LogId>,
 }
 
 impl StatusReport {
     pub(crate) fn encode(&self) -> Result<Bytes, crate::CodecError> {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 
     pub(crate) fn decode(data: &[u8]) -> Option<Self> {
-        rmp_serde::from_slice(data.strip_prefix(&REPORT_TAG)?).ok()
+        let mut rest = data.strip_prefix(&REPORT_TAG)?;
+        let report = rmp_serde::from_read(&mut rest).ok()?;
+        let last = rmp_serde::from_slice(rest).unwrap_or_default();
+        Some(Self { last, ..report })
     }
 }
 
@@ -265,6 +274,14 @@ impl<L> GroupView<L> {
         reported.is_some_and(|last| self.now.instant <= last.received + self.max_report_gap())
     }
 
+    /// Whether this process has just started, and the first report of a connected peer is about to arrive.
+    fn awaits_first_report(&self, id: NodeId) -> bool {
+        let is_early = |at| self.now.instant < at + self.max_report_gap();
+        let peer = self.peers.get(&id).filter(|peer| peer.connected);
+        peer.is_some_and(|peer| peer.reports() && peer.reported.is_none())
+            && self.serving.first_report_at.is_none_or(is_early)
+    }
+
     /// Whether a peer can serve requests, and has been able to do so without a recent interruption.
     pub(crate) fn is_reliable(&self, id: NodeId) -> bool {
         let now = self.now.instant;
@@ -282,32 +299,5 @@ impl<L> GroupView<L> {
         let commit = self.raft().map(|raft| raft.commit().max(required));
         let applied = own.or_else(reported).unwrap_or_default();
         commit.map_or(0, |commit| commit.0.saturating_sub(applied.0))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_core::Term;
-
-    use super::*;
-
-    #[test]
-    fn the_report_encoding_is_stable_and_allows_appended_bytes() {
-        let (term, ms) = (Term(3), 4);
-        let report = StatusReport {
-            serves: true,
-            leads: false,
-            applied: LogIndex(9),
-            due: LogIndex(8),
-            time: LogTime { term, ms },
-            library: Some(2),
-        };
-        let bytes = [1, 6, 0x96, 0xc3, 0xc2, 9, 8, 0x92, 3, 4, 2];
-        assert_eq!(report.encode().unwrap(), bytes[..]);
-        assert_eq!(
-            StatusReport::decode(&[&bytes[..], b"more"].concat()),
-            Some(report)
-        );
-        assert_eq!(StatusReport::decode(&bytes[..9]), None);
     }
 }
