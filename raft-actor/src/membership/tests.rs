@@ -5,7 +5,7 @@ mod group;
 
 use std::io::Write;
 
-use raft_core::membership::{Change, Member, MemberChange};
+use raft_core::membership::{Change, MEMBERS_MAX, Member, MemberChange};
 use raft_core::{Effect, Incarnation, Input, NodeId};
 use raft_net::{Limits, Listener, PeerCertificate, Refusal, Tls, TlsFiles, inquire};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -24,7 +24,13 @@ use crate::{Config, MembershipError};
 
 /// Commits a membership change. `views` holds the state of each node, and the first one is the leader's.
 fn commit_change(views: &mut [View], steps: Vec<MemberChange>) {
-    for effect in views[0].step(Input::ChangeMembership(Change::Auto(steps))) {
+    let effects = views[0].step(Input::ChangeMembership(Change::Auto(steps)));
+    finish_change(views, effects);
+}
+
+/// Commits the membership change for which the leader has returned `effects`.
+fn finish_change(views: &mut [View], effects: Vec<Effect>) {
+    for effect in effects {
         assert!(!matches!(effect, Effect::Rejected(_)), "{effect:?}");
         if let Effect::Persist(persist) = effect {
             let through = persist.write;
@@ -52,17 +58,58 @@ fn advance_until_health_is_known(leader: &mut View) {
     leader.now.instant += leader.offline_timeout();
 }
 
+/// Returns the changes with which `leader` admits the node with the data folder 9.
+fn admission(
+    address: &str,
+    replacing: Option<NodeId>,
+    leader: &View,
+) -> Result<Vec<MemberChange>, MembershipError> {
+    let request = JoinRequest::new(
+        Incarnation(9),
+        address.into(),
+        String::new(),
+        false,
+        replacing,
+    );
+    let admissions = Admissions::new(&Config::new(leader.id), false, leader.now.instant);
+    admissions.admission_steps(&request, None, leader, |_| Vec::new())
+}
+
 #[test]
-fn a_new_node_cannot_replace_the_leader() {
-    let [mut leader, ..] = cluster_views();
-    leader.leader_since = Some(leader.now.instant);
-    leader.now.instant += QUEUE_TIMEOUT;
-    let (node, address) = (leader.id, "new:7001".to_owned());
-    let request = JoinRequest::new(Incarnation(9), address, String::new(), false, Some(node));
-    let admissions = Admissions::new(&Config::new(node), false, leader.now.instant);
-    let steps = admissions.admission_steps(&request, None, &leader, |_| Vec::new());
-    let refusal = Box::new(Refusal::Alive { node });
-    assert_eq!(steps, Err(MembershipError::Refused(refusal)));
+fn a_node_that_asks_again_is_a_member_only_once_its_admission_is_committed() {
+    let mut views = cluster_views();
+    let ask = |view: &View| admission("new:7001", None, view);
+    assert_eq!(ask(&views[1]), Err(MembershipError::Busy), "a follower");
+    let change = Change::Auto(ask(&views[0]).unwrap());
+    let effects = views[0].step(Input::ChangeMembership(change));
+    for address in ["new:7001", "moved:7001"] {
+        let answer = admission(address, None, &views[0]);
+        assert_eq!(answer, Err(MembershipError::Busy), "{address}");
+    }
+    finish_change(&mut views, effects);
+    assert_eq!(ask(&views[0]), Ok(Vec::new()));
+}
+
+#[test]
+fn a_new_node_needs_a_valid_address_and_room_in_the_cluster() {
+    let mut views = cluster_with_an_offline_member();
+    advance_until_health_is_known(&mut views[0]);
+    let (node, offline) = (views[0].id, views[2].id);
+    let refused = |refusal| Err(MembershipError::Refused(Box::new(refusal)));
+    for (sent, shown) in [("", ""), ("no port\n", "noport")] {
+        let refusal = Refusal::Unreachable {
+            address: shown.into(),
+        };
+        assert_eq!(admission(sent, None, &views[0]), refused(refusal));
+    }
+    let ask = |replacing, views: &[View]| admission("new:7001", replacing, &views[0]);
+    assert_eq!(ask(Some(node), &views), refused(Refusal::Alive { node }));
+    let learners = (5..=MEMBERS_MAX as u64 + 1).map(|id| MemberChange::AddLearner(NodeId(id)));
+    commit_change(&mut views[..2], learners.collect());
+    assert_eq!(ask(None, &views), refused(Refusal::TooManyMembers));
+    assert!(ask(Some(offline), &views).is_ok());
+    commit_change(&mut views[..2], vec![MemberChange::Remove(offline)]);
+    assert_eq!(ask(Some(offline), &views), Ok(ask(None, &views).unwrap()));
 }
 
 #[test]
@@ -161,11 +208,16 @@ fn a_new_node_replaces_only_a_member_at_its_address_that_is_known_to_be_offline(
     assert_eq!(replaced("online"), waits);
     assert_eq!(replaced("new"), Ok(None));
 
-    for admitted in [offline, online] {
+    for admitted in [&offline, &online] {
         admissions.handle_admission_result(admitted.incarnation, Ok(()), &leader);
     }
     let replaced = member_replaced_by(("offline", ""), None, &admissions, &leader);
     assert_eq!(replaced, waits, "the member has had no time to connect");
+    advance_until_health_is_known(&mut leader);
+    leader.peers.get_mut(&online.id).unwrap().connected = true;
+    let replaced = |host| member_replaced_by((host, ""), None, &admissions, &leader);
+    assert_eq!(replaced("offline"), Ok(Some(offline.id)));
+    assert_eq!(replaced("online"), Ok(None), "the member has moved");
 }
 
 #[test]
