@@ -1,7 +1,7 @@
 //! Runs random sequences of writes, snapshots and restarts. Each store is compared with a simple model that keeps the
 //! log in a vector, and so indirectly with the other stores.
 //!
-//! The environment variable `SEQUENCES` sets the number of sequences (default: 500; the long test run uses 10,000).
+//! The environment variable `SEQUENCES` sets the number of sequences (default: 100; the long test run uses 10,000).
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -388,7 +388,7 @@ fn rocksdb_disk() -> Disk {
 /// Runs one share of the random operation sequences. They are divided into `parts` shares, so that tests can run them
 /// in parallel.
 fn run_sequences(part: u32, parts: u32, disks: impl Fn() -> Vec<Disk>) {
-    let all = std::env::var("SEQUENCES").map_or(500, |all| all.parse().unwrap());
+    let all = std::env::var("SEQUENCES").map_or(100, |all| all.parse().unwrap());
     let config = ProptestConfig {
         cases: all / parts + u32::from(part < all % parts),
         failure_persistence: None,

@@ -229,12 +229,12 @@ fn failures_are_named_and_have_exit_codes() {
 
     cluster.stop(1);
     cluster.until(&["status", "--json"], 4, "\"leader\":null");
-    // This socket never answers, like a frozen node. A busy machine may need several attempts to be fast enough.
+    // This socket never answers, like a frozen node. If raftctl waited for it, every attempt would take 5 s.
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
     let urls = format!("{},{}", frozen.local_addr().unwrap(), cluster.url(2));
     let is_fast = || {
         let started = std::time::Instant::now();
-        (told(&["--node", &urls, "status"]).0 == 4 && started.elapsed() < Duration::from_secs(1))
+        (told(&["--node", &urls, "status"]).0 == 4 && started.elapsed() < Duration::from_secs(5))
             .then_some(())
     };
     assert!(wait_for(PATIENCE, is_fast).is_some());

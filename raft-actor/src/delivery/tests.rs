@@ -156,9 +156,10 @@ fn apply_message(commits: impl Into<Vec<Commit>>) -> ToDelivery<PeerSender> {
     ToDelivery::Apply(Apply::Commits(commits.into()))
 }
 
-/// Waits until `condition` holds, for at most five seconds.
 async fn wait_until(condition: impl Fn() -> bool) {
-    for _ in (0..500).take_while(|_| !condition()) {
+    let since = Instant::now();
+    while !condition() {
+        assert!(since.elapsed() < LONG_TIMEOUT, "timed out");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -368,7 +369,6 @@ async fn slow_reads_yield_to_other_tasks() {
     let before = *done.lock().unwrap();
     assert!((1..READ_COUNT / 2).contains(&before), "{before}");
     wait_until(|| *done.lock().unwrap() == READ_COUNT).await;
-    assert_eq!(*done.lock().unwrap(), READ_COUNT);
 }
 
 #[actix::test]
@@ -383,5 +383,5 @@ async fn reads_stop_after_the_state_machine_panics() {
     delivery.do_send(apply_message([commit_of_range(1, 1, 1)]));
     wait_until(|| budget.count() == 0).await;
     let done = *done.lock().unwrap();
-    assert!(budget.count() == 0 && done < READ_COUNT, "{done}");
+    assert!(done < READ_COUNT, "{done}");
 }

@@ -11,7 +11,6 @@ mod encoding;
 mod hostile;
 mod model;
 mod rules;
-mod speed;
 mod versions;
 
 /// A log whose entries are applied to the ledger as soon as they are appended.

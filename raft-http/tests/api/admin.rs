@@ -1,7 +1,5 @@
 //! The routes that change the members and the leader, and take snapshots.
 
-use std::time::Duration;
-
 use raft_actor::{
     ChangeMembership, Config, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft,
     testing::TestCluster,
@@ -9,7 +7,7 @@ use raft_actor::{
 use raft_http::Api;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Counters, Http, Served, eventually, within};
+use crate::support::{Answer, Counters, Http, Served, eventually, patient, within};
 
 /// Voters, healthy voters, and how many can fail.
 type Counts = [u64; 3];
@@ -49,11 +47,6 @@ async fn reaches(raft: &Raft, expected: Counts) {
         (learners_are_healthy && found.map(|count| count as u64) == expected).then_some(())
     })
     .await;
-}
-
-/// Keeps a busy machine from changing the leader, or the health of a member.
-fn patient(config: Config) -> Config {
-    config.election_timeout(Duration::from_secs(1), Duration::from_secs(2))
 }
 
 /// Starts three nodes, and returns the leader and the two followers.

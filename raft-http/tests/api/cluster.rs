@@ -1,7 +1,7 @@
 //! The reports on a node and on the cluster.
 
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use actix::{Arbiter, ArbiterHandle, System};
 use http_body_util::BodyExt as _;
@@ -10,7 +10,7 @@ use raft_http::Api;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::support::{Add, Counters, Http, PATIENCE, Served, eventually, within};
+use crate::support::{Add, Counters, Http, PATIENCE, Served, eventually, patient, within};
 
 /// Returns the first report that meets `condition`.
 async fn report(http: &Http, condition: impl Fn(&Value) -> bool) -> Value {
@@ -46,8 +46,7 @@ fn is_healthy(report: &Value) -> bool {
 
 /// Starts three nodes that are slow to suspect a leader, and returns them with the leader and the followers.
 async fn three(change: fn(Config) -> Config) -> (Served, [u64; 3]) {
-    let [min, max] = [1500, 2500].map(Duration::from_millis);
-    let served = Served::counters_with(3, move |it| change(it.election_timeout(min, max))).await;
+    let served = Served::counters_with(3, move |it| change(patient(it))).await;
     let leader = served.nodes.leader().await.unwrap().0;
     (served, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
@@ -67,13 +66,21 @@ async fn every_node_reports_the_values_of_all() {
     }
     served.raft(other).advertise_url("https://0.0.0.0:8/raft");
     let status = served.raft(leader).status().await.unwrap();
-    for id in [leader, follower] {
-        let is_settled = |it: &Value| {
-            let has_ping = it["round_trip_ms"].is_f64() != (it["role"] == "leader");
-            has_ping && it["applied"] == status.commit.0 && it["lag"] == 0
+    let address = served.nodes.address(NodeId(other));
+    let url = format!("https://{}:8/raft", address.rsplit_once(':').unwrap().0);
+    // A report can contain older answers of the peers.
+    let is_current = |it: &Value| {
+        let is_settled = |member: &Value| {
+            let has_ping = member["round_trip_ms"].is_f64() != (member["role"] == "leader");
+            has_ping && member["applied"] == it["commit"] && member["lag"] == 0
         };
-        let all = |it: &Value| is_healthy(it) && list(&it["members"]).all(is_settled);
-        let report = report(&served.http(id), all).await;
+        is_healthy(it)
+            && list(&it["members"]).all(is_settled)
+            && member(it, follower)["latency_counts"][19] == 5
+            && member(it, other)["url"] == url
+    };
+    for id in [leader, follower] {
+        let report = report(&served.http(id), is_current).await;
         let verdict = format!("Node {leader} leads. One more voter can fail.");
         assert_eq!(report["verdict"], verdict);
         assert_eq!(
@@ -82,7 +89,7 @@ async fn every_node_reports_the_values_of_all() {
         );
         let tolerance = json!({"voters": 3, "healthy": 3, "needed": 2, "can_fail": 1});
         assert_eq!(report["tolerance"], tolerance);
-        assert_eq!(report["commit"], status.commit.0);
+        assert!(report["commit"].as_u64() >= Some(status.commit.0));
         assert_eq!(report["node"]["id"], id.to_string());
         assert_eq!(report["node"]["cluster"], json!(status.cluster));
         assert_eq!(report["latency_limits_ms"][6], 1.0);
@@ -95,9 +102,6 @@ async fn every_node_reports_the_values_of_all() {
             assert_eq!(member["latency_counts"][19], proposals);
             assert!(member["disk_sync_ms"].as_f64().unwrap() > 0.0);
         }
-        let address = served.nodes.address(NodeId(other));
-        let url = format!("https://{}:8/raft", address.rsplit_once(':').unwrap().0);
-        assert_eq!(member(&report, other)["url"], url);
     }
     // Answers are reused.
     let is_old = |it: &Value| member(it, other)["age_ms"].as_u64() > Some(500);
@@ -311,15 +315,9 @@ async fn frozen_nodes_do_not_delay_a_report_and_large_ids_are_exact() {
         let name = "Node 18446744073709551615 has been unreachable";
         assert!(seen["reason"].as_str().unwrap().contains(name), "{seen:#}");
     }
-    // A busy machine can delay any one request.
-    let seen = eventually(async || {
-        let began = Instant::now();
-        let seen = http.get("/v1/cluster").await.ok();
-        (began.elapsed() < Duration::from_secs(1)).then_some(seen)
-    })
-    .await;
+    // A report that waited for the frozen nodes would fail with a timeout.
     let verdict = "No majority: node 1 reaches 1 of 3 voters, and 2 are needed.";
-    assert_eq!(seen["verdict"], verdict);
+    report(&http, |it| it["verdict"] == verdict).await;
     drop(frozen);
     report(&http, is_healthy).await;
     for (raft, _) in nodes {

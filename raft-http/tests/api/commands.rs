@@ -9,7 +9,7 @@ use raft_http::{Access, Api, Right, Server};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{Http, Served, eventually};
+use crate::support::{Http, Served, eventually, patient};
 
 async fn open_session(http: &Http) -> String {
     let opened = http.send("POST", "/v1/sessions", "").await;
@@ -27,7 +27,7 @@ async fn value(http: &Http) -> Value {
 
 #[tokio::test]
 async fn every_node_takes_commands_and_queries() {
-    let cluster = Served::counters(3).await;
+    let cluster = Served::counters_with(3, patient).await;
     for id in 1..=3 {
         let applied = cluster.http(id).post("/v1/commands", add(2)).await.ok();
         assert_eq!(applied["response"], 2 * id);

@@ -1,6 +1,6 @@
 //! The log, as pages and as server-sent events.
 
-use std::time::{Duration, Instant};
+use std::io::BufRead as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -49,12 +49,12 @@ impl Events {
     async fn line(&mut self) -> Option<String> {
         let mut searched = 0;
         loop {
-            if let Some(end) = self.buffer[searched..]
-                .iter()
-                .position(|byte| b"\r\n".contains(byte))
-            {
-                let line: Vec<u8> = self.buffer.drain(..=searched + end).collect();
-                return Some(String::from_utf8_lossy(&line[..searched + end]).into_owned());
+            let end = searched + (&self.buffer[searched..]).skip_until(b'\n').unwrap();
+            if self.buffer[..end].ends_with(b"\n") {
+                let rest = self.buffer.split_off(end);
+                let line = std::mem::replace(&mut self.buffer, rest);
+                assert!(!line.contains(&b'\r'), "a browser would end the line there");
+                return Some(String::from_utf8(line[..end - 1].to_vec()).unwrap());
             }
             searched = self.buffer.len();
             let frame = within(self.body.frame()).await?.ok()?;
@@ -202,13 +202,11 @@ async fn a_position_ahead_of_the_node_waits() {
 async fn an_idle_stream_starts_at_once_and_reports_progress() {
     let served = Served::plain(1).await;
     let old = propose(&served.raft(1), ["1"]).await;
-    let started = Instant::now();
     let mut events = Events::open(&served.http(1), "after=now").await;
+    // If the first event were the periodic one, this command would arrive before it.
+    let new = propose(&served.raft(1), ["2"]).await;
     assert_eq!(events.expect("progress").await["index"], old);
-    assert!(
-        started.elapsed() < Duration::from_secs(9),
-        "the first event is the periodic one"
-    );
+    assert_eq!(events.expect("command").await["index"], new);
     assert_eq!(events.headers["content-type"], "text/event-stream");
     assert_eq!(events.headers["x-accel-buffering"], "no");
     assert_eq!(events.headers["cache-control"], "no-store, no-transform");
@@ -218,7 +216,7 @@ async fn an_idle_stream_starts_at_once_and_reports_progress() {
         .open_session(OpenSession::new())
         .await
         .unwrap();
-    assert_eq!(events.expect("progress").await["index"], old + 1);
+    assert_eq!(events.expect("progress").await["index"], new + 1);
 }
 
 #[tokio::test]

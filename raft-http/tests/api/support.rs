@@ -47,6 +47,11 @@ pub(crate) fn counters_api() -> Api {
     Api::of::<Counters>().queries(|counters: &Counters, key: String| counters.0.get(&key).copied())
 }
 
+/// Keeps a busy machine from changing the leader, or the health of a member.
+pub(crate) fn patient(config: Config) -> Config {
+    config.election_timeout(Duration::from_millis(1500), Duration::from_millis(2500))
+}
+
 /// A cluster whose nodes each have a server.
 pub(crate) struct Served {
     pub(crate) nodes: TestCluster,

@@ -308,6 +308,11 @@ impl Queue {
         PingAction::Send(number)
     }
 
+    #[cfg(test)]
+    pub(super) fn ping_count(&self) -> u64 {
+        self.lock_state().ping_count
+    }
+
     /// Handles the answer to a ping. Returns `false` if the ping was answered before, or never sent.
     #[must_use]
     pub(crate) fn handle_pong(&self, number: u64) -> bool {

@@ -157,6 +157,12 @@ impl PeerSender {
         }
     }
 
+    /// Returns the number of pings sent on the connection that has sent fewer.
+    #[cfg(test)]
+    pub(crate) fn ping_count(&self) -> u64 {
+        self.0.main.ping_count().min(self.0.urgent.ping_count())
+    }
+
     /// Closes the connections and stops reconnecting. No event follows.
     pub fn stop(&self) {
         self.0.stop_token.cancel();

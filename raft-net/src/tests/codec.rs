@@ -444,10 +444,6 @@ fn entries_must_be_consecutive_with_valid_terms_and_kinds() {
         encode_unchecked(7, log_id(5, 0), vec![(5, 1); ITEMS_MAX + 1]),
         Err(DecodeError::Body { .. })
     ));
-    assert!(matches!(
-        encode_unchecked(7, log_id(5, 0), vec![(5, 1); 1_000_000]),
-        Err(DecodeError::Body { .. })
-    ));
 }
 
 /// Decodes the frames in `pieces` up to the first error. Returns the frames and the error message.

@@ -21,10 +21,10 @@ async fn connected_nodes() -> (Node, Node, PeerSender) {
 
 /// Receives frames until `count` commit indexes have arrived.
 async fn receive_commit_frames(node: &mut Node, count: usize) -> Vec<Frame> {
-    let mut commits = Vec::new();
+    let (mut commits, long) = (Vec::new(), long_frame(60 << 10));
     while commits.len() < count {
         let frames = node.next_batch().await.frames.into_iter();
-        commits.extend(frames.filter(|frame| *frame != long_frame(60 << 10)));
+        commits.extend(frames.filter(|frame| *frame != long));
     }
     commits
 }
@@ -108,17 +108,14 @@ async fn frames_from_many_threads_arrive_whole_and_in_order() {
     for thread in threads {
         thread.join().unwrap();
     }
-    for thread in 0..4 {
-        let own: Vec<_> = (1..=FRAMES_PER_THREAD)
-            .map(|number| commit_frame(thread * FRAMES_PER_THREAD + number))
-            .collect();
-        let of_it: Vec<_> = received
-            .iter()
-            .filter(|frame| own.contains(frame))
-            .cloned()
-            .collect();
-        assert_eq!(of_it, own, "thread {thread}");
+    let mut last = [0, 1, 2, 3].map(|thread| thread * FRAMES_PER_THREAD);
+    for frame in received {
+        let of_thread = last
+            .iter_mut()
+            .rfind(|last| frame == commit_frame(**last + 1));
+        *of_thread.expect("a frame is the next one of its thread") += 1;
     }
+    assert_eq!(last, [1, 2, 3, 4].map(|thread| thread * FRAMES_PER_THREAD));
 }
 
 #[actix_rt::test]

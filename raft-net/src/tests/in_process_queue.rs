@@ -190,26 +190,22 @@ async fn frames_arrive_although_the_last_ping_cannot_be_answered() {
 
 #[actix_rt::test]
 async fn pings_are_answered_during_a_flood_of_frames() {
-    let short_timeouts = Limits {
+    let frequent_pings = Limits {
         ping_interval: Duration::from_millis(20),
-        idle_timeout: Duration::from_millis(500),
         ..test_limits()
     };
-    let (_one, mut two, to_two) = connected_nodes("memory/flood:2", short_timeouts).await;
-    let since = Instant::now();
-    let mut term = 0;
-    // There are always frames on the main connection, and none on the urgent one.
-    while since.elapsed() < Duration::from_secs(2) {
-        term += 1;
-        if send(&to_two, commit_frame(term)).is_err() {
-            tokio::task::yield_now().await;
-        }
+    let (_one, mut two, to_two) = connected_nodes("memory/flood:2", frequent_pings).await;
+    let (since, before) = (Instant::now(), to_two.ping_count());
+    // There are always frames on the main connection, and none on the urgent one. A ping is only sent after the
+    // previous one was answered.
+    while to_two.ping_count() < before + 10 || to_two.stats().frames < 1000 {
+        assert!(since.elapsed() < TEST_TIMEOUT, "{:?}", to_two.stats());
+        while send(&to_two, commit_frame(1)).is_ok() {}
+        tokio::task::yield_now().await;
         while two.inbound.try_recv().is_ok() {}
     }
     let stats = to_two.stats();
     assert_eq!((stats.connects, stats.urgent_connects), (1, 1));
-    assert!(stats.frames > 1000, "{stats:?}");
-    assert!(stats.round_trip.is_some());
 }
 
 fn payload_strategy(lengths: impl Strategy<Value = usize>) -> impl Strategy<Value = Bytes> {

@@ -201,18 +201,27 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     inquiry.reply.send(Ok(Bytes::new())).unwrap();
     stream.read_to_end(&mut Vec::new()).await.unwrap();
     drop(stream);
-    let next = async {
-        loop {
-            let mut asked = spawn_inquiry(two.address, vec![], None);
-            tokio::select! {
-                inquiry = two.inquiries.recv() => return (inquiry.unwrap(), asked),
-                answer = &mut asked => assert_eq!(expect_refusal(answer.unwrap()), Refusal::TooManyConnections),
+    ask_until_answered(&mut two).await;
+}
+
+/// Repeats an inquiry until the node has room for it, and answers it before its timeout.
+async fn ask_until_answered(node: &mut Node) {
+    let since = Instant::now();
+    loop {
+        let mut asked = spawn_inquiry(node.address, vec![], None);
+        let answer = tokio::select! {
+            inquiry = node.inquiries.recv() => {
+                let _ = inquiry.unwrap().reply.send(Ok(Bytes::new()));
+                wait_for_answer(asked).await
             }
+            answer = &mut asked => answer.unwrap(),
+        };
+        if answer.is_ok() {
+            return;
         }
-    };
-    let (inquiry, asked) = tokio::time::timeout(TEST_TIMEOUT, next).await.unwrap();
-    inquiry.reply.send(Ok(Bytes::new())).unwrap();
-    wait_for_answer(asked).await.unwrap();
+        assert!(since.elapsed() < TEST_TIMEOUT, "{answer:?}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 #[actix_rt::test]
@@ -223,18 +232,10 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
         let stream = send_partial_inquiry(two.address).await;
         under_way.push((two.next_inquiry().await, stream));
     }
-    let since = Instant::now();
     for (_, stream) in &mut under_way {
         assert_eq!(read_refusal(stream).await, Refusal::Slow { limit_ms: 300 });
     }
-    assert!(since.elapsed() < Duration::from_secs(5));
-    let asked = spawn_inquiry(two.address, vec![], None);
-    two.next_inquiry()
-        .await
-        .reply
-        .send(Ok(Bytes::new()))
-        .unwrap();
-    wait_for_answer(asked).await.unwrap();
+    ask_until_answered(&mut two).await;
     // This answer comes after the timeout, so it can no longer be sent.
     let (late, _) = under_way.remove(0);
     assert!(late.reply.send(Ok(Bytes::new())).is_err());
@@ -244,22 +245,14 @@ async fn an_inquiry_that_is_not_answered_in_time_is_closed() {
 async fn a_sender_that_does_not_read_the_answer_is_closed() {
     let mut two = Node::with_limits(local_node(NODE_2), short_timeouts());
     let mut deaf = Vec::new();
-    for _ in 0..2 * MAX_INQUIRIES {
-        let stream = send_partial_inquiry(two.address).await;
-        let Some(inquiry) = tokio::time::timeout(TEST_TIMEOUT, two.inquiries.recv())
-            .await
-            .unwrap()
-        else {
-            panic!("the sink is gone");
-        };
+    for _ in 0..MAX_INQUIRIES {
+        deaf.push(send_partial_inquiry(two.address).await);
         let answer = vec![8; INQUIRY_ANSWER_LEN_MAX];
-        inquiry.reply.send(Ok(answer.into())).unwrap();
-        deaf.push(stream);
-        if deaf.len() == MAX_INQUIRIES {
-            // All inquiry permits stay in use until the timeout, so no further inquiry is accepted.
-            tokio::time::sleep(Duration::from_millis(1500)).await;
-        }
+        // This fails if the timeout has already closed the connection.
+        let _ = two.next_inquiry().await.reply.send(Ok(answer.into()));
     }
+    // All inquiry permits stay in use until the timeout.
+    ask_until_answered(&mut two).await;
 }
 
 #[actix_rt::test]
@@ -346,7 +339,7 @@ async fn invalid_answers_are_rejected_without_large_allocations() {
 async fn waiting_for_an_answer_has_a_timeout() {
     for half in [&b""[..], &b"rAFt\0\x0a\0\0"[..]] {
         let address = fake_node(half.to_vec(), false).await;
-        let (address, since) = (address.to_string(), Instant::now());
+        let address = address.to_string();
         let answer = inquire(&address, Bytes::new(), None, &short_timeouts()).await;
         let stalled = |error: &InquiryError| {
             matches!(
@@ -358,7 +351,6 @@ async fn waiting_for_an_answer_has_a_timeout() {
             )
         };
         assert!(answer.as_ref().is_err_and(stalled), "{answer:?}");
-        assert!(since.elapsed() < Duration::from_secs(5));
     }
     let gone = {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -106,9 +106,9 @@ async fn the_socket_stays_open_after_joining() {
     let mut one = Node::new(local_node(NODE_1));
     let to_three = one.dial(NODE_3, joiner.address);
     assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
-    // This connection is in its handshake when the listener stops.
+    // This connection is accepted before that of the inquiry, and is in its handshake when the listener stops.
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    joiner.answer_inquiry(None).await.unwrap();
     let bound = tokio::time::timeout(TEST_TIMEOUT, joiner.listener.stop()).await;
     let bound = bound.expect("it stops");
     assert_eq!(bound.local_addr(), joiner.address);
@@ -150,7 +150,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
     let narrow = Limits {
         handshakes_max: 4,
         connections_max: 6,
-        handshake_timeout: Duration::from_millis(500),
+        handshake_timeout: Duration::from_secs(2),
         ..test_limits()
     };
     let mut joiner = Joiner::new(None, narrow);
@@ -165,7 +165,7 @@ async fn unknown_hosts_cannot_overload_a_joining_node() {
         Refusal::decode(&frame.unwrap().unwrap()).unwrap()
     };
     assert_eq!(refusal(0).await, Refusal::TooManyConnections);
-    assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 500 });
+    assert_eq!(refusal(19).await, Refusal::Slow { limit_ms: 2000 });
     // More nodes connect than the channel can hold, and the channel is not read.
     let hello = local_node(NODE_1).handshake_info(NODE_3);
     let hello = hello

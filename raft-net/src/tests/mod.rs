@@ -47,7 +47,7 @@ use crate::{
 use snapshots::{SharedSnapshotStore, SnapshotStore};
 
 /// The timeout for everything that a test waits for.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Locked while a test runs a child process. While the child starts, it holds copies of all tests' sockets, so other
 /// tests cannot bind those addresses again.

@@ -10,22 +10,20 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::membership::Configuration;
-use raft_core::{
-    Incarnation, InstallSnapshot, LogId, LogIndex, Message, NodeId, OpenMessage, SnapshotMeta, Term,
-};
+use raft_core::{Incarnation, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta, Term};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, encode, heartbeat_frame, local_node,
-    test_limits,
+    CLUSTER, NODE_1, NODE_2, NODE_3, Node, TEST_TIMEOUT, commit_frame, encode, heartbeat_frame,
+    local_node, test_limits,
 };
 use crate::util::random_u64;
 use crate::{
-    ChunkSink, ChunkSource, DiskState, Frame, GetListenerStats, Limits, LocalNode, NotTaken,
-    PeerEvent, ReceptionStats, Refusal, SnapshotOffer, SnapshotReceiver, SnapshotSender,
-    StopListener, TransferError, WhyNotTaken,
+    ChunkSink, ChunkSource, DiskState, GetListenerStats, Limits, LocalNode, NotTaken, PeerEvent,
+    ReceptionStats, Refusal, SnapshotOffer, SnapshotReceiver, SnapshotSender, StopListener,
+    TransferError, WhyNotTaken,
 };
 
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -40,6 +38,7 @@ pub(super) struct SnapshotStore {
     pub(super) written_chunks: AtomicU64,
     /// How long each write takes, in milliseconds.
     pub(super) write_delay_ms: AtomicU64,
+    blocks_writes: AtomicBool,
     refuses_offers: AtomicBool,
     declines_install: AtomicBool,
     fail_at_chunk: AtomicU64,
@@ -83,6 +82,11 @@ impl ChunkSink for MemorySink {
         let chunks = folder.written_chunks.fetch_add(1, Ordering::SeqCst) + 1;
         if chunks == folder.fail_at_chunk.load(Ordering::SeqCst) {
             return Err("the disk is full".to_owned());
+        }
+        let since = Instant::now();
+        while folder.blocks_writes.load(Ordering::SeqCst) {
+            assert!(since.elapsed() < TEST_TIMEOUT, "the test is blocked, too");
+            std::thread::sleep(Duration::from_millis(1));
         }
         std::thread::sleep(Duration::from_millis(
             folder.write_delay_ms.load(Ordering::SeqCst),

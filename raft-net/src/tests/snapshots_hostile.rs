@@ -259,10 +259,14 @@ async fn a_slow_sender_is_rejected_and_can_resume() {
         "{stats:?}"
     );
     let sender = one.snapshot_sender();
-    one.offer_snapshot(&sender, NODE_2, two.address, 10 * CHUNK_BYTES as u64);
-    one.next_transfer_result().await.unwrap();
+    // On a busy machine, a real sender can miss the short timeouts, too.
+    while two.reception_stats().await.arrived == 0 {
+        assert!(start.elapsed() < TEST_TIMEOUT, "it never arrives");
+        one.offer_snapshot(&sender, NODE_2, two.address, 10 * CHUNK_BYTES as u64);
+        let _ = one.next_transfer_result().await;
+    }
     let stats = two.reception_stats().await;
-    assert_eq!((stats.resumed, stats.chunks), (2, 10));
+    assert!(stats.resumed >= 2 && stats.chunks == 10, "{stats:?}");
 }
 
 /// Accepts a connection as node 2, and answers the handshake and the offer.

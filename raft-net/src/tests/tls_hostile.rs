@@ -323,7 +323,7 @@ async fn an_incomplete_tls_handshake_times_out() {
         Refusal::Slow { limit_ms: 300 }
     );
     assert_eq!(stream.read(&mut [0]).await.unwrap_or(0), 0);
-    assert!((300..3000).contains(&began.elapsed().as_millis()));
+    assert!(began.elapsed() >= two.limits.handshake_timeout);
 
     // Incomplete handshakes evict each other, but never the connection of a peer.
     let mut others = Vec::new();
@@ -342,7 +342,7 @@ async fn an_incomplete_tls_handshake_times_out() {
 async fn a_silent_member_is_refused_as_too_slow() {
     let pki = Pki::new();
     let quick = Limits {
-        handshake_timeout: Duration::from_millis(500),
+        handshake_timeout: Duration::from_secs(2),
         ..test_limits()
     };
     let two = Node::with_limits(local_node(NODE_2).with_tls(pki.tls(NODE_2)), quick);
@@ -356,5 +356,5 @@ async fn a_silent_member_is_refused_as_too_slow() {
     let mut decoder = FrameDecoder::for_handshake(&test_limits());
     let frame = read_frame(&mut stream, &mut decoder).await.unwrap();
     let refusal = Refusal::decode(&frame).unwrap();
-    assert_eq!(refusal, Refusal::Slow { limit_ms: 500 });
+    assert_eq!(refusal, Refusal::Slow { limit_ms: 2000 });
 }

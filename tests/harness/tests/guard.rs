@@ -3,15 +3,12 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use harness::programs::cargo_target_dir;
 use processes::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::demo_chat_path;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
+use crate::{TIMEOUT, demo_chat_path};
 
 /// Returns the ids of the child processes of process `parent`, including the watchdog.
 fn child_pids(parent: u32) -> Vec<u32> {

@@ -94,4 +94,5 @@ fn delivered_texts(node: &Node) -> Vec<String> {
         .collect()
 }
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a test waits for something that must happen.
+const TIMEOUT: Duration = Duration::from_secs(60);

@@ -221,6 +221,14 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
     slots.remove_data();
 }
 
+fn wait_until_listening(node: &Node, address: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    while std::net::TcpStream::connect(address).is_err() {
+        assert!(Instant::now() < deadline, "{}", node.log_tail(15));
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
 #[test]
 fn a_member_can_add_a_waiting_node() {
     let slots = NodeLocations::new("added", 2);
@@ -230,12 +238,7 @@ fn a_member_can_add_a_waiting_node() {
     // An empty member address is equivalent to running `join` without an address.
     spec.address_and_join_list = Some((slots.address(1), Some(String::new())));
     let second = Node::start(spec).unwrap();
-    // Wait until the new node listens.
-    let deadline = Instant::now() + TIMEOUT;
-    while std::net::TcpStream::connect(slots.address(1)).is_err() {
-        assert!(Instant::now() < deadline, "{}", second.log_tail(15));
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait_until_listening(&second, &slots.address(1));
     let output = first
         .run_command(&format!("/add {}", slots.address(1)), TIMEOUT)
         .unwrap();
@@ -384,6 +387,7 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
 fn if_all_nodes_join_the_error_advises_starting_one_with_lead() {
     let slots = NodeLocations::new("nobody", 2);
     let second = slots.start_node(1, Some(0));
+    wait_until_listening(&second, &slots.address(1));
     let mut spec = slots.node_spec(0, Some(1));
     spec.extra_args = vec!["--join-timeout".into(), "2s".into()];
     let (code, output) = run_until_exit(spec, TIMEOUT).unwrap();

@@ -4,7 +4,6 @@ mod terminal;
 
 use std::time::{Duration, Instant};
 
-use harness::chat::cluster::SHORT_TIMEOUT;
 use harness::chat::node::Node;
 use harness::chat::output::Outcome;
 use processes::Signal;
@@ -21,7 +20,7 @@ fn sigterm_and_quit_exit_with_code_0() {
     nodes[1].send_command("/quit");
     nodes[2].signal(Signal::INT);
     for node in nodes {
-        let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
+        let status = node.wait_exit(TIMEOUT).unwrap();
         assert_eq!(
             status.code(),
             Some(0),
@@ -42,7 +41,7 @@ fn repeated_signals_do_not_interrupt_the_shutdown() {
     for signal in [Signal::TERM, Signal::INT, Signal::TERM] {
         node.signal(signal);
     }
-    let status = node.wait_exit(SHORT_TIMEOUT).unwrap();
+    let status = node.wait_exit(TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(0), "{}", node.log_tail(10));
     cluster.stop_all().unwrap();
 }
@@ -82,7 +81,7 @@ fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
 
 /// The index of the first entry in the node's log.
 fn first_index(node: &Node) -> u64 {
-    node.status(SHORT_TIMEOUT).unwrap();
+    node.status(TIMEOUT).unwrap();
     let printed = node.output.lock();
     let (_, line) = printed.recent_statuses.back().unwrap();
     let status: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -139,7 +138,7 @@ fn status_is_one_line_of_json() {
     let (cluster, leader) = start_cluster("status", 3);
     assert_all_deliver(&cluster, "said");
     for node in cluster.running_nodes() {
-        let status = node.status(SHORT_TIMEOUT).unwrap();
+        let status = node.status(TIMEOUT).unwrap();
         assert_eq!(status.id, node.args.id);
         assert_eq!(status.role == "leader", status.id == leader, "{status:?}");
         assert_eq!(status.leader, Some(leader));
@@ -166,17 +165,15 @@ fn the_end_of_input_leaves_the_node_running() {
     let (cluster, _) = start_cluster("eof", 3);
     let nodes = cluster.running_nodes();
     nodes[0]
-        .send_and_wait("the last from here", SHORT_TIMEOUT)
+        .send_and_wait("the last from here", TIMEOUT)
         .unwrap();
     nodes[0].close_input();
     std::thread::sleep(Duration::from_millis(500));
-    nodes[1]
-        .send_and_wait("still there?", SHORT_TIMEOUT)
-        .unwrap();
+    nodes[1].send_and_wait("still there?", TIMEOUT).unwrap();
     wait_delivery(&nodes[0], |delivery| delivery.text == "still there?");
     assert!(nodes[0].is_running());
     nodes[0].signal(Signal::TERM);
-    assert_eq!(nodes[0].wait_exit(SHORT_TIMEOUT).unwrap().code(), Some(0));
+    assert_eq!(nodes[0].wait_exit(TIMEOUT).unwrap().code(), Some(0));
 }
 
 #[test]
@@ -184,16 +181,12 @@ fn control_characters_are_escaped_and_text_is_not() {
     let (cluster, _) = start_cluster("escape", 3);
     let nodes = cluster.running_nodes();
     nodes[0]
-        .send_and_wait("a\tb\u{1b}[31mc\u{7}d\re", SHORT_TIMEOUT)
+        .send_and_wait("a\tb\u{1b}[31mc\u{7}d\re", TIMEOUT)
         .unwrap();
-    nodes[0]
-        .send_and_wait("grüße, 世界 🦀", SHORT_TIMEOUT)
-        .unwrap();
-    nodes[0]
-        .send_and_wait("/not a command", SHORT_TIMEOUT)
-        .unwrap();
+    nodes[0].send_and_wait("grüße, 世界 🦀", TIMEOUT).unwrap();
+    nodes[0].send_and_wait("/not a command", TIMEOUT).unwrap();
     for node in &nodes {
-        node.wait(SHORT_TIMEOUT, "three deliveries", |printed| {
+        node.wait(TIMEOUT, "three deliveries", |printed| {
             (printed.deliveries.len() == 3).then_some(())
         })
         .unwrap();
@@ -216,20 +209,17 @@ fn an_oversized_message_is_refused_and_the_next_is_accepted() {
         let node = cluster.node(id).unwrap();
         let large = node.send(&"x".repeat((1 << 20) + 1));
         let next = node.send("after the large one");
-        match node.wait_for_outcome(large, SHORT_TIMEOUT).unwrap() {
+        match node.wait_for_outcome(large, TIMEOUT).unwrap() {
             Outcome::Err(reason) => assert!(reason.contains("bytes"), "{reason}"),
             other => panic!("{other:?}"),
         }
         assert!(matches!(
-            node.wait_for_outcome(next, SHORT_TIMEOUT).unwrap(),
+            node.wait_for_outcome(next, TIMEOUT).unwrap(),
             Outcome::Ack(_)
         ));
         // A message just below the limit is accepted.
-        node.send_and_wait(
-            &format!("{id}{}", "y".repeat((1 << 20) - 1000)),
-            SHORT_TIMEOUT,
-        )
-        .unwrap();
+        node.send_and_wait(&format!("{id}{}", "y".repeat((1 << 20) - 1000)), TIMEOUT)
+            .unwrap();
     }
     assert_all_deliver(&cluster, "after");
     assert!(

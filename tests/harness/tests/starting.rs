@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use harness::chat::cluster::{Cluster, SHORT_TIMEOUT};
+use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs, run_until_exit};
 use processes::Signal;
 use processes::free_ports;
@@ -17,7 +17,7 @@ use crate::{TIMEOUT, assert_all_deliver, demo_chat_path, new_cluster, start_clus
 
 /// Starts a node, and asserts that it exits with code 2 and that its log contains all of `words`.
 fn assert_refused(spec: NodeArgs, words: &[&str]) {
-    let (code, log) = run_until_exit(spec, SHORT_TIMEOUT).unwrap();
+    let (code, log) = run_until_exit(spec, TIMEOUT).unwrap();
     assert_eq!(code, Some(2), "{log}");
     let lower = log.to_lowercase();
     for word in words {

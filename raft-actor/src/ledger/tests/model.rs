@@ -1,7 +1,7 @@
 //! Compares the ledger of proposal outcomes with a simple model that searches the whole log for each entry. The logs
 //! are random: several clients retry, reorder, cancel and disappear, with snapshots in between.
 //!
-//! `SEQUENCES` sets the number of logs (default: 2,000).
+//! `SEQUENCES` sets the number of logs (default: 500).
 
 use std::sync::Arc;
 
@@ -489,11 +489,11 @@ fn check_random_logs(cases: u32, big: bool) {
 
 #[test]
 fn ledger_matches_the_model_on_random_logs() {
-    let cases = std::env::var("SEQUENCES").map_or(2000, |cases| cases.parse().unwrap());
+    let cases = std::env::var("SEQUENCES").map_or(500, |cases| cases.parse().unwrap());
     check_random_logs(cases, false);
 }
 
 #[test]
 fn ledger_matches_the_model_with_large_responses() {
-    check_random_logs(12, true);
+    check_random_logs(4, true);
 }

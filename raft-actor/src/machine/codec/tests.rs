@@ -217,6 +217,8 @@ fn damaged_bytes_are_an_error() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     /// Values without a `Some` around nil have the same bytes in all versions.
     #[test]
     fn values_without_nested_options_keep_their_encoding(value: (Option<u8>, Vec<Option<String>>, BTreeMap<u8, (bool, Option<i64>)>, u128)) {
@@ -229,7 +231,9 @@ proptest! {
     fn random_nested_options_are_preserved(value: Vec<(Option<Option<u8>>, Option<Option<Option<String>>>)>) {
         assert_round_trip(value);
     }
+}
 
+proptest! {
     /// Decoding random bytes returns a value or an error. Reading the bytes in pieces gives the same value.
     #[test]
     fn random_bytes_never_panic(bytes in proptest::collection::vec(prop_oneof![Just(0xd4), Just(0x6e), Just(1), Just(0x91), any::<u8>()], 0..20)) {

@@ -4,36 +4,28 @@ use super::*;
 
 #[actix_rt::test]
 async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
-    const SNAPSHOT_BYTES: u64 = (20 << 20) + 17;
+    const SNAPSHOT_BYTES: u64 = (4 << 20) + 17;
     let (mut one, mut two) = (Node::new(local_node(NODE_1)), Node::new(local_node(NODE_2)));
     // While the disk is busy, heartbeats must not wait.
-    two.snapshot_store
-        .write_delay_ms
-        .store(12, Ordering::SeqCst);
+    let store = Arc::clone(&two.snapshot_store);
+    store.blocks_writes.store(true, Ordering::SeqCst);
     let to_two = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
     two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
         .await;
     let sender = one.snapshot_sender();
     let returned = one.offer_snapshot(&sender, NODE_2, two.address, SNAPSHOT_BYTES);
-    let mut late = Vec::new();
-    let ended = loop {
-        let before = Instant::now();
-        to_two
-            .try_send(encode(&heartbeat_frame(1 + late.len() as u64)))
-            .unwrap();
-        let Frame::Raft(Message::Open(OpenMessage::Heartbeat(received))) =
-            &two.next_batch().await.frames[0]
-        else {
-            panic!("not what was sent");
-        };
-        late.push(before.elapsed());
-        assert_eq!(received.term, Term(late.len() as u64));
-        if let Ok(sent) = one.sent_snapshots.try_recv() {
-            break sent;
-        }
-        sleep(Duration::from_millis(1)).await;
-    };
+    wait_until("a write begins", || {
+        store.written_chunks.load(Ordering::SeqCst) > 0
+    })
+    .await;
+    for frame in [heartbeat_frame(1), commit_frame(1)] {
+        to_two.try_send(encode(&frame)).unwrap();
+        assert_eq!(two.next_batch().await.frames, [frame]);
+    }
+    store.blocks_writes.store(false, Ordering::SeqCst);
+    let ended = timeout(TEST_TIMEOUT, one.sent_snapshots.recv()).await;
+    let ended = ended.unwrap().unwrap();
     assert_eq!(ended.to, NODE_2);
     ended.arrived.unwrap();
     assert!(
@@ -43,13 +35,6 @@ async fn a_snapshot_arrives_unchanged_and_delays_no_other_frames() {
     let arrived = two.arrived_snapshots.try_recv().unwrap();
     let expected = (NODE_1, 1, offer(SNAPSHOT_BYTES).message);
     assert_eq!((arrived.from, arrived.starts, arrived.message), expected);
-    late.sort();
-    let median = late[late.len() / 2];
-    assert!(late.len() > 50, "only {} heartbeats", late.len());
-    assert!(
-        median < Duration::from_millis(10),
-        "half took more than {median:?}"
-    );
     // The main connection still exists, and no other connection was reported.
     assert_eq!(to_two.stats().connects, 1);
     assert!(one.events.try_recv().is_err() && two.events.try_recv().is_err());
@@ -393,14 +378,15 @@ async fn stopping_at_any_point_releases_all_resources() {
         )
     };
     let all = || count_threads("-71") + count_threads("-72");
-    let mut seen = 0;
     for round in 0..24 {
         let (mut near, far) = (Node::new(members(71)), Node::new(members(72)));
         far.snapshot_store.write_delay_ms.store(1, Ordering::SeqCst);
         let sender = near.snapshot_sender();
         let returned = near.offer_snapshot(&sender, two, far.address, 4 << 20);
+        if round == 0 {
+            wait_until("a thread starts", || all() > 0).await;
+        }
         sleep(Duration::from_micros(random_u64() % 60_000)).await;
-        seen = seen.max(all());
         // Alternate which side is stopped first.
         if round % 2 == 0 {
             sender.stop();
@@ -431,5 +417,4 @@ async fn stopping_at_any_point_releases_all_resources() {
             Err(TransferError::Stopped)
         ));
     }
-    assert!(seen > 0, "no thread was ever seen");
 }

@@ -78,10 +78,7 @@ impl TestStorage {
     }
 
     fn next_result(&self) -> Result<DurableWrites, StorageError> {
-        self.results
-            .recv_timeout(Duration::from_secs(10))
-            .unwrap()
-            .0
+        self.results.recv_timeout(TIMEOUT).unwrap().0
     }
 
     fn expect_no_result(&self) {
@@ -125,10 +122,13 @@ fn entry(term: u64, index: u64, length: usize) -> Entry {
     Entry::new(Term(term), LogIndex(index), EntryKind::Command, data)
 }
 
+/// How long a test waits for something that must happen.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let since = Instant::now();
     while !holds() {
-        assert!(since.elapsed() < Duration::from_secs(10), "never: {what}");
+        assert!(since.elapsed() < TIMEOUT, "never: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -421,19 +421,14 @@ fn a_panic_is_reported_like_any_other_failure() {
 }
 
 #[test]
-fn an_idle_store_is_synced_within_a_second() {
+fn an_idle_store_is_synced() {
     System::new().block_on(async {
         let settled = Arc::<AtomicU64>::default();
         let store = PanickingStore {
             periodic_sync_count: settled.clone(),
         };
         let _bench = TestStorage::new(Box::new(store));
-        // The periodic sync should run within a second, but wait longer because the machine may be slow.
-        let begun = Instant::now();
-        while settled.load(Ordering::Relaxed) == 0 && begun.elapsed() < Duration::from_secs(10) {
-            thread::sleep(Duration::from_millis(10));
-        }
-        assert!(settled.load(Ordering::Relaxed) >= 1);
+        wait_until("a periodic sync", || settled.load(Ordering::Relaxed) >= 1);
     });
 }
 
@@ -621,6 +616,6 @@ fn the_periodic_sync_runs_although_writes_never_pause() {
         let storage = TestStorage::new(Box::new(BusyStore(Arc::clone(&addr), sender)));
         addr.set(storage.addr.clone()).unwrap();
         storage.write(persist_request(1, None, &[]));
-        settled.recv_timeout(Duration::from_secs(10)).unwrap();
+        settled.recv_timeout(TIMEOUT).unwrap();
     });
 }

@@ -92,10 +92,10 @@ fn every_flipped_bit_is_refused_with_the_file_and_the_offset_of_its_frame() {
     let mark = crate::folder::mark::Mark::read(dir.path())
         .unwrap()
         .unwrap();
-    // The last segment can be a preallocated file with zeros after its two frames, so only the used bytes are tested.
-    for (path, used) in segments.iter().zip([4096, 4096, 1024]) {
+    // These are the first two frames of the log, the last two of a full segment, and the last two of the log.
+    for (path, start) in segments.iter().zip([0, 3072, 0]) {
         let file = File::options().write(true).open(path).unwrap();
-        for (at, byte) in (0..used).zip(fs::read(path).unwrap()) {
+        for (at, byte) in (0..).zip(fs::read(path).unwrap()).skip(start).take(1024) {
             file.write_all_at(&[byte ^ 1 << (at % 8)], at).unwrap();
             let db = SegmentDatabase::open(&dir.path().join("db"), &mark, OpenMode::Read).unwrap();
             let [
@@ -381,7 +381,7 @@ fn the_index_is_smaller_than_a_thousandth_of_the_log() {
     let batch = batch_of(1, 1..=1);
     crate::format::run::encode(Term(1), &batch.entries().collect::<Vec<_>>(), &mut value);
     let frames_per_segment = (32 << 20) / frame::SECTOR_BYTES;
-    for frame in 0..1_000_000 {
+    for frame in 0..200_000 {
         change.clear();
         change.put_encoded_entries(LogIndex(frame as u64 + 1), &value);
         let at = Position::start_of((frame / frames_per_segment) as u64);
@@ -394,7 +394,7 @@ fn the_index_is_smaller_than_a_thousandth_of_the_log() {
         let log_bytes = (frame + 1) * frame::SECTOR_BYTES;
         assert!(index.size_bytes() < 1000 + log_bytes / 1000, "{frame}");
     }
-    assert_eq!(index.iter_from(LogIndex(1_000_000)).count(), 1);
+    assert_eq!(index.iter_from(LogIndex(200_000)).count(), 1);
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn an_import_refuses_unsuitable_snapshots() {
 #[test]
 fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
     for _ in each_store_kind() {
-        for dir in [member_folder(), folder_with_snapshot()] {
+        for (dir, has_snapshot) in [(member_folder(), false), (folder_with_snapshot(), true)] {
             let dir = dir.path();
             let before = file_contents(dir);
             let recovery = Recovery::plan(dir, &node_ids([2, 3])).unwrap();
@@ -286,9 +286,8 @@ fn the_remaining_nodes_are_the_only_voters_after_a_recovery() {
                 recovered.configurations,
                 [(LogIndex(300), expected.clone())]
             );
-            if let Some(snapshot) = recovered.snapshot {
-                assert_eq!(*snapshot.configuration, expected);
-            }
+            let of_snapshot = recovered.snapshot.as_ref().map(|it| &*it.configuration);
+            assert_eq!(of_snapshot, has_snapshot.then_some(&expected));
             assert_eq!(recovered.last, log_id(4, 300));
             opened.store.write(&suite::batch_of(4, 301..=301)).unwrap();
             opened.store.close().unwrap();

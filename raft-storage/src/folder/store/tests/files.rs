@@ -7,7 +7,7 @@ use crate::{database::manifest, folder::store::open::inspect};
 
 /// The timeout for opening a folder, because RocksDB loops forever on some damaged MANIFESTs. After the timeout, the
 /// test fails, and the stuck thread ends with the process.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn manifest_path(dir: &Path) -> PathBuf {
     let current = fs::read_to_string(dir.join("db/CURRENT")).unwrap();

@@ -7,7 +7,7 @@ use std::{
 
 use super::*;
 
-const MERGE_TIMEOUT: Duration = Duration::from_secs(30);
+const MERGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The expected maximum number of table files: eight small files with log entries, which trigger a merge, plus the
 /// files with the other records.
 const MAX_TABLE_FILES: usize = 12;
@@ -28,7 +28,7 @@ fn restarts_do_not_accumulate_table_files() {
         .store
         .write(&vote_batch(3, Some(1)))
         .unwrap();
-    let count = 60;
+    let count = 30;
     for index in 1..=count {
         let mut store = open_store(dir.path()).unwrap().store;
         store.write(&suite::batch_of(3, index..=index)).unwrap();

@@ -119,16 +119,15 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum()
     };
-    // Write 320 MiB of incompressible data.
+    // Write 320 MiB of data, which is incompressible within a block of a table file.
     let mut noise = 1_u64;
+    let data = (0..1 << 17).flat_map(|_| {
+        noise = noise.wrapping_mul(6364136223846793005).wrapping_add(1);
+        noise.to_be_bytes()
+    });
+    let data: bytes::Bytes = data.collect();
     for index in 1..=320 {
-        let data: Vec<u8> = (0..1 << 17)
-            .flat_map(|_| {
-                noise = noise.wrapping_mul(6364136223846793005).wrapping_add(1);
-                noise.to_be_bytes()
-            })
-            .collect();
-        let entry = Entry::new(Term(1), LogIndex(index), EntryKind::Command, data.into());
+        let entry = Entry::new(Term(1), LogIndex(index), EntryKind::Command, data.clone());
         let mut batch = Batch::new();
         batch.push(None, None, [entry].into());
         store.write(&batch).unwrap();
