@@ -4,21 +4,15 @@
 #![cfg(feature = "metrics-0-25")]
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use raft_actor::metrics::ALL;
-use raft_actor::{Config, GetMetrics, Raft};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
-use tempfile::TempDir;
-
 #[path = "node/support/mod.rs"]
 mod support;
 
-use support::{node_configs, wait_for};
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_actor::GetMetrics;
+use raft_actor::metrics::ALL;
+
+use crate::support::{Cluster, Requests, TestCa, wait_for};
 
 /// Metrics parsed from the Prometheus text format. Parsing also checks the rules of that format.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -114,20 +108,18 @@ impl MetricsPage {
             .sum()
     }
 
-    /// The values of this page that are missing or different in `other`.
-    fn differences(&self, other: &Self) -> Vec<String> {
+    /// Whether `other` has all values of this page.
+    fn is_part_of(&self, other: &Self) -> bool {
         let is_equal = |a: f64, b: f64| {
             // Sums of floats can differ slightly between exporters.
             a == b || a.is_nan() && b.is_nan() || (a - b).abs() <= 1e-9 * a.abs()
         };
-        let differs = |(key, value): &(&(String, Vec<String>), &f64)| {
-            let other = other.values.get(key);
-            !other.is_some_and(|other| is_equal(**value, *other))
-        };
-        let differences = self.values.iter().filter(differs);
-        differences
-            .map(|(key, value)| format!("{key:?}: {value}, not {:?}", other.values.get(key)))
-            .collect()
+        self.values.iter().all(|(key, value)| {
+            other
+                .values
+                .get(key)
+                .is_some_and(|other| is_equal(*value, *other))
+        })
     }
 }
 
@@ -148,46 +140,15 @@ macro_rules! install {
     }};
 }
 
-/// Adds certificates that expire on 1 January 2100 to the configurations. The files are in `dir`.
-fn add_certificates(dir: &Path, configs: Vec<Config>) -> Vec<Config> {
-    let (ca, key) = (dir.join("ca.pem"), KeyPair::generate().unwrap());
-    let mut params = CertificateParams::new([]).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    fs::write(&ca, params.self_signed(&key).unwrap().pem()).unwrap();
-    let issuer = Issuer::new(params, key);
-    let secure = |config: Config| {
-        let (name, key) = (
-            format!("node-{}", config.id().unwrap()),
-            KeyPair::generate().unwrap(),
-        );
-        let mut params = CertificateParams::new([name.clone()]).unwrap();
-        params.not_after = date_time_ymd(2100, 1, 1);
-        let path = |end: &str| -> PathBuf { dir.join(format!("{name}{end}")) };
-        fs::write(path(".pem"), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
-        let mut options = OpenOptions::new();
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(path(".key")).unwrap();
-        file.write_all(key.serialize_pem().as_bytes()).unwrap();
-        config.tls(&ca, path(".pem"), path(".key"))
-    };
-    configs.into_iter().map(secure).collect()
-}
-
 #[actix::test]
 async fn the_handle_and_both_exporters_have_the_same_metrics() {
     let v0_24 = install!(metrics_exporter_prometheus);
     let v0_25 = install!(metrics_exporter_prometheus_0_19);
-    let dir = TempDir::new().unwrap();
-    let configs = node_configs(2)
-        .into_iter()
-        .map(|(config, _)| config)
-        .collect();
-    let mut nodes = Vec::new();
-    for config in add_certificates(dir.path(), configs) {
-        nodes.push(Raft::start(config).await.unwrap());
-    }
+    let ca = TestCa::new();
+    let nodes = Cluster::plain(2)
+        .configure(|config| ca.enable_tls(config))
+        .handles()
+        .await;
     for node in &nodes {
         for _ in 0..10 {
             node.propose("x").await.unwrap();
@@ -210,7 +171,7 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
     .await;
     for (node, id) in nodes.iter().zip(1..) {
         let (text, page) = wait_for("a leader", async || {
-            let text = node.addr().send(GetMetrics).await.unwrap();
+            let text = node.addr().ask(GetMetrics).await;
             let page = MetricsPage::parse(&text, id);
             (page.sum_of("raft_has_leader") == 1.0).then_some((text, page))
         })
@@ -229,32 +190,27 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
         node.shutdown().await.unwrap();
     }
     for (node, id) in nodes.iter().zip(1..) {
-        // The last of the node's actors may stop a moment later. Until then, at least one metric changes every 100 ms.
-        let text = wait_for("the last update", async || {
-            let text = node.metrics();
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            (text == node.metrics()).then_some(text)
+        // The last of the node's actors may stop a moment later.
+        let own = wait_for("equal values", async || {
+            let own = MetricsPage::parse(&node.metrics(), id);
+            let is_equal = |text: String| MetricsPage::parse(&text, id).is_part_of(&own);
+            let has_stopped =
+                own.sum_of("raft_is_leader") + own.sum_of("raft_peer_connected") == 0.0;
+            (has_stopped && is_equal(v0_24()) && is_equal(v0_25())).then_some(own)
         })
         .await;
-        let own = MetricsPage::parse(&text, id);
         for exported in [v0_24(), v0_25()].map(|text| MetricsPage::parse(&text, id)) {
             assert_eq!(exported.descriptions, own.descriptions);
             assert!(!exported.values.is_empty());
-            assert_eq!(exported.differences(&own), Vec::<String>::new());
         }
         assert_eq!(own.sum_of("raft_proposals_total"), 10.0);
-        assert_eq!(own.sum_of("raft_is_leader"), 0.0);
-        assert_eq!(own.sum_of("raft_peer_connected"), 0.0);
     }
     assert_removed_member_gauges_are_nan(&[&v0_24, &v0_25]).await;
 }
 
 /// Exporters cannot delete a series, so the gauges of a removed member become NaN, for which no alert fires.
 async fn assert_removed_member_gauges_are_nan(exporters: &[&dyn Fn() -> String]) {
-    let mut nodes = Vec::new();
-    for (config, _) in node_configs(3) {
-        nodes.push(Raft::start(config).await.unwrap());
-    }
+    let mut nodes = Cluster::plain(3).handles().await;
     let wait_for_gauges = async |expected: fn(&[f64]) -> bool| {
         for render in exporters {
             wait_for("the gauges of node 3", async || {
@@ -263,7 +219,7 @@ async fn assert_removed_member_gauges_are_nan(exporters: &[&dyn Fn() -> String])
                     labels.contains(&"peer=\"3\"".to_owned()) && !name.ends_with("_total")
                 });
                 let gauges: Vec<_> = gauges.map(|(_, value)| *value).collect();
-                expected(&gauges).then_some(())
+                (!gauges.is_empty() && expected(&gauges)).then_some(())
             })
             .await;
         }

@@ -3,19 +3,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-use actix::prelude::*;
-use metrics_util::MetricKind;
-use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
-use raft_actor::metrics::{ALL, Kind};
-use raft_actor::{Delivered, Propose, ProposeError, Shutdown, Subscribe, TakeSnapshot};
-
 #[path = "node/support/mod.rs"]
 mod support;
 
-use support::{node_configs, spawn_nodes, wait_for};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metrics_util::MetricKind;
+use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
+use raft_actor::metrics::{ALL, Kind};
+use raft_actor::{Propose, ProposeError, TakeSnapshot};
+
+use crate::support::{Cluster, Collector, LIMIT, Requests, STEADY, election_timeout, wait_for};
 
 /// Maps the name and the labels of each metric to its kind, whether it has a description, and its value.
 type RecordedMetrics = BTreeMap<(String, BTreeMap<String, String>), (MetricKind, bool, DebugValue)>;
@@ -44,49 +43,28 @@ fn collect_recorded(snapshotter: &Snapshotter, all: &mut RecordedMetrics) {
     }
 }
 
-/// A subscriber actor, which the test needs so that the subscription metrics are emitted.
-struct TestSubscriber;
-
-impl Actor for TestSubscriber {
-    type Context = Context<Self>;
-}
-
-impl Handler<Delivered> for TestSubscriber {
-    type Result = ();
-
-    fn handle(&mut self, _: Delivered, _: &mut Self::Context) {}
-}
-
 #[actix::test]
 async fn every_documented_metric_is_emitted_and_no_other() {
     let recorder = DebuggingRecorder::new();
     let snapshotter = recorder.snapshotter();
     recorder.install().unwrap();
-    let configs: Vec<_> = node_configs(3)
-        .into_iter()
-        .map(|(config, disk)| (config.max_pending_proposals(1, 1 << 20), disk))
-        .collect();
-    let nodes = spawn_nodes(&configs);
-    let counter = TestSubscriber.start();
-    nodes[0]
-        .send(Subscribe::from_start(counter.recipient::<Delivered>()))
-        .await
-        .unwrap()
-        .unwrap();
-    for node in &nodes {
+    let cluster = Cluster::plain(3).configure(|config| config.max_pending_proposals(1, 1 << 20));
+    let cluster = cluster.configure(election_timeout(STEADY)).start();
+    Collector::of(&cluster[1]).await;
+    for node in cluster.nodes() {
         for _ in 0..10 {
-            node.send(Propose::new("x")).await.unwrap().unwrap();
+            node.commit("x").await;
         }
-        configs.iter().for_each(|(_, disk)| disk.hold());
+        cluster.ids().for_each(|id| cluster.disk(id).hold());
         let [first, second] = [1, 2].map(|_| node.send(Propose::new("at once")));
         assert_eq!(second.await.unwrap(), Err(ProposeError::Busy));
-        configs.iter().for_each(|(_, disk)| disk.release());
+        cluster.ids().for_each(|id| cluster.disk(id).release());
         first.await.unwrap().unwrap();
         let long = vec![0; 2 << 20];
-        let refused = node.send(Propose::new(long)).await.unwrap().unwrap_err();
+        let refused = node.ask(Propose::new(long)).await.unwrap_err();
         assert!(matches!(refused, ProposeError::TooLarge { .. }));
     }
-    nodes[0].send(TakeSnapshot).await.unwrap().unwrap();
+    cluster[1].ask_ok(TakeSnapshot).await;
     let mut all = RecordedMetrics::new();
     wait_for("the gauges", async || {
         // Taking a metrics snapshot also clears the gauges. The nodes set the gauges again within 100 ms.
@@ -159,7 +137,9 @@ async fn every_documented_metric_is_emitted_and_no_other() {
                 of("raft_peer_round_trip_smoothed_seconds"),
             ];
             assert!(
-                trips.iter().all(|trip| *trip > 0.0 && *trip < 5.0),
+                trips
+                    .iter()
+                    .all(|trip| *trip > 0.0 && *trip < LIMIT.as_secs_f64()),
                 "{trips:?}"
             );
             // Sum the bytes over all peers, because two followers may not have sent each other anything.
@@ -201,7 +181,5 @@ async fn every_documented_metric_is_emitted_and_no_other() {
         assert!(is >= least, "{name} is {is}");
     }
     assert_eq!(value("raft_subscribers", &[("node", "2")]), 0.0);
-    for node in nodes {
-        node.send(Shutdown).await.unwrap().unwrap();
-    }
+    cluster.shut_down().await;
 }

@@ -1,141 +1,101 @@
 //! The limits of memory, disk space and network traffic, and what happens to commands when a node ends.
 
-use std::sync::Arc;
+use std::fs;
+use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::join_all;
 use raft_actor::{
-    Config, Event, MemoryDisk, NodeId, Position, Propose, ProposeError, Raft, Role, Shutdown,
+    Config, Delivered, DeliveredBatch, Event, LogIndex, Position, Propose, ProposeBatch,
+    ProposeError, Raft, Subscribe,
 };
 
-use crate::support::proxy::Proxy;
-use crate::support::{Adder, Command, add_command, free_port, node_configs, wait_for};
+use crate::support::{
+    Adder, Cluster, Command, LIMIT, NEVER, Requests, StalledSubscriber, add_command, copy_folder,
+    in_time, wait_for,
+};
 
 const MIB: usize = 1 << 20;
-const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts three nodes that are reached through proxies, and returns the leader first. Each node has already opened the
-/// session for its own proposals.
-async fn start_behind_proxies() -> Vec<(Raft, Arc<Proxy>)> {
-    let listen = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let proxies = listen.clone().map(Proxy::start);
-    let peers = (1..).map(NodeId).zip(proxies.clone().map(|proxy| proxy.1));
-    let mut nodes = Vec::new();
-    for ((id, listen), (proxy, _)) in (1..).zip(listen).zip(proxies) {
-        let config = Config::new(NodeId(id))
-            .peers(peers.clone())
-            .listen(listen)
-            .memory(MemoryDisk::new())
-            .automatic_upgrade(false)
-            .election_timeout(Duration::from_secs(3), Duration::from_secs(5))
-            .propose_timeout(Duration::from_secs(5));
-        let raft = Raft::start_with(config, Adder::default()).await.unwrap();
-        nodes.push((raft, proxy));
-    }
-    let mut leader = 0;
-    for (at, (raft, _)) in nodes.iter().enumerate() {
-        raft.propose(add_command(0).timeout(LONG_TIMEOUT))
-            .await
-            .unwrap();
-        if raft.status().await.unwrap().role == Role::Leader {
-            leader = at;
-        }
-    }
-    nodes.swap(0, leader);
-    nodes
-}
-
-async fn last_index(raft: &Raft) -> u64 {
-    raft.status().await.unwrap().last.index.0
-}
-
-async fn wait_until_applied(raft: &Raft, count: u64) {
-    wait_for("the commands", async || {
-        let applied = raft.read_stale(|adder: &Adder| adder.state.count).await;
-        (applied.unwrap().value == count).then_some(())
-    })
-    .await;
+/// Starts three nodes that are reached through proxies. Node 1 leads, and node 2 has opened the session for its own
+/// proposals. Also returns the last index of the log.
+async fn start_behind_proxies(cluster: Cluster) -> (Cluster, u64) {
+    let cluster = cluster.configure(|config| config.automatic_upgrade(false));
+    let cluster = cluster.behind_proxies().start_stable(NEVER).await;
+    let last = cluster[2]
+        .commit(add_command(0).timeout(LIMIT))
+        .await
+        .index
+        .0;
+    (cluster, last)
 }
 
 #[actix::test]
 async fn proposals_are_forwarded_once_over_a_slow_link() {
-    let nodes = start_behind_proxies().await;
-    let (leader, follower) = (&nodes[0].0, &nodes[1].0);
-    let before = last_index(leader).await;
-    for (_, proxy) in &nodes {
+    let (cluster, before) = start_behind_proxies(Cluster::adders(3)).await;
+    for proxy in &cluster.proxies {
         proxy.is_slow.store(true, SeqCst);
     }
-    let large = Propose::new(vec![0; 1_000_000]).timeout(LONG_TIMEOUT);
-    for outcome in follower.propose_batch(vec![large; 4]).await {
+    let large = vec![Propose::new(vec![0; 1_000_000]); 4];
+    for outcome in cluster[2].ask(ProposeBatch(large)).await {
         // The state machine refuses the payloads, because they are not valid commands. A refusal shows that they were
         // applied.
         let is_applied = matches!(outcome, Err(ProposeError::Refused { .. }));
         assert!(is_applied, "{outcome:?}");
     }
     // Any duplicates of the large proposals would reach the leader before this proposal does.
-    follower
-        .propose(add_command(1).timeout(LONG_TIMEOUT))
-        .await
-        .unwrap();
-    assert_eq!(last_index(leader).await - before, 5);
+    assert_eq!(cluster[2].add(1).await.index.0, before + 5);
 }
 
 #[actix::test]
 async fn a_proposal_slower_than_the_leaders_timeout_is_forwarded_once() {
-    let nodes = start_behind_proxies().await;
-    let (leader, follower) = (&nodes[0].0, &nodes[1].0);
-    let before = last_index(leader).await;
+    let mut cluster = Cluster::adders(3);
+    cluster.reconfigure(1, |config| config.propose_timeout(Duration::from_secs(2)));
+    let (cluster, before) = start_behind_proxies(cluster).await;
     // Use several slow commands, because the leader checks proposal deadlines only between two commands.
-    let slow = Propose::of(&Command::Sleep(700))
-        .unwrap()
-        .timeout(LONG_TIMEOUT);
-    for outcome in follower.propose_batch(vec![slow; 10]).await {
+    let slow = Propose::of(&Command::Sleep(300)).unwrap();
+    for outcome in cluster[2].ask(ProposeBatch(vec![slow; 10])).await {
         outcome.unwrap();
     }
-    assert_eq!(last_index(leader).await - before, 10);
+    assert_eq!(cluster[1].status().await.last.index.0, before + 10);
 }
 
 #[actix::test]
 async fn a_proposal_is_repeated_if_only_the_connection_of_its_answer_breaks() {
-    let nodes = start_behind_proxies().await;
-    let (leader, (follower, proxy)) = (&nodes[0].0, &nodes[1]);
+    let (cluster, before) = start_behind_proxies(Cluster::adders(3)).await;
+    let proxy = cluster.proxy(2);
     proxy.is_paused.store(true, SeqCst);
-    let (outcome, ()) = tokio::join!(
-        follower.propose(add_command(1).timeout(LONG_TIMEOUT)),
-        async {
-            wait_until_applied(leader, 4).await;
-            proxy.generation.fetch_add(1, SeqCst);
-            proxy.is_paused.store(false, SeqCst);
-        }
-    );
-    outcome.unwrap();
+    let outcome = cluster[2].spawn_send(add_command(1));
+    cluster[1]
+        .wait_for("the command", |it| it.applied.0 > before)
+        .await;
+    proxy.generation.fetch_add(1, SeqCst);
+    proxy.is_paused.store(false, SeqCst);
+    outcome.await.unwrap().unwrap();
 }
 
 #[actix::test]
 async fn proposals_are_repeated_if_the_queue_of_their_answers_is_full() {
-    let nodes = start_behind_proxies().await;
-    let (leader, (follower, proxy)) = (&nodes[0].0, &nodes[1]);
-    proxy.is_paused.store(true, SeqCst);
+    let (cluster, before) = start_behind_proxies(Cluster::adders(3)).await;
+    cluster.proxy(2).is_paused.store(true, SeqCst);
     let long = Propose::of(&Command::Long(1_000_000)).unwrap();
-    let proposed = follower.propose_batch(vec![long.timeout(LONG_TIMEOUT); 60]);
-    let (outcomes, ()) = tokio::join!(proposed, async {
-        wait_until_applied(leader, 63).await;
-        proxy.is_paused.store(false, SeqCst);
-    });
-    for error in outcomes.into_iter().filter_map(Result::err) {
-        let is_applied = matches!(error, ProposeError::ResponseForgotten { .. });
-        assert!(is_applied, "{error}");
-    }
+    let outcomes = cluster[2].spawn_send(ProposeBatch(vec![long; 60]));
+    cluster[1]
+        .wait_for("the commands", |it| it.applied.0 >= before + 60)
+        .await;
+    cluster.proxy(2).is_paused.store(false, SeqCst);
+    let errors = outcomes.await.unwrap().into_iter().map(Result::err);
+    let is_applied =
+        |error: &_| matches!(error, None | Some(ProposeError::ResponseForgotten { .. }));
+    assert_eq!(errors.filter(is_applied).count(), 60);
 }
 
 /// Starts three nodes without a state machine. Each node accepts at most `pending_max` proposals at a time.
 async fn three_nodes(pending_max: usize) -> Vec<Raft> {
-    let mut nodes = Vec::new();
-    for (config, _) in node_configs(3) {
-        let config = config.max_pending_proposals(pending_max, 8 * MIB);
-        nodes.push(Raft::start(config).await.unwrap());
-    }
+    let limit = |config: Config| config.max_pending_proposals(pending_max, 8 * MIB);
+    let nodes = Cluster::plain(3).configure(limit).handles().await;
     for node in &nodes {
         wait_for("a leader", async || node.status().await.unwrap().leader).await;
     }
@@ -144,9 +104,8 @@ async fn three_nodes(pending_max: usize) -> Vec<Raft> {
 
 async fn assert_delivers_commands(raft: &Raft, count: usize) {
     let (_, mut receiver) = raft.channels(Position::Start).await.unwrap();
-    for received in 0..count {
-        let next = tokio::time::timeout(LONG_TIMEOUT / 3, receiver.recv()).await;
-        assert!(matches!(next, Ok(Ok(_))), "{received} of {count} arrived");
+    for _ in 0..count {
+        in_time(receiver.recv()).await.unwrap();
     }
 }
 
@@ -161,7 +120,7 @@ async fn commands_of_a_channel_are_committed_before_the_node_ends() {
         }
         match end {
             "shutdown" => raft.shutdown().await.unwrap(),
-            "message" => raft.addr().send(Shutdown).await.unwrap().unwrap(),
+            "message" => raft.addr().stop().await,
             "leave" => raft.leave().await.unwrap(),
             _ => {
                 drop((raft, sender));
@@ -175,7 +134,9 @@ async fn commands_of_a_channel_are_committed_before_the_node_ends() {
 
 #[actix::test]
 async fn a_shutdown_reports_commands_of_a_channel_that_were_not_committed() {
-    let (config, _) = node_configs(3).remove(0);
+    let config = Cluster::plain(3)
+        .config(1)
+        .propose_timeout(Duration::from_millis(200));
     let raft = Raft::start(config).await.unwrap();
     let (sender, _) = raft.channels(Position::Start).await.unwrap();
     sender.send("no majority").await.unwrap();
@@ -186,14 +147,14 @@ async fn a_shutdown_reports_commands_of_a_channel_that_were_not_committed() {
 
 #[actix::test]
 async fn channels_stay_open_if_a_cancelled_leave_fails() {
-    let (config, _) = node_configs(1).remove(0);
+    let config = Cluster::plain(1).config(1);
     let raft = Raft::start(config).await.unwrap();
     let (sender, _) = raft.channels(Position::Start).await.unwrap();
     raft.read_index().await.unwrap();
     // The request to leave fails, because this node is the only voter.
     assert!(futures_util::FutureExt::now_or_never(raft.leave()).is_none_or(|left| left.is_err()));
     tokio::time::sleep(Duration::from_millis(500)).await;
-    crate::support::wait_for("an open channel", async || sender.send("x").await.ok()).await;
+    wait_for("an open channel", async || sender.send("x").await.ok()).await;
     raft.shutdown().await.unwrap();
 }
 
@@ -213,7 +174,7 @@ async fn the_first_proposals_of_a_node_are_sent_before_a_shutdown() {
 async fn log_length_after_snapshot(raft: &Raft, commands: usize) -> u64 {
     let command = bytes::Bytes::from(vec![0; MIB]);
     for _ in 0..commands {
-        let outcome = raft.propose(Propose::new(command.clone()).timeout(LONG_TIMEOUT));
+        let outcome = raft.propose(Propose::new(command.clone()));
         assert!(matches!(outcome.await, Err(ProposeError::Refused { .. })));
     }
     raft.take_snapshot().await.unwrap();
@@ -223,7 +184,7 @@ async fn log_length_after_snapshot(raft: &Raft, commands: usize) -> u64 {
 
 #[actix::test]
 async fn the_log_kept_behind_a_snapshot_is_limited_in_bytes() {
-    let (config, _) = node_configs(1).remove(0);
+    let config = Cluster::plain(1).config(1);
     for commands in [80, 30] {
         let raft = Raft::start_with(config.clone(), Adder::default());
         let raft = raft.await.unwrap();
@@ -234,166 +195,134 @@ async fn the_log_kept_behind_a_snapshot_is_limited_in_bytes() {
     }
 }
 
-mod folders {
-    use std::fs;
-    use std::path::Path;
+fn config_in_dir(dir: &Path) -> Config {
+    Cluster::new(1).config(1).data_dir(dir)
+}
 
-    use super::*;
+#[actix::test]
+#[cfg_attr(windows, ignore = "Windows does not rename a folder with open files")]
+async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
+    let changes: [fn(&Path); 5] = [
+        |dir| fs::remove_dir_all(dir).unwrap(),
+        |dir| fs::remove_dir_all(dir.join("db")).unwrap(),
+        |dir| fs::remove_dir_all(dir.join("snapshots")).unwrap(),
+        |dir| fs::remove_file(dir.join("mark")).unwrap(),
+        |dir| {
+            let (old, new) = (dir.with_extension("old"), dir.with_extension("new"));
+            copy_folder(dir, &new);
+            fs::rename(dir, old).unwrap();
+            fs::rename(new, dir).unwrap();
+        },
+    ];
+    let cases = changes.into_iter().flat_map(|c| [(c, false), (c, true)]);
+    let check = async |(change, is_busy): (fn(&Path), bool)| {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("data");
+        let raft = Raft::start(config_in_dir(&dir)).await.unwrap();
+        raft.propose("first").await.unwrap();
+        raft.take_snapshot().await.unwrap();
+        change(&dir);
+        let ended = async {
+            while is_busy && raft.propose("more").await.is_ok() {}
+            raft.ended().await
+        };
+        let ended = in_time(ended).await;
+        let error = ended.unwrap_err().to_string();
+        assert!(error.contains("was deleted or replaced"), "{error}");
+        assert!(error.contains(dir.to_str().unwrap()), "{error}");
+    };
+    join_all(cases.map(check)).await;
+}
 
-    fn config_in_dir(dir: &Path) -> Config {
-        let peers = [(NodeId(1), format!("127.0.0.1:{}", free_port()))];
-        Config::new(NodeId(1)).peers(peers).data_dir(dir)
+fn resident_mib() -> usize {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = line.unwrap().trim().trim_end_matches(" kB");
+    kib.parse::<usize>().unwrap() >> 10
+}
+
+/// Measures the memory of 1,000 stalled subscribers at `positions` different log positions, which are `step`
+/// entries apart.
+async fn check_stalled_subscribers(
+    kind: &str,
+    len: usize,
+    count: usize,
+    positions: u64,
+    step: u64,
+) {
+    let dir = tempfile::tempdir().unwrap();
+    let raft = Raft::start(config_in_dir(dir.path())).await.unwrap();
+    let batch = vec![Propose::new(vec![7; len]); (MIB / len).min(2000)];
+    for _ in 0..count / batch.len() {
+        let outcomes = raft.propose_batch(batch.clone()).await;
+        assert!(outcomes.iter().all(Result::is_ok));
     }
-
-    #[actix::test]
-    async fn a_node_ends_when_its_folder_is_deleted_or_replaced() {
-        let changes: [fn(&Path); 5] = [
-            |dir| fs::remove_dir_all(dir).unwrap(),
-            |dir| fs::remove_dir_all(dir.join("db")).unwrap(),
-            |dir| fs::remove_dir_all(dir.join("snapshots")).unwrap(),
-            |dir| fs::remove_file(dir.join("mark")).unwrap(),
-            |dir| {
-                let mut copy = std::process::Command::new("cp");
-                let (old, new) = (dir.with_extension("old"), dir.with_extension("new"));
-                assert!(copy.arg("-a").args([dir, &new]).status().unwrap().success());
-                fs::rename(dir, old).unwrap();
-                fs::rename(new, dir).unwrap();
-            },
-        ];
-        for (change, is_busy) in changes.into_iter().flat_map(|c| [(c, false), (c, true)]) {
-            let temp = tempfile::tempdir().unwrap();
-            let dir = temp.path().join("data");
-            let raft = Raft::start(config_in_dir(&dir)).await.unwrap();
-            raft.propose("first").await.unwrap();
-            raft.take_snapshot().await.unwrap();
-            change(&dir);
-            let ended = async {
-                while is_busy && raft.propose("more").await.is_ok() {}
-                raft.ended().await
-            };
-            let ended = tokio::time::timeout(LONG_TIMEOUT / 6, ended).await;
-            let error = ended.expect("the node ends").unwrap_err().to_string();
-            assert!(error.contains("was deleted or replaced"), "{error}");
-            assert!(error.contains(dir.to_str().unwrap()), "{error}");
-        }
-    }
-
-    mod stalled {
-        use raft_actor::{Delivered, DeliveredBatch, LogIndex, Subscribe};
-
-        use super::*;
-
-        /// A subscriber actor that never handles a message.
-        struct StalledSubscriber;
-
-        impl Actor for StalledSubscriber {
-            type Context = Context<Self>;
-
-            fn started(&mut self, ctx: &mut Self::Context) {
-                ctx.wait(std::future::pending().into_actor(self));
+    let (before, mut kept) = (resident_mib(), Vec::new());
+    for n in 0..1000 {
+        let index = LogIndex(1 + n % positions * step);
+        let single = || StalledSubscriber.start().recipient::<Delivered>();
+        let batched = || StalledSubscriber.start().recipient::<DeliveredBatch>();
+        let subscribe = match (kind, n % 3) {
+            ("actors", 0) => Some(Subscribe::from_index(index, single())),
+            ("actors", 1) => Some(Subscribe::from_cursor(n.to_string(), batched())),
+            ("actors", _) => Some(Subscribe::from_index(index, batched())),
+            _ => None,
+        };
+        if let Some(subscribe) = subscribe {
+            raft.addr().ask_ok(subscribe).await;
+        } else {
+            let mut events = raft.subscribe(Position::Index(index)).await.unwrap();
+            // Some subscribers stall at once, some in their first batch, and some in a later batch.
+            for _ in 0..[0, 1, (100_000 / (len + 50)).max(2)][n as usize % 3] {
+                events.recv().await.unwrap();
             }
+            kept.push(events);
         }
-
-        impl<M: Message<Result = ()>> Handler<M> for StalledSubscriber {
-            type Result = ();
-
-            fn handle(&mut self, _: M, _: &mut Self::Context) {}
-        }
-
-        fn resident_mib() -> usize {
-            let status = fs::read_to_string("/proc/self/status").unwrap();
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-            let kib = line.unwrap().trim().trim_end_matches(" kB");
-            kib.parse::<usize>().unwrap() >> 10
-        }
-
-        /// Measures the memory of 1,000 stalled subscribers at `positions` different log positions, which are `step`
-        /// entries apart.
-        async fn check_stalled_subscribers(
-            kind: &str,
-            len: usize,
-            count: usize,
-            positions: u64,
-            step: u64,
-        ) {
-            let dir = tempfile::tempdir().unwrap();
-            let raft = Raft::start(config_in_dir(dir.path())).await.unwrap();
-            let batch =
-                vec![Propose::new(vec![7; len]).timeout(LONG_TIMEOUT); (MIB / len).min(2000)];
-            for _ in 0..count / batch.len() {
-                let outcomes = raft.propose_batch(batch.clone()).await;
-                assert!(outcomes.iter().all(Result::is_ok));
-            }
-            let (before, mut kept) = (resident_mib(), Vec::new());
-            for n in 0..1000 {
-                let index = LogIndex(1 + n % positions * step);
-                let single = || StalledSubscriber.start().recipient::<Delivered>();
-                let batched = || StalledSubscriber.start().recipient::<DeliveredBatch>();
-                let subscribe = match (kind, n % 3) {
-                    ("actors", 0) => Some(Subscribe::from_index(index, single())),
-                    ("actors", 1) => Some(Subscribe::from_cursor(n.to_string(), batched())),
-                    ("actors", _) => Some(Subscribe::from_index(index, batched())),
-                    _ => None,
-                };
-                if let Some(subscribe) = subscribe {
-                    raft.addr().send(subscribe).await.unwrap().unwrap();
-                } else {
-                    let mut events = raft.subscribe(Position::Index(index)).await.unwrap();
-                    // Some subscribers stall at once, some in their first batch, and some in a later batch.
-                    for _ in 0..[0, 1, (100_000 / (len + 50)).max(2)][n as usize % 3] {
-                        events.recv().await.unwrap();
-                    }
-                    kept.push(events);
-                }
-                if n % 50 == 49 {
-                    // The log read for this subscriber is queued behind the reads for all earlier subscribers.
-                    let mut reader = raft.subscribe(Position::Start).await.unwrap();
-                    reader.recv().await.unwrap();
-                    let grown = resident_mib().saturating_sub(before);
-                    assert!(grown <= 256, "{} subscribers need {grown} MiB", n + 1);
-                }
-            }
+        if n % 50 == 49 {
+            // The log read for this subscriber is queued behind the reads for all earlier subscribers.
             let mut reader = raft.subscribe(Position::Start).await.unwrap();
-            let mut last = LogIndex::ZERO;
-            for _ in 0..count {
-                let Ok(Event::Delivered(event)) = reader.recv().await else {
-                    panic!("no command after {last}");
-                };
-                assert!(event.index > last && event.command == vec![7; len]);
-                last = event.index;
-            }
+            reader.recv().await.unwrap();
             let grown = resident_mib().saturating_sub(before);
-            eprintln!("{kind}, commands of {len} bytes: {grown} MiB");
-            assert!(grown <= 256);
+            assert!(grown <= 256, "{} subscribers need {grown} MiB", n + 1);
         }
+    }
+    let mut reader = raft.subscribe(Position::Start).await.unwrap();
+    let mut last = LogIndex::ZERO;
+    for _ in 0..count {
+        let Ok(Event::Delivered(event)) = reader.recv().await else {
+            panic!("no command after {last}");
+        };
+        assert!(event.index > last && event.command == vec![7; len]);
+        last = event.index;
+    }
+    let grown = resident_mib().saturating_sub(before);
+    eprintln!("{kind}, commands of {len} bytes: {grown} MiB");
+    assert!(grown <= 256);
+}
 
-        /// Each case runs in a separate process, so that the test can measure the memory of that case alone.
-        #[actix::test]
-        #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-        async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
-            const CASE_ENV_VAR: &str = "STALLED_SUBSCRIBERS_CASE";
-            let cases = [
-                ("streams", 8, 40_000, 1000, 20),
-                ("actors", 8, 40_000, 1000, 20),
-                ("streams", 1000, 10_480, 1000, 5),
-                ("actors", 1000, 10_480, 1000, 5),
-                ("streams", MIB, 330, 320, 1),
-                ("actors", MIB, 60, 50, 1),
-            ];
-            if let Ok(case) = std::env::var(CASE_ENV_VAR) {
-                let (kind, len, count, positions, step) = cases[case.parse::<usize>().unwrap()];
-                let stalled = check_stalled_subscribers(kind, len, count, positions, step);
-                return tokio::time::timeout(5 * LONG_TIMEOUT, stalled)
-                    .await
-                    .unwrap();
-            }
-            for (number, case) in cases.iter().enumerate() {
-                let mut test = std::process::Command::new(std::env::current_exe().unwrap());
-                test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
-                let output = test.env(CASE_ENV_VAR, number.to_string()).output().unwrap();
-                eprint!("{}", String::from_utf8_lossy(&output.stderr));
-                assert!(output.status.success(), "{case:?}");
-            }
-        }
+/// Each case runs in a separate process, so that the test can measure the memory of that case alone.
+#[actix::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
+    const CASE_ENV_VAR: &str = "STALLED_SUBSCRIBERS_CASE";
+    let cases = [
+        ("streams", 8, 40_000, 1000, 20),
+        ("actors", 8, 40_000, 1000, 20),
+        ("streams", 1000, 10_480, 1000, 5),
+        ("actors", 1000, 10_480, 1000, 5),
+        ("streams", MIB, 330, 320, 1),
+        ("actors", MIB, 60, 50, 1),
+    ];
+    if let Ok(case) = std::env::var(CASE_ENV_VAR) {
+        let (kind, len, count, positions, step) = cases[case.parse::<usize>().unwrap()];
+        let stalled = check_stalled_subscribers(kind, len, count, positions, step);
+        return tokio::time::timeout(5 * LIMIT, stalled).await.unwrap();
+    }
+    for (number, case) in cases.iter().enumerate() {
+        let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+        test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
+        let output = test.env(CASE_ENV_VAR, number.to_string()).output().unwrap();
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{case:?}");
     }
 }

@@ -1,43 +1,72 @@
-//! New clusters: settings that do not apply to them, and requests while they are still forming.
+//! New clusters: what they wait for, settings that do not apply to them, and requests while they are still forming.
 
 use std::time::Duration;
 
-use crate::support::hosts::{Host, free_address};
-use crate::support::{node_configs, spawn_send};
 use raft_actor::{
-    Config, ConfigError, NodeId, OpenSession, Phase, Propose, RaftActor, ReadIndex, Shutdown,
-    StartError, Watch,
+    Config, ConfigError, NodeId, NodeStatus, OpenSession, Phase, Propose, ProposeError, RaftActor,
+    ReadIndex, StartError, WaitForEnd,
 };
+use tokio::time::sleep;
+
+use crate::support::{Cluster, Collector, Host, Node, Requests, free_address};
+
+/// Waits until a node of a new cluster waits for exactly these nodes.
+async fn wait_until_forming(node: &Node, ids: &[u64]) {
+    let waits = |seen: &NodeStatus| match &seen.phase {
+        Phase::Forming { waiting_for } => waiting_for.iter().map(|(id, _)| &id.0).eq(ids),
+        phase => panic!("{phase:?}"),
+    };
+    node.wait_for("the list of missing nodes", waits).await;
+}
+
+#[actix::test]
+async fn a_new_cluster_waits_for_all_listed_nodes() {
+    let mut cluster = Cluster::plain(3);
+    cluster.spawn(1);
+    cluster.spawn(2);
+    wait_until_forming(&cluster[1], &[3]).await;
+    let propose = Propose::new("too early").timeout(Duration::from_millis(300));
+    let error = cluster[1].ask(propose).await.unwrap_err();
+    assert!(matches!(error, ProposeError::NoLeader { .. }), "{error}");
+    assert!(error.is_certainly_not_applied());
+
+    cluster.spawn(3);
+    let log = Collector::of(&cluster[2]).await;
+    cluster[1].commit("now").await;
+    assert_eq!(log.wait_for(1).await[0].1, "now");
+}
+
+#[actix::test]
+async fn nodes_with_different_peer_lists_form_no_cluster() {
+    let mut cluster = Cluster::plain(3);
+    let short = [1, 2].map(|id| (NodeId(id), cluster.host(id).address.clone()));
+    cluster.reconfigure(1, |config| config.peers(short));
+    let cluster = cluster.start();
+    let failure = cluster[1].ask(WaitForEnd).await.unwrap_err();
+    assert!(failure.to_string().contains("same list"), "{failure}");
+    let Phase::Forming { waiting_for } = cluster[2].status().await.phase else {
+        panic!("node 2 takes part without node 1")
+    };
+    assert_eq!(waiting_for[0].0, NodeId(1));
+}
 
 #[actix::test]
 async fn timeouts_begin_when_the_cluster_has_formed() {
     const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-    let configs = node_configs(3);
-    let spawn = |at: usize| {
-        let config = configs[at].0.clone().propose_timeout(PROPOSE_TIMEOUT);
-        RaftActor::spawn(config).unwrap()
-    };
-    let first = spawn(0);
-    let proposed = spawn_send(&first, Propose::new("early"));
-    let session = spawn_send(&first, OpenSession::new());
-    let read = spawn_send(&first, ReadIndex::default());
-    let mut view = first.send(Watch).await.unwrap();
-    let waits_for = |phase: &Phase| match phase {
-        Phase::Forming { waiting_for } => waiting_for.iter().map(|(id, _)| id.0).collect(),
-        _ => Vec::new(),
-    };
-    let waits_for_both = view.wait_for(|view| waits_for(&view.phase) == [2, 3]);
-    drop(waits_for_both.await.unwrap());
+    let mut cluster = Cluster::plain(3).configure(|config| config.propose_timeout(PROPOSE_TIMEOUT));
+    cluster.spawn(1);
+    let proposed = cluster[1].spawn_send(Propose::new("early"));
+    let session = cluster[1].spawn_send(OpenSession::new());
+    let read = cluster[1].spawn_send(ReadIndex::default());
+    wait_until_forming(&cluster[1], &[2, 3]).await;
 
-    tokio::time::sleep(PROPOSE_TIMEOUT + Duration::from_secs(1)).await;
-    let nodes = [first, spawn(1), spawn(2)];
-    let committed = proposed.await.unwrap().unwrap();
+    sleep(PROPOSE_TIMEOUT + Duration::from_millis(200)).await;
+    cluster.spawn(2);
+    cluster.spawn(3);
+    proposed.await.unwrap().unwrap();
     session.await.unwrap().unwrap();
     read.await.unwrap().unwrap();
-    assert!(committed.index.0 > 0);
-    for node in &nodes {
-        node.send(Shutdown).await.unwrap().unwrap();
-    }
+    cluster.shut_down().await;
 }
 
 #[actix::test]
@@ -56,5 +85,5 @@ async fn lead_refuses_a_list_of_peers_and_leaves_the_folder_usable() {
     );
     let config = Config::new(NodeId(2)).peers(peers).memory(host.disk);
     let node = RaftActor::spawn(config).unwrap();
-    node.send(Shutdown).await.unwrap().unwrap();
+    node.stop().await;
 }

@@ -1,20 +1,22 @@
-//! Tests the `Raft` handle, the API for programs without actix. The nodes, sockets and disks are the same as in
-//! `cluster.rs`.
+//! Tests the `Raft` handle, the API for programs without actix.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::io::{self, Read as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 use raft_actor::{
     ApplyError, Cancellation, CommandError, Config, EntryContext, Event, Events, LogIndex,
-    MemoryDisk, NodeEnded, NodeFailure, NodeId, NodeView, OpenSession, Phase, Position, Propose,
-    ProposeError, Raft, ReadError, Role, Session, SnapshotPolicy, SnapshotWriter, StartError,
-    StateMachine, SubscribeError, SubscriptionEnd, UnknownCause, read_snapshot, write_snapshot,
+    NodeEnded, NodeFailure, NodeId, NodeView, OpenSession, Phase, Position, Propose, ProposeError,
+    Raft, ReadError, Session, SnapshotWriter, StartError, StateMachine, SubscribeError,
+    SubscriptionEnd, UnknownCause, read_snapshot, write_snapshot,
 };
 
-use crate::support::free_port;
+use crate::support::{
+    Cluster, MANUAL_SNAPSHOTS, STEADY, election_timeout, in_time, wait_for, wait_until,
+};
 
 /// A state machine that adds numbers. It refuses the command 13, panics on 66, and stops its actix system on 99.
 #[derive(Default)]
@@ -49,79 +51,24 @@ impl StateMachine for Sum {
     }
 }
 
-/// The addresses and disks of the nodes of a cluster.
-struct ClusterSetup {
-    peers: Vec<(NodeId, String)>,
-    disks: Vec<MemoryDisk>,
-}
-
-impl ClusterSetup {
-    fn new(size: u64) -> Self {
-        let addresses = (0..size).map(|_| format!("127.0.0.1:{}", free_port()));
-        Self {
-            peers: (1..=size).map(NodeId).zip(addresses).collect(),
-            disks: (0..size).map(|_| MemoryDisk::new()).collect(),
-        }
-    }
-
-    fn config(&self, id: u64) -> Config {
-        Config::new(NodeId(id))
-            .peers(self.peers.clone())
-            .memory(self.disks[id as usize - 1].clone())
-    }
-
-    async fn start(&self, id: u64) -> Raft {
-        Raft::start(self.config(id)).await.unwrap()
-    }
-
-    async fn start_with_sum(&self, id: u64) -> Raft {
-        let started = Raft::start_with(self.config(id), Sum::default());
-        started.await.unwrap()
-    }
-}
-
-async fn three_nodes() -> Vec<Raft> {
-    let plan = ClusterSetup::new(3);
-    vec![
-        plan.start(1).await,
-        plan.start(2).await,
-        plan.start(3).await,
-    ]
-}
-
-async fn three_nodes_with_sum() -> (ClusterSetup, Vec<Raft>) {
-    let plan = ClusterSetup::new(3);
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(plan.start_with_sum(id).await);
-    }
-    (plan, nodes)
-}
-
-async fn one_node() -> (ClusterSetup, Raft) {
-    let plan = ClusterSetup::new(1);
-    let raft = plan.start(1).await;
-    (plan, raft)
-}
-
-/// Awaits the future `what`, and fails the test if that takes more than 20 seconds.
-async fn in_time<T>(what: impl Future<Output = T>) -> T {
-    let limit = tokio::time::timeout(Duration::from_secs(20), what);
-    limit.await.expect("it ends within 20 s")
+async fn one_node() -> (Cluster, Raft) {
+    let cluster = Cluster::new(1);
+    let raft = cluster.handle(1).await;
+    (cluster, raft)
 }
 
 async fn find_leader(nodes: &[Raft]) -> usize {
-    let find = async {
-        loop {
-            for (at, node) in nodes.iter().enumerate() {
-                if matches!(node.status().await, Ok(status) if status.role == Role::Leader) {
-                    return at;
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    let leader = wait_for("a leader", async || nodes[0].status().await.unwrap().leader);
+    leader.await.0 as usize - 1
+}
+
+/// Starts node 1 as soon as its address and its disk are free.
+async fn start_when_free(cluster: &Cluster) -> Raft {
+    let start = async || match Raft::start(cluster.config(1)).await {
+        Err(StartError::Open(_) | StartError::Listen(_)) => None,
+        started => Some(started.unwrap()),
     };
-    in_time(find).await
+    wait_for("the address and the disk to be free", start).await
 }
 
 async fn next_command(events: &mut Events) -> (LogIndex, String) {
@@ -165,7 +112,10 @@ fn handles_can_be_used_on_any_thread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_deliver_in_the_same_order() {
-    let nodes = three_nodes().await;
+    let nodes = Cluster::new(3)
+        .configure(election_timeout(STEADY))
+        .handles()
+        .await;
     let mut committed = Vec::new();
     let tasks: Vec<_> = nodes
         .iter()
@@ -237,13 +187,9 @@ async fn three_nodes_deliver_in_the_same_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_machine_can_be_read_and_restored() {
-    let plan = ClusterSetup::new(1);
-    let snapshots = SnapshotPolicy {
-        every_entries: 0,
-        every_bytes: 0,
-        margin_entries: 0,
-    };
-    let config = plan.config(1).snapshots(snapshots);
+    let cluster = Cluster::new(1);
+    let snapshots = MANUAL_SNAPSHOTS;
+    let config = cluster.config(1).snapshots(snapshots);
     let raft = Raft::start_with(config.clone(), Sum::default())
         .await
         .unwrap();
@@ -299,9 +245,9 @@ async fn a_state_machine_can_be_read_and_restored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
-    let plan = ClusterSetup::new(1);
+    let cluster = Cluster::new(1);
     // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
-    let config = plan.config(1).retention(1).automatic_upgrade(false);
+    let config = cluster.config(1).retention(1).automatic_upgrade(false);
     let raft = Raft::start(config.clone()).await.unwrap();
     for text in ["one", "two"] {
         raft.propose(text).await.unwrap();
@@ -328,7 +274,7 @@ async fn compacted_commands_are_reported_as_a_gap_without_a_state_machine() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_stream_reports_why_it_ended() {
-    let (_plan, raft) = one_node().await;
+    let (_cluster, raft) = one_node().await;
     raft.propose("one").await.unwrap();
     let events = raft.subscribe(Position::Start).await.unwrap();
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
@@ -360,7 +306,7 @@ async fn an_event_stream_reports_why_it_ended() {
 /// the batch that is being read. This test fails if batches count as handled when they arrive.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_advances_only_past_handled_events() {
-    let (plan, raft) = one_node().await;
+    let (cluster, raft) = one_node().await;
     let texts: Vec<_> = (0..2000).map(|i| i.to_string()).collect();
     for outcome in raft.propose_batch(texts.clone()).await {
         outcome.unwrap();
@@ -388,7 +334,7 @@ async fn a_cursor_advances_only_past_handled_events() {
     drop(events);
     in_time(raft.shutdown()).await.unwrap();
 
-    let raft = plan.start(1).await;
+    let raft = cluster.handle(1).await;
     let mut events = raft.subscribe(cursor()).await.unwrap();
     raft.propose("new").await.unwrap();
     assert_eq!(next_command(&mut events).await.1, "new");
@@ -404,8 +350,8 @@ async fn a_cursor_advances_only_past_handled_events() {
 async fn a_busy_node_opens_several_sessions() {
     const BATCH_COUNT: usize = 3;
     const PROPOSALS_PER_BATCH: usize = 30_000;
-    let plan = ClusterSetup::new(1);
-    let config = plan
+    let cluster = Cluster::new(1);
+    let config = cluster
         .config(1)
         .max_pending_proposals(BATCH_COUNT * PROPOSALS_PER_BATCH, 64 << 20);
     let config = config.election_timeout(Duration::from_secs(5), Duration::from_secs(6));
@@ -413,7 +359,7 @@ async fn a_busy_node_opens_several_sessions() {
     let raft = Raft::start(config).await.unwrap();
     raft.propose("first").await.unwrap();
     // Block the disk, so that no proposal is acknowledged before all proposals are pending.
-    plan.disks[0].hold();
+    cluster.disk(1).hold();
     let batches: Vec<_> = (0..BATCH_COUNT)
         .map(|batch| {
             let raft = raft.clone();
@@ -429,7 +375,7 @@ async fn a_busy_node_opens_several_sessions() {
     // The batches need several seconds of CPU time in a debug build, and much longer on a busy machine.
     let limit = Duration::from_secs(200);
     tokio::time::timeout(limit, all_wait).await.unwrap();
-    plan.disks[0].release();
+    cluster.disk(1).release();
     let mut all = BTreeSet::new();
     for batch in batches {
         let mut last = LogIndex(0);
@@ -461,7 +407,7 @@ async fn a_busy_node_opens_several_sessions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unread_stream_does_not_delay_others() {
-    let (_plan, raft) = one_node().await;
+    let (_cluster, raft) = one_node().await;
     let mut idle = raft.subscribe(Position::Start).await.unwrap();
     let mut events = raft.subscribe(Position::Start).await.unwrap();
     for round in 0..5 {
@@ -479,7 +425,7 @@ async fn an_unread_stream_does_not_delay_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stops_when_its_last_handle_is_dropped() {
-    let (plan, raft) = one_node().await;
+    let (cluster, raft) = one_node().await;
     raft.propose("kept").await.unwrap();
     let events = raft.subscribe(Position::Start).await.unwrap();
     let addr = raft.addr().clone();
@@ -488,23 +434,18 @@ async fn a_node_stops_when_its_last_handle_is_dropped() {
     // An open event stream keeps the node running, just as a handle does.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(addr.connected());
-    let error = Raft::start(plan.config(1)).await.map(drop).unwrap_err();
+    let error = Raft::start(cluster.config(1)).await.map(drop).unwrap_err();
     assert!(matches!(error, StartError::Open(_)), "{error}");
     drop(events);
-    let ended = async {
-        while addr.connected() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    in_time(ended).await;
-    let raft = plan.start(1).await;
+    wait_until("the end of the node", async || !addr.connected()).await;
+    let raft = cluster.handle(1).await;
     let mut events = raft.subscribe(Position::Start).await.unwrap();
     assert_eq!(next_command(&mut events).await.1, "kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_after_a_shutdown_return_errors() {
-    let (_plan, raft) = one_node().await;
+    let (_cluster, raft) = one_node().await;
     let session = raft.open_session(OpenSession::new()).await.unwrap();
     let waiting = tokio::spawn({
         let raft = raft.clone();
@@ -523,7 +464,7 @@ async fn requests_after_a_shutdown_return_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_before_a_shutdown_are_answered() {
-    let (_plan, raft) = one_node().await;
+    let (_cluster, raft) = one_node().await;
     let last = raft.propose("one").await.unwrap();
     let both = async { tokio::join!(raft.read_index(), raft.shutdown()) };
     let (read, end) = in_time(both).await;
@@ -533,8 +474,8 @@ async fn requests_before_a_shutdown_are_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_node_reports_why_and_frees_its_disk() {
-    let plan = ClusterSetup::new(1);
-    let raft = plan.start_with_sum(1).await;
+    let cluster = Cluster::new(1);
+    let raft = cluster.handle_with(1, Sum::default()).await;
     let error = raft.apply::<Sum>(&66).await.unwrap_err();
     assert!(
         matches!(&error, CommandError::Propose(ProposeError::Unknown { .. })),
@@ -552,14 +493,14 @@ async fn a_failed_node_reports_why_and_frees_its_disk() {
     let failure = in_time(raft.shutdown()).await.unwrap_err();
     assert_eq!(failure, in_time(raft.ended()).await.unwrap_err());
     assert_eq!(failure, in_time(raft.shutdown()).await.unwrap_err());
-    plan.start(1).await;
+    cluster.handle(1).await;
 }
 
 /// The state machine stops the actix system of the node while callers wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_calls_return_when_the_actix_system_stops() {
-    let plan = ClusterSetup::new(1);
-    let raft = plan.start_with_sum(1).await;
+    let cluster = Cluster::new(1);
+    let raft = cluster.handle_with(1, Sum::default()).await;
     raft.apply::<Sum>(&1).await.unwrap();
     let mut events = raft.subscribe(Position::Now).await.unwrap();
     let mut started = raft.subscribe(Position::Start).await.unwrap();
@@ -568,15 +509,15 @@ async fn all_calls_return_when_the_actix_system_stops() {
         let raft = raft.clone();
         async move { raft.ended().await }
     });
-    plan.disks[0].hold();
+    cluster.disk(1).hold();
     let waiting = tokio::spawn({
         let raft = raft.clone();
         async move { raft.apply::<Sum>(&99).await }
     });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    cluster.host(1).wait_until_held().await;
     let session = raft.resume_session(raft_actor::SessionId(1), 1);
     let behind = tokio::spawn(async move { session.propose("behind").await });
-    plan.disks[0].release();
+    cluster.disk(1).release();
     let error = in_time(waiting).await.unwrap();
     assert!(
         matches!(
@@ -600,68 +541,48 @@ async fn all_calls_return_when_the_actix_system_stops() {
     in_time(raft.shutdown()).await.unwrap_err();
     in_time(raft.read(|sum: &Sum| sum.sum)).await.unwrap_err();
     // The address and the disk become free when the threads have ended, although there are still handles.
-    crate::support::wait_for(
-        "the address and the disk to be free",
-        async || match Raft::start_with(plan.config(1), Sum::default()).await {
-            Ok(raft) => Some(raft),
-            Err(StartError::Open(_) | StartError::Listen(_)) => None,
-            Err(error) => panic!("{error}"),
-        },
-    )
-    .await;
+    start_when_free(&cluster).await;
 }
 
 /// Nine clients share a session while leaders are stopped. Each command must be applied exactly once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_repeats_proposals_when_the_leader_ends() {
-    let (plan, mut nodes) = three_nodes_with_sum().await;
-    let leads = find_leader(&nodes).await;
-    let at = (leads + 1) % 3;
-    let session = nodes[at].open_session(OpenSession::new()).await.unwrap();
-    let patient = |n: u64| Propose::of(&n).unwrap().timeout(Duration::from_secs(20));
-    let clients: Vec<_> = (0..9)
-        .map(|_| {
-            let session = session.clone();
-            tokio::spawn(async move {
-                let mut answers = Vec::new();
-                for _ in 0..50 {
-                    let committed = session.propose(patient(1)).await.unwrap();
-                    answers.push(committed.response_as::<u64>().unwrap());
-                }
-                answers
-            })
-        })
-        .collect();
-    for _ in 0..2 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        let leads = find_leader(&nodes).await;
-        if leads == at {
-            continue;
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.handles_with(Sum::default).await;
+    let session = nodes[0].open_session(OpenSession::new()).await.unwrap();
+    let is_done = AtomicBool::new(false);
+    let clients = (0..9).map(async |_| {
+        let mut sums = vec![session.apply::<Sum>(&1).await.unwrap()];
+        while !is_done.load(Ordering::SeqCst) {
+            sums.push(session.apply::<Sum>(&1).await.unwrap());
         }
-        in_time(nodes[leads].shutdown()).await.unwrap();
-        nodes[leads] = plan.start_with_sum(leads as u64 + 1).await;
-    }
-    let mut answers = BTreeSet::new();
-    for client in clients {
-        answers.extend(
-            tokio::time::timeout(Duration::from_secs(60), client)
-                .await
-                .unwrap()
-                .unwrap(),
-        );
-    }
+        sums
+    });
+    let stop_leaders = async {
+        for id in [2, 3] {
+            let transfer = async || nodes[0].transfer_leadership(NodeId(id)).await.ok();
+            wait_for("a transfer", transfer).await;
+            let leader = &mut nodes[id as usize - 1];
+            leader.shutdown().await.unwrap();
+            *leader = cluster.handle_with(id, Sum::default()).await;
+        }
+        is_done.store(true, Ordering::SeqCst);
+    };
+    let mut sums = tokio::join!(join_all(clients), stop_leaders).0.concat();
+    sums.sort_unstable();
     // No sum is repeated or missing, so each addition was applied once.
-    assert!(answers.into_iter().eq(1..=450));
-    assert_eq!((session.low(), session.outstanding()), (451, vec![]));
+    let count = sums.len() as u64;
+    assert!(sums.into_iter().eq(1..=count));
+    assert_eq!((session.low(), session.outstanding()), (count + 1, vec![]));
     for node in &nodes {
         let read = node.read(|sum: &Sum| (sum.sum, sum.applied)).await.unwrap();
-        assert_eq!(read.value, (450, 450));
+        assert_eq!(read.value, (count, count));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_client_can_resume_its_session() {
-    let (_plan, nodes) = three_nodes_with_sum().await;
+    let nodes = Cluster::new(3).handles_with(Sum::default).await;
     let session = nodes[0].open_session(OpenSession::new()).await.unwrap();
     assert_eq!(session.apply::<Sum>(&5).await, Ok(5));
     let kept = [session.reserve(), session.reserve(), session.reserve()];
@@ -721,18 +642,18 @@ async fn a_restarted_client_can_resume_its_session() {
 /// the command was certainly not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
-    let plan = ClusterSetup::new(1);
-    let raft = Raft::start(plan.config(1).max_pending_proposals(1, 1 << 20))
+    let cluster = Cluster::new(1);
+    let raft = Raft::start(cluster.config(1).max_pending_proposals(1, 1 << 20))
         .await
         .unwrap();
     let session = raft.open_session(OpenSession::new()).await.unwrap();
     let resumed = raft.resume_session(session.id(), 1);
-    plan.disks[0].hold();
+    cluster.disk(1).hold();
     let waiting = tokio::spawn({
         let raft = raft.clone();
         async move { raft.propose("takes the only place").await }
     });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    cluster.host(1).wait_until_held().await;
     let short = Propose::new("x").timeout(Duration::from_millis(200));
     let since = Instant::now();
     assert_eq!(
@@ -752,24 +673,20 @@ async fn a_resumed_proposal_on_a_busy_node_has_an_unknown_outcome() {
     assert_eq!(resumed.outstanding(), [1]);
     // Once the other proposal has completed, the resumed proposal succeeds without a retry by the caller.
     let patient = tokio::spawn(async move { resumed.propose_as(1, "x").await });
-    plan.disks[0].release();
+    cluster.disk(1).release();
     in_time(waiting).await.unwrap().unwrap();
     in_time(patient).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_channels_receive_all_commands_in_the_same_order() {
-    let plan = ClusterSetup::new(3);
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        // The limit on pending proposals is lower than the number that the channels send, so the channels have to
-        // retry.
-        let config = plan
-            .config(id)
+    // The limit on pending proposals is lower than the number that the channels send, so the channels have to retry.
+    let limits = |config: Config| {
+        config
             .max_pending_proposals(16, 1 << 20)
-            .max_command_bytes(100);
-        nodes.push(Raft::start(config).await.unwrap());
-    }
+            .max_command_bytes(100)
+    };
+    let mut nodes = Cluster::new(3).configure(limits).handles().await;
     let mut receivers = Vec::new();
     let mut senders = Vec::new();
     for (n, node) in nodes.iter().enumerate() {
@@ -808,12 +725,7 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
     kept.remove(0);
     let last = in_time(receivers[0].recv()).await.unwrap();
     assert_eq!(&last.command[..], b"last");
-    in_time(async {
-        while addr.connected() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    wait_until("the end of the node", async || !addr.connected()).await;
     in_time(nodes[0].shutdown()).await.unwrap();
     let ended = async { while kept[0].send("no").await.is_ok() {} };
     in_time(ended).await;
@@ -823,8 +735,8 @@ async fn all_channels_receive_all_commands_in_the_same_order() {
 #[test]
 fn a_handle_needs_no_async_runtime() {
     futures_executor::block_on(async {
-        let plan = ClusterSetup::new(1);
-        let config = plan.config(1).max_pending_proposals(1, 1 << 20);
+        let cluster = Cluster::new(1);
+        let config = cluster.config(1).max_pending_proposals(1, 1 << 20);
         let raft = Raft::start_with(config, Sum::default()).await.unwrap();
         let mut events = raft.subscribe(Position::Start).await.unwrap();
         let session = raft.open_session(OpenSession::new()).await.unwrap();
@@ -858,8 +770,8 @@ fn a_handle_needs_no_async_runtime() {
 /// The runtime has only one thread, and starting a node must not block that thread.
 #[tokio::test]
 async fn a_start_does_not_block_the_runtime() {
-    let (plan, raft) = one_node().await;
-    let (second, ()) = tokio::join!(Raft::start(plan.config(1)), async {
+    let (cluster, raft) = one_node().await;
+    let (second, ()) = tokio::join!(Raft::start(cluster.config(1)), async {
         tokio::time::sleep(Duration::from_millis(1)).await;
     });
     assert!(matches!(second.map(drop), Err(StartError::Open(_))));
@@ -870,17 +782,11 @@ async fn a_start_does_not_block_the_runtime() {
     assert!(matches!(no_folder, StartError::Config(_)), "{no_folder}");
     raft.shutdown().await.unwrap();
     // Cancelling the start of a node releases its address and its disk.
-    let given_up = tokio::time::timeout(Duration::ZERO, Raft::start(plan.config(1)));
+    let given_up = tokio::time::timeout(Duration::ZERO, Raft::start(cluster.config(1)));
     drop(given_up.await);
-    let again = async {
-        loop {
-            match Raft::start(plan.config(1)).await {
-                Ok(raft) => return raft,
-                Err(StartError::Open(_) | StartError::Listen(_)) => {}
-                Err(error) => panic!("{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    in_time(again).await.propose("here").await.unwrap();
+    start_when_free(&cluster)
+        .await
+        .propose("here")
+        .await
+        .unwrap();
 }

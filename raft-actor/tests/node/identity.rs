@@ -1,29 +1,18 @@
 //! Nodes that are replaced, have moved, or have lost the right to connect.
 
-use std::time::Duration;
+use raft_actor::{NodeId, Raft};
 
-use raft_actor::{Config, NodeId, Raft};
-
-use crate::support::hosts::Host;
-use crate::support::wait_for;
-
-/// Returns a configuration whose timeouts are so long that a busy machine causes no elections.
-fn long_timeout_config(host: &Host) -> Config {
-    let timeout = Duration::from_secs(2);
-    host.config().election_timeout(timeout, timeout * 5 / 4)
-}
+use crate::support::{Host, wait_for};
 
 async fn join(host: &Host, at: &[&Host]) -> Raft {
     let addresses = at.iter().map(|host| host.address.clone());
-    Raft::join(long_timeout_config(host), addresses)
-        .await
-        .unwrap()
+    Raft::join(host.config(), addresses).await.unwrap()
 }
 
 /// Starts a cluster in which all members are healthy, with the highest odd number of voters.
 async fn start_cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
     let hosts = [(); N].map(|()| Host::new());
-    let mut nodes = vec![Raft::lead(long_timeout_config(&hosts[0])).await.unwrap()];
+    let mut nodes = vec![Raft::lead(hosts[0].config()).await.unwrap()];
     for host in &hosts[1..] {
         nodes.push(join(host, &[&hosts[0]]).await);
     }
@@ -90,7 +79,7 @@ async fn a_new_leader_replaces_a_removed_voter_with_a_spare_learner() {
 async fn the_only_voter_can_leave_right_after_a_restart() {
     let (hosts, nodes) = start_cluster::<2>().await;
     shut_down(&nodes).await;
-    let first = Raft::lead(long_timeout_config(&hosts[0])).await.unwrap();
+    let first = Raft::lead(hosts[0].config()).await.unwrap();
     commit_command(&first).await;
     let (left, second) = tokio::join!(first.leave(), async {
         first.members().await.unwrap();
@@ -108,7 +97,7 @@ async fn a_moved_node_that_starts_first_finds_the_others() {
     let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let nodes = [
         join(&three, &[&one]).await,
-        Raft::lead(long_timeout_config(&one)).await.unwrap(),
+        Raft::lead(one.config()).await.unwrap(),
         join(&two, &[&one]).await,
     ];
     wait_for_peers(&nodes[0]).await;
@@ -123,7 +112,7 @@ async fn a_moved_node_that_starts_last_is_found_by_the_others() {
     let [one, two, three] = hosts.each_ref().map(Host::with_new_address);
     let mut nodes = vec![join(&two, &[&one]).await, join(&three, &[&two]).await];
     commit_command(&nodes[0]).await;
-    nodes.push(Raft::lead(long_timeout_config(&one)).await.unwrap());
+    nodes.push(Raft::lead(one.config()).await.unwrap());
     wait_for_peers(&nodes[2]).await;
     shut_down(&nodes).await;
 }

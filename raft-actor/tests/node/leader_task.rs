@@ -12,9 +12,8 @@ use raft_actor::{NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, bl
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
-use crate::support::{Adder, Command, add_command};
+use crate::support::{Adder, Command, LIMIT, add_command};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const ONE: NodeId = NodeId(1);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,7 +46,7 @@ fn spawn_task(raft: Raft) -> (Running, UnboundedReceiver<Step>) {
 }
 
 async fn next(steps: &mut UnboundedReceiver<Step>) -> Result<Step> {
-    timeout(TIMEOUT, steps.recv()).await?.context("no step")
+    timeout(LIMIT, steps.recv()).await?.context("no step")
 }
 
 /// Starts three nodes whose timeouts are so long that a busy machine causes no election.
@@ -81,7 +80,7 @@ async fn the_task_follows_the_leadership() -> Result<()> {
 
     cluster.kill(new).await?;
     assert_eq!(next(steps).await?, Step::Dropped(second));
-    assert_eq!(timeout(TIMEOUT, running).await??, Ok(()));
+    assert_eq!(timeout(LIMIT, running).await??, Ok(()));
     assert!(tasks.iter().all(|(_, steps)| steps.is_empty()));
     Ok(())
 }
@@ -135,7 +134,7 @@ async fn the_task_starts_only_when_earlier_commands_are_applied() -> Result<()> 
     let task = async |_| sender.send(raft.status().await.unwrap().applied).unwrap();
     tokio::select! {
         ended = raft.while_leader(task) => panic!("{ended:?}"),
-        applied = timeout(TIMEOUT, applied.recv()) => assert!(applied? > Some(last)),
+        applied = timeout(LIMIT, applied.recv()) => assert!(applied? > Some(last)),
     }
     Ok(())
 }
@@ -149,7 +148,7 @@ async fn a_failure_drops_the_task_and_is_returned() -> Result<()> {
     assert_eq!(next(&mut steps).await?, Step::Started(term));
     assert!(raft.apply::<Adder>(&Command::Panic).await.is_err());
     assert_eq!(next(&mut steps).await?, Step::Dropped(term));
-    let ended = timeout(TIMEOUT, running).await??;
+    let ended = timeout(LIMIT, running).await??;
     assert!(matches!(
         ended,
         Err(NodeFailure::StateMachinePanicked { .. })

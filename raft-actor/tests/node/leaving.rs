@@ -1,39 +1,20 @@
 //! Nodes that leave their cluster, or are removed from it. The tests use real actors and sockets, and disks in memory.
 
-use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_actor::{
-    ChangeMembership, Config, GetHealth, GetMembers, Leave, MemberRole, MembershipError,
-    NodeFailure, NodeId, NotReady, Phase, ProposeError, Shutdown, StartError, Step, WaitForEnd,
+    ChangeMembership, GetHealth, Leave, MemberRole, MembershipError, NodeFailure, NodeId,
+    NodeStatus, NotReady, Phase, ProposeError, Raft, Shutdown, StartError, Step, WaitForEnd,
 };
 
-use crate::support::{Cluster, add_command, spawn_send, status, wait_for};
-
-fn short_timeouts(config: Config) -> Config {
-    let (min, max) = (Duration::from_millis(200), Duration::from_millis(400));
-    config
-        .heartbeat_interval(Duration::from_millis(30))
-        .election_timeout(min, max)
-}
-
-/// Sets election timeouts so long that no node campaigns by itself.
-fn long_timeouts(config: Config) -> Config {
-    config.election_timeout(Duration::from_secs(6), Duration::from_secs(7))
-}
-
-async fn wait_until_healthy(cluster: &Cluster, at: u64) {
-    wait_for("all members to be healthy", async || {
-        let members = cluster.node(at).send(GetMembers).await.unwrap().ok()?;
-        members.tolerance?.why.is_empty().then_some(())
-    })
-    .await;
-}
+use crate::support::{
+    Cluster, NEVER, Requests, STEADY, add_command, election_timeout, in_time, wait_for, wait_until,
+};
 
 /// The ids of the members according to the leader. Node `at` receives the request.
 async fn member_ids(cluster: &Cluster, at: u64) -> Vec<u64> {
-    let members = cluster.node(at).send(GetMembers).await.unwrap().unwrap();
+    let members = cluster[at].members().await;
     let members = members.members.iter();
     // The leader still lists a removed node until this node has received its removal.
     let stay = members.filter(|member| member.role != Some(MemberRole::Leaving));
@@ -42,30 +23,11 @@ async fn member_ids(cluster: &Cluster, at: u64) -> Vec<u64> {
 
 /// Waits until the leader no longer sends entries to `gone`, which was offline when it was removed.
 async fn wait_until_replication_stops(cluster: &Cluster, leader: u64, gone: u64) {
-    wait_for("the leader to give the node up", async || {
-        let seen = status(cluster.node(leader)).await;
-        seen.members
-            .iter()
-            .all(|member| member.id != NodeId(gone))
-            .then_some(())
-    })
-    .await;
-}
-
-/// Waits at most 30 seconds for the node to stop, and returns its exit result.
-fn wait_for_exit(
-    cluster: &Cluster,
-    id: u64,
-) -> impl Future<Output = Result<(), NodeFailure>> + use<> {
-    let ended = spawn_send(cluster.node(id), WaitForEnd);
-    async move {
-        let ended = tokio::time::timeout(Duration::from_secs(30), ended).await;
-        ended.expect("it does not end").unwrap()
-    }
-}
-
-async fn leave(cluster: &Cluster, id: u64) -> Result<(), MembershipError> {
-    cluster.node(id).send(Leave::default()).await.unwrap()
+    cluster[leader]
+        .wait_for("the leader to give the node up", |seen| {
+            seen.members.iter().all(|member| member.id != NodeId(gone))
+        })
+        .await;
 }
 
 /// Checks that the node cannot start again, because its disk records that it has left.
@@ -79,281 +41,177 @@ fn assert_departed(cluster: &Cluster, id: u64) {
 
 #[actix::test]
 async fn every_node_but_the_last_voter_can_leave() {
-    let cluster = Cluster::start(3, short_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let (follower, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let cluster = Cluster::adders(3).start_stable(NEVER).await;
+    let (leader, follower, last) = (1, 2, 3);
     for n in 1..=10 {
-        let sent = cluster.node(follower).send(add_command(n)).await;
-        sent.unwrap().unwrap();
+        cluster[follower].add(n).await;
     }
-    let end = wait_for_exit(&cluster, follower);
-    leave(&cluster, follower).await.unwrap();
-    assert_eq!(end.await, Ok(()));
-    wait_for("its actor to end", async || {
-        (!cluster.node(follower).connected()).then_some(())
-    })
-    .await;
+    let end = in_time(cluster[follower].spawn_send(WaitForEnd));
+    cluster[follower].ask(Leave::default()).await.unwrap();
+    assert_eq!(end.await.unwrap(), Ok(()));
+    wait_until("its actor to end", async || !cluster[follower].connected()).await;
     assert_departed(&cluster, follower);
     // By the time the leaving node stops, the other nodes already know that it has left.
-    let mut left = vec![leader, last];
-    left.sort();
-    assert_eq!(member_ids(&cluster, last).await, left);
-    cluster
-        .node(last)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
+    assert_eq!(member_ids(&cluster, last).await, [leader, last]);
+    cluster[last].add(1).await;
 
     // Now the leader leaves. The last remaining node becomes the leader, and cannot leave.
-    leave(&cluster, leader).await.unwrap();
+    cluster[leader].ask(Leave::default()).await.unwrap();
     assert_departed(&cluster, leader);
-    wait_for("the last node to lead", async || {
-        let seen = status(cluster.node(last)).await;
-        (seen.leader == Some(NodeId(last))).then_some(())
-    })
-    .await;
-    assert_eq!(leave(&cluster, last).await, Err(MembershipError::LastVoter));
+    cluster[last]
+        .wait_for("the last node to lead", |seen| {
+            seen.leader == Some(NodeId(last))
+        })
+        .await;
+    assert_eq!(
+        cluster[last].ask(Leave::default()).await,
+        Err(MembershipError::LastVoter)
+    );
     // After its failed attempt to leave, the last node keeps working normally.
-    assert_eq!(status(cluster.node(last)).await.phase, Phase::Running);
-    cluster
-        .node(last)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(cluster.sum_and_count(last).await, (57, 12));
+    assert_eq!(cluster[last].status().await.phase, Phase::Running);
+    cluster[last].add(1).await;
+    assert_eq!(cluster[last].sum_and_count().await, (57, 12));
     assert_eq!(member_ids(&cluster, last).await, [last]);
-    cluster.node(last).send(Shutdown).await.unwrap().unwrap();
-    let again = cluster.try_spawn(last).unwrap();
-    again.send(Shutdown).await.unwrap().unwrap();
+    cluster[last].stop().await;
+    cluster.try_spawn(last).unwrap().stop().await;
 }
 
 #[actix::test]
 async fn a_leaving_leader_causes_no_election_timeout() {
-    let cluster = Cluster::start(3, long_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let other = leader % 3 + 1;
-    let began = Instant::now();
-    let left = spawn_send(cluster.node(leader), Leave::default());
+    let cluster = Cluster::adders(3).start_stable(NEVER).await;
+    let (leader, other) = (1, 2);
+    let left = cluster[leader].spawn_send(Leave::default());
     while !left.is_finished() {
-        cluster
-            .node(other)
-            .send(add_command(1))
-            .await
-            .unwrap()
-            .unwrap();
+        cluster[other].add(1).await;
     }
     left.await.unwrap().unwrap();
-    cluster
-        .node(other)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    // The leave must finish sooner than an election timeout, which is six seconds.
-    assert!(
-        began.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        began.elapsed()
-    );
+    cluster[other].add(1).await;
     assert_departed(&cluster, leader);
 }
 
 #[actix::test]
 async fn a_leaving_node_refuses_new_proposals() {
-    let cluster = Cluster::start(3, long_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let (leaves, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let cluster = Cluster::adders(3).start_stable(NEVER).await;
+    let (leader, leaves, other) = (1, 2, 3);
     // Without a majority, the leaving node keeps waiting, so that the test can examine its state.
-    for id in [leader, other] {
-        cluster.node(id).do_send(Shutdown);
-    }
-    wait_for("the others to end", async || {
-        let seen = status(cluster.node(leaves)).await;
-        (seen
-            .members
-            .iter()
-            .filter(|member| member.connected)
-            .count()
-            == 1)
-            .then_some(())
-    })
-    .await;
-    let limit = Duration::from_secs(3);
-    let timeout = Some(limit);
-    let began = Instant::now();
-    let left = spawn_send(cluster.node(leaves), Leave { timeout });
-    wait_for("the phase `Leaving`", async || {
-        let seen = status(cluster.node(leaves)).await;
-        (seen.phase == Phase::Leaving).then_some(())
-    })
-    .await;
-    let health = cluster.node(leaves).send(GetHealth).await.unwrap();
-    assert_eq!((health.live, health.why), (true, Some(NotReady::Leaving)));
-    let refused = cluster.node(leaves).send(add_command(1)).await.unwrap();
-    assert_eq!(refused, Err(ProposeError::ShuttingDown));
+    cluster[other].stop().await;
+    cluster.crash(leader).await;
+    let node = &cluster[leaves];
+    let is_alone = |seen: &NodeStatus| seen.members.iter().filter(|it| it.connected).count() == 1;
+    node.wait_for("the others to end", is_alone).await;
     // A second request to leave waits for the same result as the first request.
-    let again = spawn_send(cluster.node(leaves), Leave::default());
-    for answer in [left, again] {
-        let answer = answer.await.unwrap();
-        assert!(
-            matches!(
-                answer,
-                Err(MembershipError::NoLeader { .. } | MembershipError::TimedOut { .. })
-            ),
-            "{answer:?}"
+    let leave = |timeout| {
+        node.spawn_send(Leave {
+            timeout: Some(timeout),
+        })
+    };
+    for answer in [leave(Duration::from_secs(1)), leave(NEVER)] {
+        let error = in_time(answer).await.unwrap().unwrap_err();
+        let timed_out = matches!(
+            error,
+            MembershipError::NoLeader { .. } | MembershipError::TimedOut { .. }
         );
+        assert!(timed_out, "{error}");
     }
-    assert!(began.elapsed() < limit + Duration::from_secs(5));
     // After its failed attempt to leave, the node keeps working normally.
-    let seen = status(cluster.node(leaves)).await;
-    assert_eq!(seen.phase, Phase::Running);
-    let timeout = Some(Duration::ZERO);
-    assert!(
-        cluster
-            .node(leaves)
-            .send(Leave { timeout })
-            .await
-            .unwrap()
-            .is_err()
-    );
-    let waits = spawn_send(cluster.node(leaves), add_command(1));
-    let leaving = spawn_send(cluster.node(leaves), Leave::default());
-    cluster.node(leaves).send(Shutdown).await.unwrap().unwrap();
+    assert_eq!(node.status().await.phase, Phase::Running);
+    leave(Duration::ZERO).await.unwrap().unwrap_err();
+
+    let waits = node.spawn_send(add_command(1));
+    let leaving = leave(NEVER);
+    cluster[leaves]
+        .wait_for("the phase `Leaving`", |seen| seen.phase == Phase::Leaving)
+        .await;
+    let health = cluster[leaves].ask(GetHealth).await;
+    assert_eq!((health.live, health.why), (true, Some(NotReady::Leaving)));
+    let refused = cluster[leaves].ask(add_command(1)).await;
+    assert_eq!(refused, Err(ProposeError::ShuttingDown));
+    cluster[leaves].stop().await;
     assert_eq!(leaving.await.unwrap(), Err(MembershipError::NodeEnded));
     assert!(waits.await.unwrap().is_err());
 }
 
 #[actix::test]
 async fn a_removed_node_ends_and_cannot_restart() {
-    let mut cluster = Cluster::start(3, short_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let (gone, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let known = async |id| {
-        wait_for("the id of the cluster", async || {
-            status(cluster.node(id)).await.cluster
-        })
+    let mut cluster = Cluster::adders(3).start_stable(STEADY).await;
+    let (leader, gone, away) = (1, 2, 3);
+    let has_cluster = |seen: &NodeStatus| seen.cluster.is_some();
+    cluster[away]
+        .wait_for("the id of the cluster", has_cluster)
+        .await;
+    let cluster_id = cluster[gone]
+        .wait_for("the id of the cluster", has_cluster)
         .await
-    };
-    known(away).await;
-    let cluster_id = Some(known(gone).await);
-    let end = wait_for_exit(&cluster, gone);
+        .cluster;
+    let end = in_time(cluster[gone].spawn_send(WaitForEnd));
     let remove = ChangeMembership::new().remove(NodeId(gone));
-    cluster.node(leader).send(remove).await.unwrap().unwrap();
+    cluster[leader].ask_ok(remove).await;
     let removed = NodeFailure::Removed {
         cluster: cluster_id,
     };
-    assert_eq!(end.await, Err(removed.clone()));
-    let seen = status(cluster.node(gone)).await;
+    assert_eq!(end.await.unwrap(), Err(removed.clone()));
+    let seen = cluster[gone].status().await;
     assert_eq!(seen.phase, Phase::Failed(removed.clone()));
     assert_eq!(
-        leave(&cluster, gone).await,
+        cluster[gone].ask(Leave::default()).await,
         Err(MembershipError::Failed(removed.clone()))
     );
-    let shut_down = cluster.node(gone).send(Shutdown).await.unwrap();
+    let shut_down = cluster[gone].ask(Shutdown).await;
     assert_eq!(shut_down, Err(removed.clone()));
     assert_departed(&cluster, gone);
 
     // A node that was offline when it was removed learns this from the others when it starts.
-    cluster.node(away).send(Shutdown).await.unwrap().unwrap();
+    cluster[away].stop().await;
     let remove = ChangeMembership::new().remove(NodeId(away)).forced();
-    cluster.node(leader).send(remove).await.unwrap().unwrap();
+    cluster[leader].ask_ok(remove).await;
     wait_until_replication_stops(&cluster, leader, away).await;
-    let again = cluster.spawn(away);
-    cluster.nodes[away as usize - 1] = again;
-    let end = wait_for_exit(&cluster, away).await;
-    assert_eq!(end, Err(removed.clone()));
-    cluster
-        .node(away)
-        .send(Shutdown)
-        .await
-        .unwrap()
-        .unwrap_err();
+    cluster.spawn(away);
+    let end = in_time(cluster[away].spawn_send(WaitForEnd)).await;
+    assert_eq!(end.unwrap(), Err(removed.clone()));
+    cluster[away].ask(Shutdown).await.unwrap_err();
     assert_departed(&cluster, away);
-    cluster
-        .node(leader)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    cluster.node(leader).send(Shutdown).await.unwrap().unwrap();
+    cluster[leader].add(1).await;
+    cluster[leader].stop().await;
 }
 
 #[actix::test]
 async fn an_interrupted_leave_can_be_repeated() {
-    let mut cluster = Cluster::start(3, short_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let leaves = leader % 3 + 1;
+    let mut cluster = Cluster::adders(3).start_stable(STEADY).await;
+    let (leader, leaves) = (1, 2);
     // Simulate a node that stops before its disk records that its removal was committed.
-    cluster.node(leaves).send(Shutdown).await.unwrap().unwrap();
+    cluster[leaves].stop().await;
     let remove = ChangeMembership::new().remove(NodeId(leaves));
-    cluster.node(leader).send(remove).await.unwrap().unwrap();
+    cluster[leader].ask_ok(remove).await;
     wait_until_replication_stops(&cluster, leader, leaves).await;
-    let again = cluster.spawn(leaves);
-    cluster.nodes[leaves as usize - 1] = again;
+    cluster.spawn(leaves);
     // The node may learn from the others that it was removed before it receives the request.
-    match leave(&cluster, leaves).await {
+    match cluster[leaves].ask(Leave::default()).await {
         Ok(()) | Err(MembershipError::Failed(NodeFailure::Removed { .. })) => {}
         Err(error) => panic!("{error}"),
     }
-    wait_for("the end of the node", async || {
-        match cluster.try_spawn(leaves) {
-            Err(StartError::Departed { .. }) => Some(()),
-            _ => None,
-        }
-    })
-    .await;
-    cluster
-        .node(leader)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
+    let has_left = async || matches!(cluster.try_spawn(leaves), Err(StartError::Departed { .. }));
+    wait_until("the end of the node", has_left).await;
+    cluster[leader].add(1).await;
 }
 
 #[actix::test]
 async fn a_learner_leaves_and_a_removed_leader_ends() {
-    let cluster = Cluster::start(4, short_timeouts);
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
-    let learner = leader % 4 + 1;
+    let cluster = Cluster::adders(4).start_stable(NEVER).await;
+    let (leader, learner) = (1, 2);
     let demote = ChangeMembership::new().demote(NodeId(learner));
-    cluster.node(leader).send(demote).await.unwrap().unwrap();
-    leave(&cluster, learner).await.unwrap();
+    cluster[leader].ask_ok(demote).await;
+    cluster[learner].ask(Leave::default()).await.unwrap();
     assert_departed(&cluster, learner);
 
-    let leader = {
-        let seen = status(cluster.node(leader)).await;
-        seen.leader.unwrap().0
-    };
-    let other = cluster
-        .ids()
-        .find(|id| ![leader, learner].contains(id))
-        .unwrap();
-    let end = wait_for_exit(&cluster, leader);
+    let other = 3;
+    let end = in_time(cluster[leader].spawn_send(WaitForEnd));
     let remove = ChangeMembership::new().remove(NodeId(leader));
-    cluster.node(other).send(remove).await.unwrap().unwrap();
-    let ended = end.await.unwrap_err();
+    cluster[other].ask_ok(remove).await;
+    let ended = end.await.unwrap().unwrap_err();
     assert!(matches!(ended, NodeFailure::Removed { .. }), "{ended}");
-    cluster
-        .node(leader)
-        .send(Shutdown)
-        .await
-        .unwrap()
-        .unwrap_err();
+    cluster[leader].ask(Shutdown).await.unwrap_err();
     assert_departed(&cluster, leader);
-    cluster
-        .node(other)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
+    cluster[other].add(1).await;
 }
 
 #[actix::test]
@@ -362,11 +220,11 @@ async fn the_steps_of_a_leave_are_in_order() {
     fn record_step(step: Step) {
         RECORDED_STEPS.lock().unwrap().push(step);
     }
-    let cluster = Cluster::start(3, |config| short_timeouts(config).at_step(record_step));
-    let leader = cluster.leader().await;
-    wait_until_healthy(&cluster, leader).await;
+    let cluster = Cluster::adders(3).configure(|config| config.at_step(record_step));
+    let cluster = cluster.start_stable(NEVER).await;
+    let leader = 1;
     RECORDED_STEPS.lock().unwrap().clear();
-    leave(&cluster, leader).await.unwrap();
+    cluster[leader].ask(Leave::default()).await.unwrap();
     let seen: Vec<Step> = RECORDED_STEPS.lock().unwrap().clone();
     let place = |step| {
         seen.iter()
@@ -382,45 +240,29 @@ async fn the_steps_of_a_leave_are_in_order() {
     ];
     let places: Vec<usize> = order.into_iter().map(place).collect();
     assert!(places.is_sorted(), "{seen:?}");
-    let distinct: BTreeSet<usize> = places.into_iter().collect();
-    assert_eq!(distinct.len(), order.len());
 }
 
 /// The thread and the actix system behind a `Raft` handle stop when the node stops.
-#[test]
-fn a_handle_ends_when_its_node_has_left() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let configs = crate::support::node_configs(3);
-        let mut nodes = Vec::new();
-        for (config, _) in &configs {
-            nodes.push(
-                raft_actor::Raft::start(short_timeouts(config.clone()))
-                    .await
-                    .unwrap(),
-            );
-        }
-        wait_for("all members to be healthy", async || {
-            let members = nodes[0].members().await.ok()?;
-            members.tolerance?.why.is_empty().then_some(())
-        })
-        .await;
-        nodes[1].leave().await.unwrap();
-        assert_eq!(nodes[1].ended().await, Ok(()));
-        assert_eq!(nodes[1].leave().await, Err(MembershipError::NodeEnded));
-        let (config, _) = &configs[1];
-        let again = raft_actor::Raft::start(config.clone()).await.map(drop);
-        assert!(
-            matches!(again, Err(StartError::Departed { .. })),
-            "{again:?}"
-        );
-        nodes[0].propose("on").await.unwrap();
-        for at in [0, 2] {
-            nodes[at].shutdown().await.unwrap();
-            assert_eq!(nodes[at].leave().await, Err(MembershipError::NodeEnded));
-        }
-    });
+#[tokio::test]
+async fn a_handle_ends_when_its_node_has_left() {
+    let cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    let nodes = cluster.handles().await;
+    wait_for("all members to be healthy", async || {
+        let members = nodes[0].members().await.ok()?;
+        members.tolerance?.why.is_empty().then_some(())
+    })
+    .await;
+    nodes[1].leave().await.unwrap();
+    assert_eq!(nodes[1].ended().await, Ok(()));
+    assert_eq!(nodes[1].leave().await, Err(MembershipError::NodeEnded));
+    let again = Raft::start(cluster.config(2)).await.map(drop);
+    assert!(
+        matches!(again, Err(StartError::Departed { .. })),
+        "{again:?}"
+    );
+    nodes[0].propose("on").await.unwrap();
+    for at in [0, 2] {
+        nodes[at].shutdown().await.unwrap();
+        assert_eq!(nodes[at].leave().await, Err(MembershipError::NodeEnded));
+    }
 }

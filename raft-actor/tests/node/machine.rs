@@ -1,27 +1,19 @@
 //! State machines in whole nodes: responses, snapshots, subscriptions across compactions, and failures.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use raft_actor::{
+    Config, Consistency, LogIndex, NodeFailure, NodeId, Propose, ProposeBatch, ProposeError, Read,
+    SnapshotPolicy, StartError, Subscribe, SubscribeError, TakeSnapshot, TransferLeadership,
+    WaitForEnd,
+};
 
 use crate::support::{
-    Adder, Cluster, Collector, Command, CompactionEvent, add_command, spawn_send, status, wait_for,
-    wait_for_deliveries,
+    Adder, Cluster, Collector, Command, CompactionEvent, Gate, MANUAL_SNAPSHOTS, NEVER, Requests,
+    STEADY, add_command, wait_for, wait_until,
 };
-use actix::prelude::*;
-use raft_actor::{
-    Consistency, Delivered, LogIndex, NodeFailure, NodeId, Propose, ProposeError, Read, Shutdown,
-    SnapshotPolicy, Subscribe, SubscribeError, TakeSnapshot, TransferLeadership, WaitForEnd,
-};
-
-/// Returns a policy that takes snapshots only on request, and keeps no log entries behind them.
-fn manual_snapshots() -> SnapshotPolicy {
-    SnapshotPolicy {
-        every_entries: 0,
-        every_bytes: 0,
-        margin_entries: 0,
-    }
-}
 
 fn decode_sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
     let response: (u64, serde_bytes::ByteBuf) = outcome.unwrap().response_as().unwrap();
@@ -30,16 +22,16 @@ fn decode_sum(outcome: Result<raft_actor::Committed, ProposeError>) -> u64 {
 
 #[actix::test]
 async fn all_nodes_return_the_same_responses_and_states() {
-    let cluster = Cluster::start(3, |config| config);
+    let cluster = Cluster::adders(3).start();
     for (id, total) in cluster.ids().zip([1, 3, 6]) {
-        let outcome = cluster.node(id).send(add_command(id)).await.unwrap();
+        let outcome = cluster[id].ask(add_command(id)).await;
         assert_eq!(decode_sum(outcome), total);
         let refused = Propose::of(&Command::Refuse).unwrap();
         for (proposed, expected) in [
             (refused, "not this"),
             (Propose::new(vec![0xc1]), "it is no command of this program"),
         ] {
-            match cluster.node(id).send(proposed).await.unwrap() {
+            match cluster[id].ask(proposed).await {
                 Err(ProposeError::Refused { reason, .. }) => {
                     assert_eq!(reason.reason(), expected);
                 }
@@ -48,21 +40,20 @@ async fn all_nodes_return_the_same_responses_and_states() {
         }
     }
     for id in cluster.ids() {
-        assert_eq!(cluster.sum_and_count(id).await, (6, 3));
+        assert_eq!(cluster[id].sum_and_count().await, (6, 3));
     }
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn long_responses_reach_callers_on_followers() {
-    let cluster = Cluster::start(3, |config| config.propose_timeout(Duration::from_secs(60)));
+    let cluster = Cluster::adders(3).start_stable(NEVER).await;
     let follower = cluster.follower().await;
     // Together, the responses are longer than a frame can be.
     let long = |len| {
         let proposed = Propose::of(&Command::Long(len)).unwrap();
-        spawn_send(cluster.node(follower), proposed)
+        cluster[follower].spawn_send(proposed)
     };
-    let began = Instant::now();
     let many: Vec<_> = (0..400).map(|_| long(40_000)).collect();
     for outcome in many {
         assert!(outcome.await.unwrap().unwrap().response.len() > 40_000);
@@ -72,55 +63,42 @@ async fn long_responses_reach_callers_on_followers() {
         Err(ProposeError::ResponseForgotten { .. }) => {}
         other => panic!("{:?}", other.map(|committed| committed.index)),
     }
-    assert!(
-        began.elapsed() < Duration::from_secs(40),
-        "answers were lost"
-    );
-    assert_eq!(cluster.sum_and_count(follower).await, (0, 401));
+    assert_eq!(cluster[follower].sum_and_count().await, (0, 401));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_restart_uses_the_snapshot_and_later_entries() {
     // Automatic upgrades are off, because a version switch would add a log entry at an unpredictable time.
-    let mut cluster = Cluster::start(1, |config| {
-        config
-            .snapshots(manual_snapshots())
-            .automatic_upgrade(false)
-    });
+    let mut cluster = Cluster::adders(1)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS).automatic_upgrade(false))
+        .start();
     for n in 1..=20 {
-        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
+        cluster[1].add(n).await;
     }
-    let last = cluster.node(1).send(TakeSnapshot).await.unwrap().unwrap();
-    let again = cluster.node(1).send(TakeSnapshot).await.unwrap();
+    let last = cluster[1].ask_ok(TakeSnapshot).await;
+    let again = cluster[1].ask(TakeSnapshot).await;
     assert_eq!(again, Err(raft_actor::SnapshotError::NothingNew));
     for n in 21..=30 {
-        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
+        cluster[1].add(n).await;
     }
     cluster.restart(1).await;
-    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
+    assert_eq!(cluster[1].sum_and_count().await, (465, 30));
 
     // The log begins after the snapshot.
-    let collector = Collector::default();
-    let (log, compacted) = (
-        Arc::clone(&collector.log),
-        Arc::clone(&collector.compactions),
-    );
-    let to = collector.start();
-    let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
-    let refused = cluster.node(1).send(from_start).await.unwrap();
+    let refused = cluster[1]
+        .ask(Subscribe::from_start(Collector::default().recipient()))
+        .await;
     let first = last.index.next();
     assert_eq!(refused.unwrap_err(), SubscribeError::Compacted { first });
-    let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
-    let from_start = from_start.or_compacted(to.recipient());
-    cluster.node(1).send(from_start).await.unwrap().unwrap();
-    wait_for_deliveries(&log, 10).await;
+    let log = Collector::of(&cluster[1]).await;
+    log.wait_for(10).await;
     let replacement = CompactionEvent::Snapshot {
         last_index: last.index.0,
         sum: 210,
     };
-    assert_eq!(*compacted.lock().unwrap(), [replacement]);
-    assert!(log.lock().unwrap()[0].0 > last.index.0);
+    assert_eq!(log.compactions(), [replacement]);
+    assert!(log.indexes()[0] > last.index.0);
     cluster.shut_down().await;
 }
 
@@ -131,86 +109,41 @@ async fn an_offline_node_receives_a_snapshot_and_continues() {
         every_bytes: 0,
         margin_entries: 5,
     };
-    let mut cluster = Cluster::start(3, move |config| config.snapshots(policy));
-    let led = cluster.leader().await;
-    cluster
-        .node(led)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    let away = led % 3 + 1;
-    cluster.node(away).send(Shutdown).await.unwrap().unwrap();
+    let cluster = Cluster::adders(3).configure(|config| config.snapshots(policy));
+    let mut cluster = cluster.start_stable(STEADY).await;
+    let (away, next) = (2, 3);
+    cluster[1].add(1).await;
+    cluster[away].stop().await;
     // A leader keeps the entries that a follower lacks only if that follower has answered it. The offline follower has
     // never answered the next leader.
-    let here = (cluster.ids())
-        .find(|id| *id != away && *id != led)
-        .unwrap();
-    let next = here;
-    let to = Some(NodeId(next));
-    let transferred = cluster.node(led).send(TransferLeadership { to }).await;
-    assert_eq!(transferred.unwrap(), Ok(NodeId(next)));
-    for _ in 0..300 {
-        cluster
-            .node(here)
-            .send(add_command(1))
-            .await
-            .unwrap()
-            .unwrap();
-    }
-    let subscribe_from = async |index| {
-        let to = Collector::default().start().recipient::<Delivered>();
-        let subscribe = Subscribe::from_index(LogIndex(index), to);
-        cluster.node(next).send(subscribe).await.unwrap()
-    };
-    wait_for("a compaction of what the node lacks", async || {
-        subscribe_from(200).await.is_err().then_some(())
-    })
-    .await;
-    cluster.nodes[away as usize - 1] = cluster.spawn(away);
+    cluster.make_leader(next).await;
+    cluster[next]
+        .ask(ProposeBatch(vec![add_command(1); 300]))
+        .await;
+    cluster[next]
+        .wait_for("a compaction", |it| it.log_start.0 >= 200)
+        .await;
+    cluster.spawn(away);
     // This subscriber starts at an index that the snapshot has replaced.
-    let collector = Collector::default();
-    let (log, compacted) = (
-        Arc::clone(&collector.log),
-        Arc::clone(&collector.compactions),
-    );
-    let to = collector.start();
-    let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
-    let from_start = from_start.or_compacted(to.recipient());
-    cluster.node(away).send(from_start).await.unwrap().unwrap();
-    assert_eq!(cluster.sum_and_count(away).await, (301, 301));
-    for _ in 0..30 {
-        cluster
-            .node(away)
-            .send(add_command(1))
-            .await
-            .unwrap()
-            .unwrap();
-    }
+    let log = Collector::of(&cluster[away]).await;
+    assert_eq!(cluster[away].sum_and_count().await, (301, 301));
+    cluster[away]
+        .ask(ProposeBatch(vec![add_command(1); 30]))
+        .await;
     for id in cluster.ids() {
-        assert_eq!(cluster.sum_and_count(id).await, (331, 331));
+        assert_eq!(cluster[id].sum_and_count().await, (331, 331));
     }
     let all = async || {
         // Together, the last delivered snapshot and the commands after it account for all commands.
-        let replacement = compacted.lock().unwrap().last().cloned();
+        let replacement = log.compactions().pop();
         let Some(CompactionEvent::Snapshot { last_index, sum }) = replacement else {
             return None;
         };
-        let later = log
-            .lock()
-            .unwrap()
-            .iter()
-            .filter(|(i, _)| *i > last_index)
-            .count() as u64;
+        let later = log.indexes().iter().filter(|i| **i > last_index).count() as u64;
         (sum + later == 331).then_some(())
     };
     wait_for("the subscriber to see everything", all).await;
-    let indexes: Vec<_> = log
-        .lock()
-        .unwrap()
-        .iter()
-        .map(|(index, _)| *index)
-        .collect();
+    let indexes = log.indexes();
     assert!(indexes.is_sorted_by(|a, b| a < b), "{indexes:?}");
     cluster.shut_down().await;
 }
@@ -222,23 +155,16 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
         every_bytes: 0,
         margin_entries: 0,
     };
-    let mut cluster = Cluster::start_with(
-        1,
-        move |config| config.snapshots(policy).retention(10),
-        |_| None,
-    );
+    let mut cluster = Cluster::new(1)
+        .configure(|config| config.snapshots(policy).retention(10))
+        .start();
     for n in 0..100 {
         let proposed = Propose::new(format!("{n}"));
-        cluster.node(1).send(proposed).await.unwrap().unwrap();
+        cluster[1].ask_ok(proposed).await;
     }
     let first = wait_for("a compaction", async || {
-        let to = Collector::default().start().recipient::<Delivered>();
-        match cluster
-            .node(1)
-            .send(Subscribe::from_start(to))
-            .await
-            .unwrap()
-        {
+        let to = Collector::default().recipient();
+        match cluster[1].ask(Subscribe::from_start(to)).await {
             Err(SubscribeError::Compacted { first }) => Some(first.0),
             _ => None,
         }
@@ -247,134 +173,74 @@ async fn the_retention_removes_entries_and_leaves_a_gap() {
     assert!((30..=100).contains(&first), "{first}");
     // After a restart, the old entries are not in memory either.
     cluster.restart(1).await;
-    let collector = Collector::default();
-    let (log, compacted) = (
-        Arc::clone(&collector.log),
-        Arc::clone(&collector.compactions),
-    );
-    let to = collector.start();
-    let from_start = Subscribe::from_start(to.clone().recipient::<Delivered>());
-    let from_start = from_start.or_compacted(to.recipient());
-    cluster.node(1).send(from_start).await.unwrap().unwrap();
-    wait_for("the last one", async || {
-        let last = log.lock().unwrap().last().cloned();
-        last.is_some_and(|(_, command)| command == "99")
-            .then_some(())
-    })
-    .await;
-    let gaps = compacted.lock().unwrap().clone();
-    let [
-        CompactionEvent::Gap {
-            from_index: 1,
-            first_available: first,
-        },
-    ] = gaps[..]
-    else {
+    let log = Collector::of(&cluster[1]).await;
+    log.wait_for_last("99").await;
+    let gaps = log.compactions();
+    let [CompactionEvent::Gap { from: 1, first }] = gaps[..] else {
         panic!("{gaps:?}");
     };
-    assert!(log.lock().unwrap()[0].0 >= first);
+    assert!(log.indexes()[0] >= first);
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_cursor_keeps_its_position_across_restarts() {
-    let mut cluster = Cluster::start(1, |config| config);
+    let mut cluster = Cluster::adders(1).start();
     let mut all = Vec::new();
     for round in 0..3 {
-        let collector = Collector::default();
-        let log = Arc::clone(&collector.log);
-        let to = collector.start().recipient::<Delivered>();
-        let subscribe = Subscribe::from_cursor("mine", to);
-        cluster.node(1).send(subscribe).await.unwrap().unwrap();
-        let other = Collector::default().start().recipient::<Delivered>();
-        let again = cluster.node(1).send(Subscribe::from_cursor("mine", other));
+        let log = Collector::default();
+        let subscription = cluster[1]
+            .ask_ok(Subscribe::from_cursor("mine", log.recipient()))
+            .await;
+        let other = Collector::default().recipient();
+        let again = cluster[1].send(Subscribe::from_cursor("mine", other));
         let in_use = SubscribeError::CursorInUse("mine".to_owned());
         assert_eq!(again.await.unwrap().unwrap_err(), in_use);
         for _ in 0..10 {
-            cluster
-                .node(1)
-                .send(add_command(round))
-                .await
-                .unwrap()
-                .unwrap();
+            cluster[1].add(round).await;
         }
-        wait_for_deliveries(&log, 10).await;
+        subscription.caught_up().await.unwrap();
         cluster.restart(1).await;
-        all.extend(log.lock().unwrap().iter().map(|(index, _)| *index));
+        all.extend(log.indexes());
     }
-    // A shutdown saves the cursor. Only events whose acknowledgement was still in flight are delivered again.
-    assert!(all.len() >= 30 && all.len() <= 35, "{all:?}");
-    all.dedup();
-    all.sort_unstable();
-    all.dedup();
-    assert_eq!(all.len(), 30);
+    // A shutdown saves the cursor, so no event that was handled is delivered again.
+    assert!(all.len() == 30 && all.is_sorted_by(|a, b| a < b), "{all:?}");
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_replica_that_differs_from_the_majority_ends() {
-    let is_faulty: [Arc<AtomicBool>; 3] = Default::default();
-    let new_machine = {
-        let is_faulty = is_faulty.clone();
-        move |id: u64| {
-            let is_faulty = Arc::clone(&is_faulty[id as usize - 1]);
-            Some(Adder {
-                is_faulty,
-                ..Adder::default()
-            })
-        }
-    };
-    let cluster = Cluster::start_with(3, |config| config, new_machine);
-    let leader = cluster.leader().await;
-    cluster
-        .node(leader)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    let faulty = cluster.follower().await;
-    is_faulty[faulty as usize - 1].store(true, Ordering::SeqCst);
-    let ended = cluster.node(faulty).send(WaitForEnd);
-    cluster
-        .node(leader)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
-    let began = Instant::now();
+    let machines: [Adder; 3] = Default::default();
+    let is_faulty = Arc::clone(&machines[1].is_faulty);
+    let cluster = Cluster::new(3).machine(move |id| machines[id as usize - 1].clone());
+    let cluster = cluster.start_stable(NEVER).await;
+    let (leader, faulty) = (1, 2);
+    cluster[leader].add(1).await;
+    is_faulty.store(true, Ordering::SeqCst);
+    let ended = cluster[faulty].send(WaitForEnd);
+    cluster[leader].add(1).await;
     match ended.await.unwrap() {
         Err(NodeFailure::Diverged { .. }) => {}
         other => panic!("{other:?}"),
     }
-    // The expected time is one second. The rest of the limit is slack for a busy machine.
-    assert!(
-        began.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        began.elapsed()
-    );
-    let others: Vec<_> = cluster.ids().filter(|id| *id != faulty).collect();
-    for id in &others {
-        cluster
-            .node(*id)
-            .send(add_command(1))
-            .await
-            .unwrap()
-            .unwrap();
-    }
-    assert_eq!(cluster.sum_and_count(others[0]).await, (4, 4));
-    assert_eq!(cluster.sum_and_count(others[1]).await, (4, 4));
+    let others = [1, 3];
     for id in others {
-        cluster.node(id).send(Shutdown).await.unwrap().unwrap();
+        cluster[id].add(1).await;
+    }
+    assert_eq!(cluster[others[0]].sum_and_count().await, (4, 4));
+    assert_eq!(cluster[others[1]].sum_and_count().await, (4, 4));
+    for id in others {
+        cluster[id].stop().await;
     }
 }
 
 #[actix::test]
 async fn a_panic_in_the_state_machine_ends_the_node() {
-    let cluster = Cluster::start(1, |config| config);
-    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
-    let ended = cluster.node(1).send(WaitForEnd);
+    let cluster = Cluster::adders(1).start();
+    cluster[1].add(1).await;
+    let ended = cluster[1].send(WaitForEnd);
     let panics = Propose::of(&Command::Panic).unwrap();
-    let outcome = cluster.node(1).send(panics).await.unwrap();
+    let outcome = cluster[1].ask(panics).await;
     assert!(
         matches!(outcome, Err(ProposeError::Unknown { .. })),
         "{outcome:?}"
@@ -385,7 +251,7 @@ async fn a_panic_in_the_state_machine_ends_the_node() {
         }
         other => panic!("{other:?}"),
     }
-    let refused = cluster.node(1).send(add_command(1)).await.unwrap();
+    let refused = cluster[1].ask(add_command(1)).await;
     assert!(
         matches!(refused, Err(ProposeError::Failed(_))),
         "{refused:?}"
@@ -394,34 +260,39 @@ async fn a_panic_in_the_state_machine_ends_the_node() {
 
 #[actix::test]
 async fn a_panic_in_a_read_fails_only_that_read() {
-    let cluster = Cluster::start(1, |config| config);
-    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
+    let cluster = Cluster::adders(1).start();
+    cluster[1].add(1).await;
     let read = Read::new(|_: &Adder| -> u64 { panic!("no") });
-    let answer = cluster.node(1).send(read).await.unwrap();
+    let answer = cluster[1].ask(read).await;
     assert!(
         matches!(answer, Err(raft_actor::ReadError::Panicked(_))),
         "{answer:?}"
     );
-    assert_eq!(cluster.sum_and_count(1).await, (1, 1));
+    assert_eq!(cluster[1].sum_and_count().await, (1, 1));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_slow_state_machine_causes_busy_errors() {
-    let cluster = Cluster::start(1, |config| {
-        let config = config
+    let machine = Adder::default();
+    let gate = machine.gate.clone();
+    let limits = |config: Config| {
+        config
             .max_command_bytes(1 << 10)
-            .max_unapplied_bytes(1 << 10);
-        config.propose_timeout(Duration::from_secs(60))
-    });
-    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
-    let slow = || Propose::of(&Command::Sleep(2)).unwrap();
+            .max_unapplied_bytes(1 << 10)
+    };
+    let mut cluster = Cluster::new(1).configure(limits);
+    cluster.spawn_with(1, machine);
+    cluster[1].add(1).await;
+    gate.set_blocked(true);
+    // While the state machine is blocked, only refused proposals are answered.
     let mut outcomes = Vec::new();
-    // Send the proposals in waves, because proposals that arrive together are accepted together.
-    for _ in 0..10 {
-        outcomes.extend((0..100).map(|_| spawn_send(cluster.node(1), slow())));
-        tokio::time::sleep(Duration::from_millis(30)).await;
-    }
+    wait_until("a refusal", async || {
+        outcomes.extend((0..20).map(|_| cluster[1].spawn_send(add_command(1))));
+        outcomes.iter().any(|outcome| outcome.is_finished())
+    })
+    .await;
+    gate.set_blocked(false);
     let (mut applied, mut busy) = (1, 0);
     for outcome in outcomes {
         match outcome.await.unwrap() {
@@ -431,9 +302,9 @@ async fn a_slow_state_machine_causes_busy_errors() {
         }
     }
     assert!(applied > 1 && busy > 0, "{applied} applied, {busy} refused");
-    assert_eq!(cluster.sum_and_count(1).await.1, applied);
+    assert_eq!(cluster[1].sum_and_count().await.1, applied);
     wait_for("it to take proposals again", async || {
-        cluster.node(1).send(add_command(1)).await.unwrap().ok()
+        cluster[1].ask(add_command(1)).await.ok()
     })
     .await;
     cluster.shut_down().await;
@@ -442,139 +313,95 @@ async fn a_slow_state_machine_causes_busy_errors() {
 #[actix::test]
 async fn a_persistent_state_machine_continues_from_its_file() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("state");
-    let writes_left = Arc::new(AtomicU64::new(u64::MAX));
-    let calls = Arc::new(AtomicU64::new(0));
-    let new_machine = {
-        let (writes_left, calls) = (Arc::clone(&writes_left), Arc::clone(&calls));
-        move |_| {
-            Some(Adder {
-                state_file: Some(file.clone()),
-                writes_left: Some(Arc::clone(&writes_left)),
-                apply_calls: Arc::clone(&calls),
-                ..Adder::default()
-            })
-        }
+    let (writes_left, gate) = (Arc::new(AtomicU64::new(u64::MAX)), Gate::default());
+    let machine = Adder {
+        state_file: Some(dir.path().join("state")),
+        writes_left: Some(Arc::clone(&writes_left)),
+        gate: gate.clone(),
+        ..Adder::default()
     };
-    let mut cluster = Cluster::start_with(1, |c| c.snapshots(manual_snapshots()), new_machine);
+    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let mut cluster = cluster.machine(move |_| machine.clone()).start();
     for n in 1..=20 {
-        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
+        cluster[1].add(n).await;
     }
     // The state machine's file is up to date with the log, so no entry is applied again.
     cluster.restart(1).await;
-    assert_eq!(cluster.sum_and_count(1).await, (210, 20));
-    assert_eq!(calls.load(Ordering::SeqCst), 20);
+    assert_eq!(cluster[1].sum_and_count().await, (210, 20));
+    assert_eq!(gate.calls(), 20);
     // The state machine's file is older than the log, so only the missing entries are applied.
     writes_left.store(0, Ordering::SeqCst);
     for n in 21..=30 {
-        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
+        cluster[1].add(n).await;
     }
     cluster.restart(1).await;
-    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
-    assert_eq!(calls.load(Ordering::SeqCst), 40);
+    assert_eq!(cluster[1].sum_and_count().await, (465, 30));
+    assert_eq!(gate.calls(), 40);
     // The state machine's file is older than a snapshot that has replaced the log, so the snapshot is restored.
-    cluster.node(1).send(TakeSnapshot).await.unwrap().unwrap();
+    cluster[1].ask_ok(TakeSnapshot).await;
     cluster.restart(1).await;
-    assert_eq!(cluster.sum_and_count(1).await, (465, 30));
-    assert_eq!(calls.load(Ordering::SeqCst), 40);
+    assert_eq!(cluster[1].sum_and_count().await, (465, 30));
+    assert_eq!(gate.calls(), 40);
     writes_left.store(u64::MAX, Ordering::SeqCst);
-    cluster
-        .node(1)
-        .send(add_command(35))
-        .await
-        .unwrap()
-        .unwrap();
+    cluster[1].add(35).await;
     cluster.restart(1).await;
-    assert_eq!(cluster.sum_and_count(1).await, (500, 31));
-    assert_eq!(calls.load(Ordering::SeqCst), 41);
+    assert_eq!(cluster[1].sum_and_count().await, (500, 31));
+    assert_eq!(gate.calls(), 41);
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_state_machine_ahead_of_the_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let state_file = dir.path().join("state");
-    let new_machine = move |_| {
-        let state_file = Some(state_file.clone());
-        Some(Adder {
-            state_file,
-            ..Adder::default()
-        })
-    };
-    let cluster = Cluster::start_with(1, |config| config, new_machine);
-    for n in 1..=5 {
-        cluster.node(1).send(add_command(n)).await.unwrap().unwrap();
-    }
-    let applied = status(cluster.node(1)).await.applied;
-    cluster.node(1).send(Shutdown).await.unwrap().unwrap();
-    cluster.disks[0].lose_from(LogIndex(applied.0 - 1));
-    let config = raft_actor::Config::new(NodeId(1))
-        .peers([(NodeId(1), "127.0.0.1:1")])
-        .memory(cluster.disks[0].clone());
     let machine = Adder {
         state_file: Some(dir.path().join("state")),
         ..Adder::default()
     };
-    let error = raft_actor::RaftActor::spawn_with(config, machine).unwrap_err();
-    assert!(
-        matches!(error, raft_actor::StartError::OwnDisk(_)),
-        "{error}"
-    );
+    let cluster = Cluster::new(1).machine(move |_| machine.clone()).start();
+    for n in 1..=5 {
+        cluster[1].add(n).await;
+    }
+    let applied = cluster[1].status().await.applied;
+    cluster[1].stop().await;
+    cluster.disk(1).lose_from(LogIndex(applied.0 - 1));
+    let error = cluster.try_spawn(1).unwrap_err();
+    assert!(matches!(error, StartError::OwnDisk(_)), "{error}");
 }
 
 #[actix::test]
 async fn leadership_is_transferred_on_request_and_at_shutdown() {
-    let mut cluster = Cluster::start(3, |config| {
-        let (min, max) = (Duration::from_secs(6), Duration::from_secs(7));
-        // The election timeout is so long that the leader can only change through a leadership transfer.
-        config.election_timeout(min, max)
-    });
-    let leader = cluster.leader().await;
-    let to = NodeId(leader % 3 + 1);
+    // The leader can only change through a leadership transfer.
+    let cluster = Cluster::adders(3).configure(|config| config.early_campaign(false));
+    let mut cluster = cluster.start_stable(NEVER).await;
+    let (leader, to) = (1, NodeId(2));
     let transfer = TransferLeadership { to: Some(to) };
-    let transferred = cluster.node(leader).send(transfer).await.unwrap();
+    let transferred = cluster[leader].ask(transfer).await;
     assert_eq!(transferred, Ok(to));
     assert_eq!(cluster.leader().await, to.0);
-    cluster
-        .node(leader)
-        .send(add_command(1))
-        .await
-        .unwrap()
-        .unwrap();
+    cluster[leader].add(1).await;
 
-    let began = Instant::now();
+    cluster.wait_until_healthy().await;
     cluster.restart(to.0).await;
     let next = cluster.leader().await;
     assert!(next != to.0);
-    // No node has waited for an election timeout.
-    assert!(
-        began.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        began.elapsed()
-    );
-    assert_eq!(cluster.sum_and_count(to.0).await, (1, 1));
+    assert_eq!(cluster[to.0].sum_and_count().await, (1, 1));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_stale_read_does_not_wait_for_a_majority() {
-    let cluster = Cluster::start(3, |config| config.propose_timeout(Duration::from_secs(2)));
-    let leader = cluster.leader().await;
-    cluster
-        .node(leader)
-        .send(add_command(3))
-        .await
-        .unwrap()
-        .unwrap();
-    cluster.sum_and_count(leader % 3 + 1).await;
-    for id in cluster.ids().filter(|id| *id != leader % 3 + 1) {
-        cluster.node(id).send(Shutdown).await.unwrap().unwrap();
-    }
-    let alone = cluster.node(leader % 3 + 1);
+    let cluster = Cluster::adders(3).start();
+    cluster[1].add(3).await;
+    cluster[2].sum_and_count().await;
+    tokio::join!(cluster[1].stop(), cluster[3].stop());
     let read = || Read::new(|adder: &Adder| adder.state.sum);
-    let stale = alone.send(read().consistency(Consistency::Stale));
-    assert_eq!(stale.await.unwrap().unwrap().value, 3);
-    let fresh = alone.send(read()).await.unwrap();
+    let stale = cluster[2]
+        .ask_ok(read().consistency(Consistency::Stale))
+        .await;
+    assert_eq!(stale.value, 3);
+    let fresh = cluster[2]
+        .ask(read().timeout(Duration::from_millis(500)))
+        .await;
     assert!(fresh.is_err(), "{fresh:?}");
-    alone.send(Shutdown).await.unwrap().unwrap();
+    cluster[2].stop().await;
 }

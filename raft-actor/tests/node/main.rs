@@ -1,20 +1,23 @@
 //! Whole nodes in one process: real actors and sockets, and mostly disks in memory.
 //!
 //! These tests are one program, so that everything is compiled and linked once. Tests that use process-wide state, such
-//! as the metrics recorder, and tests that fail if the process is busy are separate programs next to this folder.
+//! as the metrics recorder, are separate programs next to this folder.
 
 #![allow(clippy::unwrap_used)]
 
 mod bounds;
 mod changes;
-mod cluster;
 mod command_limits;
+mod delivery;
+mod disks;
+mod elections;
 mod first;
 mod forming;
 mod handle;
 mod identity;
 mod leader_task;
 mod leaving;
+mod log_lines;
 mod machine;
 mod membership;
 mod nesting;
@@ -22,6 +25,7 @@ mod observe;
 mod old_copies;
 mod order;
 mod replacing;
+mod restarts;
 mod retention;
 mod serving;
 mod session_limit;

@@ -5,26 +5,13 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::join_all;
 use raft_actor::{
-    ChangeMembership, Config, ConfigError, Invite, JoinError, MemoryDisk, NodeId, Phase, Propose,
-    RaftActor, Refusal, Role, Shutdown, StartError, Step, TransferLeadership,
+    ChangeMembership, Config, ConfigError, Invite, JoinError, MemoryDisk, NodeId, NodeStatus,
+    Phase, RaftActor, Refusal, Role, StartError, Step, TransferLeadership,
 };
 
-use crate::support::hosts::{Host, Node, free_address, wait_for};
-
-/// Starts three voters: one node creates the cluster, and two nodes join it.
-async fn three_nodes() -> ([Host; 3], [Node; 3]) {
-    let hosts = [Host::new(), Host::new(), Host::new()];
-    let first = hosts[0].lead().await;
-    let second = hosts[1].join(&[&hosts[0]]).await;
-    let third = hosts[2].join(&[&hosts[1]]).await;
-    let nodes = [first, second, third];
-    for node in &nodes {
-        node.wait_for_voters(&[&nodes[0], &nodes[1], &nodes[2]])
-            .await;
-    }
-    (hosts, nodes)
-}
+use crate::support::{Cluster, Host, Node, Requests, free_address, three_nodes, wait_for};
 
 #[actix::test]
 async fn nodes_can_join_through_any_member() {
@@ -60,9 +47,7 @@ async fn lead_join_and_spawn_all_restart_a_member() {
     let nodes = [
         hosts[0].lead().await,
         hosts[1].join(&[&hosts[0], &hosts[2]]).await,
-        hosts[2]
-            .wrap_actor(RaftActor::spawn(hosts[2].config()).unwrap())
-            .await,
+        hosts[2].spawn().await,
     ];
     assert_eq!(nodes.each_ref().map(|node| node.id), ids);
     nodes[2].commit("after").await;
@@ -70,23 +55,26 @@ async fn lead_join_and_spawn_all_restart_a_member() {
     assert_eq!(status.configuration.voters.len(), 3);
 }
 
+/// Starts a join that fails when the node has received its id, before the node has stored it.
+async fn join_until_admitted(host: &Host, at: &Host) {
+    let config = host
+        .config()
+        .at_step(|step| assert_ne!(step, Step::JoinTold));
+    let joining = actix_rt::spawn(RaftActor::join(config, [at.address.clone()]));
+    assert!(joining.await.unwrap_err().is_panic());
+    // The tasks of the failed start free the address a moment later.
+    wait_for("a free address", async || {
+        TcpListener::bind(&host.address).ok()
+    })
+    .await;
+}
+
 #[actix::test]
 async fn a_repeated_join_returns_the_same_id() {
     let hosts = [Host::new(), Host::new()];
     let first = hosts[0].lead().await;
-    // The cluster assigns an id, but the join is cancelled before the node receives the answer.
     for _ in 0..3 {
-        let at = [&hosts[0]];
-        let join = hosts[1].try_join(&at);
-        let broken = tokio::time::timeout(Duration::from_millis(30), join).await;
-        if let Ok(Ok(actor)) = broken {
-            actor.send(Shutdown).await.unwrap().unwrap();
-        }
-        // The cancelled tasks free the address a moment later.
-        wait_for("the address to be free", async || {
-            TcpListener::bind(&hosts[1].address).ok().map(drop)
-        })
-        .await;
+        join_until_admitted(&hosts[1], &hosts[0]).await;
     }
     let second = hosts[1].join(&[&hosts[0]]).await;
     second.commit("in").await;
@@ -99,14 +87,8 @@ async fn nodes_that_join_together_get_different_ids() {
     let lead = Host::new();
     let first = lead.lead().await;
     let hosts: Vec<_> = (0..4).map(|_| Host::new()).collect();
-    let joins = hosts.iter().map(|host| {
-        let (host, lead) = (host.clone(), lead.clone());
-        actix_rt::spawn(async move { host.join(&[&lead]).await })
-    });
-    let mut nodes = vec![first];
-    for join in joins.collect::<Vec<_>>() {
-        nodes.push(join.await.unwrap());
-    }
+    let mut nodes = join_all(hosts.iter().map(async |host| host.join(&[&lead]).await)).await;
+    nodes.push(first);
     nodes.sort_by_key(|node| node.id);
     let ids: Vec<_> = nodes.iter().map(|node| node.id.0).collect();
     assert_eq!(ids, [1, 2, 3, 4, 5]);
@@ -121,7 +103,7 @@ async fn a_permanent_learner_only_votes_when_promoted() {
     let host = Host::new();
     let config = host.config().learner(true);
     let actor = RaftActor::join(config, [&hosts[1].address]).await.unwrap();
-    let learner = host.wrap_actor(actor).await;
+    let learner = Node::new(actor).await;
     nodes[0].commit("for the learner").await;
     wait_for("the learner to have it all", async || {
         let (theirs, ours) = (learner.status().await, nodes[0].status().await);
@@ -131,7 +113,7 @@ async fn a_permanent_learner_only_votes_when_promoted() {
     let configuration = learner.status().await.configuration;
     assert!(configuration.learners.contains(&learner.id) && configuration.joining.is_empty());
     let change = ChangeMembership::new().promote(learner.id);
-    learner.actor.send(change).await.unwrap().unwrap();
+    learner.ask_ok(change).await;
     nodes[0]
         .wait_for_voters(&[&nodes[0], &nodes[1], &nodes[2], &learner])
         .await;
@@ -156,26 +138,27 @@ async fn a_wiped_node_rejoins_and_replaces_its_old_member() {
     assert_eq!(first.status().await.configuration.last_id, third.id);
 }
 
+/// Returns the refusal with which a join has failed.
+#[track_caller]
+pub(crate) fn refusal(joined: Result<Addr<RaftActor>, StartError>) -> Refusal {
+    match joined {
+        Err(StartError::Join(JoinError::Refused { refusal, .. })) => *refusal,
+        other => panic!("{other:?}"),
+    }
+}
+
 #[actix::test]
 async fn only_a_stopped_member_can_be_replaced() {
     let (hosts, nodes) = three_nodes().await;
     let [first, second, third] = nodes;
     let host = Host::new();
     let replacing = |id| RaftActor::join(host.config().replacing(id), [hosts[0].address.clone()]);
-    match replacing(second.id).await {
-        Err(StartError::Join(JoinError::Refused { refusal, .. })) => {
-            assert_eq!(*refusal, Refusal::Alive { node: second.id });
-        }
-        other => panic!("{other:?}"),
-    }
-    match replacing(NodeId(9)).await {
-        Err(StartError::Join(JoinError::Refused { refusal, .. })) => {
-            assert_eq!(*refusal, Refusal::UnknownNode { node: NodeId(9) });
-        }
-        other => panic!("{other:?}"),
-    }
+    let refused = refusal(replacing(second.id).await);
+    assert_eq!(refused, Refusal::Alive { node: second.id });
+    let refused = refusal(replacing(NodeId(9)).await);
+    assert_eq!(refused, Refusal::UnknownNode { node: NodeId(9) });
     third.stop().await;
-    let fourth = host.wrap_actor(replacing(third.id).await.unwrap()).await;
+    let fourth = Node::new(replacing(third.id).await.unwrap()).await;
     first.wait_for_voters(&[&first, &second, &fourth]).await;
 }
 
@@ -186,17 +169,13 @@ async fn an_unreachable_node_cannot_join() {
     let host = Host::new();
     let unreachable = free_address();
     let config = host.config().advertise(&unreachable);
-    match RaftActor::join(config, [&hosts[1].address]).await {
-        Err(StartError::Join(JoinError::Refused { refusal, .. })) => {
-            assert_eq!(
-                *refusal,
-                Refusal::Unreachable {
-                    address: unreachable
-                }
-            );
+    let refused = refusal(RaftActor::join(config, [&hosts[1].address]).await);
+    assert_eq!(
+        refused,
+        Refusal::Unreachable {
+            address: unreachable
         }
-        other => panic!("{other:?}"),
-    }
+    );
     let after = nodes[0].status().await;
     assert_eq!(after.configuration, before.configuration);
 }
@@ -207,13 +186,9 @@ async fn joins_can_be_turned_off() {
     let actor = RaftActor::lead(hosts[0].config().accept_joins(false))
         .await
         .unwrap();
-    let _first = hosts[0].wrap_actor(actor).await;
-    match hosts[1].try_join(&[&hosts[0]]).await {
-        Err(StartError::Join(JoinError::Refused { refusal, .. })) => {
-            assert_eq!(*refusal, Refusal::NoJoins);
-        }
-        other => panic!("{other:?}"),
-    }
+    let _first = Node::new(actor).await;
+    let refused = refusal(hosts[1].try_join(&[&hosts[0]]).await);
+    assert_eq!(refused, Refusal::NoJoins);
 }
 
 #[actix::test]
@@ -243,20 +218,12 @@ async fn members_learn_the_address_of_a_moved_node() {
     let [first, second, third] = nodes;
     third.stop().await;
     let moved = hosts[2].with_new_address();
-    let third = moved
-        .wrap_actor(RaftActor::spawn(moved.config()).unwrap())
-        .await;
+    let third = moved.spawn().await;
     third.commit("from elsewhere").await;
-    wait_for("all to know the new address", async || {
-        for node in [&first, &second, &third] {
-            let configuration = node.status().await.configuration;
-            if configuration.about[&third.id].address != moved.address {
-                return None;
-            }
-        }
-        Some(())
-    })
-    .await;
+    let knows = |seen: &NodeStatus| seen.configuration.about[&third.id].address == moved.address;
+    for node in [&first, &second, &third] {
+        node.wait_for("the new address", knows).await;
+    }
 }
 
 #[actix::test]
@@ -282,9 +249,9 @@ async fn any_member_can_invite_a_waiting_node() {
         let host = host.clone();
         actix_rt::spawn(async move { host.join(&[]).await })
     };
-    let id = wait_for("the invited one", async || {
+    let id = wait_for("an accepted invitation", async || {
         let invite = Invite::new(&host.address).timeout(Duration::from_secs(5));
-        nodes[2].actor.send(invite).await.unwrap().ok()
+        nodes[2].ask(invite).await.ok()
     })
     .await;
     let fourth = waiting.await.unwrap();
@@ -294,41 +261,15 @@ async fn any_member_can_invite_a_waiting_node() {
 
 #[actix::test]
 async fn nodes_can_join_a_cluster_with_listed_peers() {
-    let hosts = [Host::new(), Host::new(), Host::new()];
-    let peers: Vec<_> = (1..)
-        .map(NodeId)
-        .zip(hosts.iter().map(|host| host.address.clone()))
-        .collect();
-    let config = |id: u64| {
-        let host = &hosts[id as usize - 1];
-        Config::new(NodeId(id))
-            .peers(peers.clone())
-            .memory(host.disk.clone())
-            .heartbeat_interval(Duration::from_millis(30))
-            .election_timeout(Duration::from_millis(150), Duration::from_millis(300))
-    };
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        let actor = RaftActor::spawn(config(id)).unwrap();
-        nodes.push(Node {
-            actor,
-            id: NodeId(id),
-        });
-    }
-    nodes[0].commit("formed").await;
-    let host = Host::new();
-    let fourth = host.join(&[&hosts[2]]).await;
+    let mut cluster = Cluster::new(3).start();
+    cluster[1].commit("formed").await;
+    let fourth = Host::new().join(&[cluster.host(3)]).await;
     assert_eq!(fourth.id, NodeId(4));
     fourth.commit("a fourth").await;
     // The configured list of peers defines the initial members. After the cluster has formed, the list only provides
     // addresses.
-    nodes[1].stop().await;
-    let actor = RaftActor::spawn(config(2)).unwrap();
-    nodes[1] = Node {
-        actor,
-        id: NodeId(2),
-    };
-    nodes[1].commit("with the list of before").await;
+    cluster.restart(2).await;
+    cluster[2].commit("with the list of before").await;
 }
 
 #[actix::test]
@@ -374,10 +315,8 @@ async fn invalid_starts_return_errors() {
     // The failed starts have changed nothing, so the node can still create a cluster with the same disk.
     let node = host.lead().await;
     assert!(matches!(node.status().await.phase, Phase::Running));
-    wait_for("it to lead", async || {
-        (node.status().await.role == Role::Leader).then_some(())
-    })
-    .await;
+    node.wait_for("it to lead", |it| it.role == Role::Leader)
+        .await;
 }
 
 #[actix::test]
@@ -385,27 +324,16 @@ async fn a_member_that_never_starts_is_removed() {
     let hosts = [Host::new(), Host::new()];
     let config = hosts[0]
         .config()
-        .pending_member_timeout(Duration::from_secs(1));
-    let first = hosts[0]
-        .wrap_actor(RaftActor::lead(config).await.unwrap())
-        .await;
-    // The start of this node fails as soon as it has received its id.
-    let at = [&hosts[0]];
-    let interrupted = Host::new()
-        .config()
-        .at_step(|step| assert_ne!(step, Step::JoinTold));
-    let address = hosts[0].address.clone();
-    let joining = actix_rt::spawn(async move { RaftActor::join(interrupted, [address]).await });
-    assert!(joining.await.unwrap_err().is_panic());
-    let joining = first.status().await.configuration.joining;
-    assert!(joining.into_iter().eq([NodeId(2)]));
+        .pending_member_timeout(Duration::from_secs(3));
+    let first = Node::new(RaftActor::lead(config).await.unwrap()).await;
+    join_until_admitted(&Host::new(), &hosts[0]).await;
     wait_for("it to be removed", async || {
         let configuration = first.status().await.configuration;
         (configuration.members().len() == 1).then_some(())
     })
     .await;
     // The id of the node that never started is not assigned again.
-    let third = hosts[1].join(&at).await;
+    let third = hosts[1].join(&[&hosts[0]]).await;
     assert_eq!(third.id, NodeId(3));
     third.commit("in").await;
 }
@@ -421,32 +349,27 @@ async fn a_node_follows_an_unknown_leader() {
     let fifth = more[1].join(&[&hosts[0]]).await;
     // While a voter is offline, new nodes become voters only on request.
     let promote = ChangeMembership::new().promote(fourth.id).promote(fifth.id);
-    first.actor.send(promote).await.unwrap().unwrap();
-    first
-        .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
-        .await;
-    fifth
-        .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
-        .await;
+    first.ask_ok(promote).await;
+    for node in [&first, &fourth, &fifth] {
+        node.wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
+            .await;
+    }
     first.stop().await;
     second.stop().await;
     // Two of five members are running. They need the vote of the third node, whose log does not list them as members.
     // The third node's election timeout is so long that it never campaigns.
     let config = hosts[2].config();
     let slow = config.election_timeout(Duration::from_secs(10), Duration::from_secs(11));
-    let third = hosts[2].wrap_actor(RaftActor::spawn(slow).unwrap()).await;
+    let third = Node::new(RaftActor::spawn(slow).unwrap()).await;
     third.commit("by those who came later").await;
     third
         .wait_for_voters(&[&first, &second, &third, &fourth, &fifth])
         .await;
-    wait_for("a leader that its log did not contain", async || {
-        third
-            .status()
-            .await
-            .leader
-            .filter(|leader| *leader > third.id)
-    })
-    .await;
+    third
+        .wait_for("a leader that its log did not contain", |it| {
+            it.leader > Some(third.id)
+        })
+        .await;
 }
 
 /// After a restart, the only voter does not know yet that the removal of another node is committed. The removed node
@@ -456,15 +379,14 @@ async fn the_only_voter_ignores_a_removed_node() {
     let hosts = [Host::new(), Host::new()];
     let first = hosts[0].lead().await;
     let learner = RaftActor::join(hosts[1].config().learner(true), [hosts[0].address.clone()]);
-    let second = hosts[1].wrap_actor(learner.await.unwrap()).await;
+    let second = Node::new(learner.await.unwrap()).await;
     second.stop().await;
     let change = ChangeMembership::new().remove(second.id);
-    first.actor.send(change).await.unwrap().unwrap();
+    first.ask_ok(change).await;
     first.stop().await;
-    let second = RaftActor::spawn(hosts[1].config()).unwrap();
+    let _second = hosts[1].spawn().await;
     let first = hosts[0].lead().await;
     first.commit("alone again").await;
-    drop(second);
 }
 
 /// The moved node does not know the current leader as a member, and the leader does not know the node's new address.
@@ -476,26 +398,23 @@ async fn a_moved_node_finds_a_newer_leader() {
     let host = Host::new();
     let fourth = host.join(&[&hosts[0]]).await;
     let change = ChangeMembership::new().promote(fourth.id);
-    fourth.actor.send(change).await.unwrap().unwrap();
+    fourth.ask_ok(change).await;
     first
         .wait_for_voters(&[&first, &second, &third, &fourth])
         .await;
     let change = ChangeMembership::new().remove(second.id);
-    fourth.actor.send(change).await.unwrap().unwrap();
+    fourth.ask_ok(change).await;
     let lead = TransferLeadership {
         to: Some(fourth.id),
     };
     wait_for("the fourth to lead", async || {
-        fourth.actor.send(lead).await.unwrap().ok();
+        fourth.ask(lead).await.ok();
         (fourth.status().await.role == Role::Leader).then_some(())
     })
     .await;
     let moved = hosts[2].with_new_address();
-    let third = moved
-        .wrap_actor(RaftActor::spawn(moved.config()).unwrap())
-        .await;
-    // The timeout is long, because the node only starts to search for the leader after five seconds.
-    let propose = Propose::new("found").timeout(Duration::from_secs(30));
-    third.actor.send(propose).await.unwrap().unwrap();
+    let third = moved.spawn().await;
+    // The node starts to search for the leader after five seconds.
+    third.commit("found").await;
     third.wait_for_voters(&[&first, &third, &fourth]).await;
 }

@@ -4,13 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CodecError, CommandError, Config, EntryContext, LogIndex, MemoryDisk, NodeId,
-    OpenSession, Propose, ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine,
-    read_snapshot, write_snapshot,
+    ApplyError, CodecError, CommandError, Config, EntryContext, LogIndex, OpenSession, Propose,
+    ProposeError, Raft, SnapshotCheck, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::support::free_port;
+use crate::support::{Cluster, wait_until};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 enum Expr {
@@ -73,18 +72,13 @@ impl StateMachine for Conjunction {
 
 /// Starts a node that uses the newest library version if `upgrade` is set, and version 0 otherwise.
 async fn start_node(upgrade: bool) -> (Raft, Config) {
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
-    let config = config.memory(MemoryDisk::new()).automatic_upgrade(upgrade);
+    let config = Cluster::new(1).config(1).automatic_upgrade(upgrade);
     let config = config.propose_timeout(Duration::from_secs(300));
     let raft = Raft::start_with(config.clone(), Conjunction::default());
     let raft = raft.await.unwrap();
-    for _ in 0..3000 {
-        if !upgrade || raft.versions().await.unwrap().library >= 2 {
-            return (raft, config);
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the cluster has not switched to library version 2");
+    let is_ready = async || !upgrade || raft.versions().await.unwrap().library >= 2;
+    wait_until("library version 2", is_ready).await;
+    (raft, config)
 }
 
 /// Restarts the node, and checks that its state has not changed.

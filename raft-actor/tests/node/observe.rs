@@ -6,36 +6,25 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::{
-    GetHealth, GetStatus, Health, LogIndex, NodeFailure, NodeId, NodeView, NotReady, PeerState,
-    Phase, Propose, RaftActor, Role, Shutdown, StatusChanged, Watch, WatchStatus,
+    GetHealth, Health, LogIndex, NodeFailure, NodeId, NodeView, NotReady, PeerState, Phase,
+    Propose, RaftActor, Role, Shutdown, StatusChanged, Watch, WatchStatus,
 };
 use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
 
-use crate::support::lines::CapturedLogs;
-use crate::support::{node_configs, spawn_nodes, wait_for};
+use crate::support::{
+    CapturedLogs, Cluster, LIMIT, NEVER, Requests, STEADY, election_timeout, quick_elections,
+    wait_for, wait_until,
+};
 
-/// Waits for a view that meets `condition`, for at most 20 seconds.
+/// Waits for a view that meets `condition`.
 async fn wait_for_view(
     views: &mut watch::Receiver<NodeView>,
     what: &str,
     condition: impl Fn(&NodeView) -> bool,
 ) -> NodeView {
-    let found = tokio::time::timeout(
-        Duration::from_secs(20),
-        views.wait_for(|view| condition(view)),
-    );
-    let found = found
-        .await
-        .unwrap_or_else(|_| panic!("waited too long for {what}"));
-    found.unwrap().clone()
-}
-
-async fn watch_view(node: &Addr<RaftActor>) -> watch::Receiver<NodeView> {
-    node.send(Watch).await.unwrap()
-}
-
-async fn health(node: &Addr<RaftActor>) -> Health {
-    node.send(GetHealth).await.unwrap()
+    let found = timeout(LIMIT, views.wait_for(condition)).await;
+    found.expect(what).unwrap().clone()
 }
 
 fn all_nodes_except(id: u64) -> BTreeSet<NodeId> {
@@ -44,9 +33,10 @@ fn all_nodes_except(id: u64) -> BTreeSet<NodeId> {
 
 #[actix::test]
 async fn a_watcher_sees_leaders_connections_and_shutdowns() {
-    let configs = node_configs(3);
-    let mut nodes = spawn_nodes(&configs[..2]);
-    let mut views = watch_view(&nodes[0]).await;
+    let mut cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    cluster.spawn(1);
+    cluster.spawn(2);
+    let mut views = cluster[1].ask(Watch).await;
     let forming = wait_for_view(&mut views, "the missing node", |view| {
         matches!(&view.phase, Phase::Forming { waiting_for } if waiting_for.len() == 1)
             && view.connected.len() == 1
@@ -55,7 +45,7 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     assert!(
         matches!(forming.phase, Phase::Forming { waiting_for } if waiting_for[0].0 == NodeId(3))
     );
-    let waiting = health(&nodes[0]).await;
+    let waiting = cluster[1].ask(GetHealth).await;
     assert_eq!(
         waiting.why,
         Some(NotReady::Forming {
@@ -64,11 +54,11 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     );
     assert!(waiting.live && !waiting.ready);
 
-    nodes.extend(spawn_nodes(&configs[2..]));
+    cluster.spawn(3);
     let mut all = vec![
         views,
-        watch_view(&nodes[1]).await,
-        watch_view(&nodes[2]).await,
+        cluster[2].ask(Watch).await,
+        cluster[3].ask(Watch).await,
     ];
     let mut leaders = BTreeSet::new();
     for (id, views) in (1..).zip(&mut all) {
@@ -82,9 +72,9 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
     }
     let leader = leaders.pop_last().unwrap();
     assert!(leaders.is_empty(), "{leaders:?} and {leader}");
-    for node in &nodes {
+    for node in cluster.nodes() {
         wait_for("all to be ready", async || {
-            let health = health(node).await;
+            let health = node.ask(GetHealth).await;
             (health
                 == Health {
                     live: true,
@@ -99,7 +89,7 @@ async fn a_watcher_sees_leaders_connections_and_shutdowns() {
 
     let at = leader.0 as usize - 1;
     let mut own = all.remove(at);
-    nodes[at].send(Shutdown).await.unwrap().unwrap();
+    cluster[leader.0].stop().await;
     let last = own.borrow_and_update().phase.clone();
     assert_eq!(
         last,
@@ -141,22 +131,20 @@ impl Handler<StatusChanged> for SlowWatcher {
 
 #[actix::test]
 async fn a_slow_watcher_receives_only_the_newest_view() {
-    let configs = node_configs(3);
-    let mut nodes = spawn_nodes(&configs[..1]);
+    let mut cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    cluster.spawn(1);
     let (seen, permits) = (Arc::default(), Arc::new(Semaphore::new(0)));
     let slow = SlowWatcher {
         received_views: Arc::clone(&seen),
         permits: Arc::clone(&permits),
     }
     .start();
-    nodes[0].send(WatchStatus(slow.recipient())).await.unwrap();
-    wait_for("the first view", async || {
-        (!seen.lock().unwrap().is_empty()).then_some(())
-    })
-    .await;
-    nodes.extend(spawn_nodes(&configs[1..]));
+    cluster[1].ask(WatchStatus(slow.recipient())).await;
+    wait_until("the first view", async || !seen.lock().unwrap().is_empty()).await;
+    cluster.spawn(2);
+    cluster.spawn(3);
     // While the watcher is blocked, the nodes connect, the cluster forms, and a leader is elected.
-    let mut views = watch_view(&nodes[0]).await;
+    let mut views = cluster[1].ask(Watch).await;
     let settled = |view: &NodeView| view.leader.is_some() && view.connected == all_nodes_except(1);
     let newest = wait_for_view(&mut views, "a leader", settled).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -166,10 +154,7 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
         "nothing is sent before the last is handled"
     );
     permits.add_permits(1);
-    wait_for("the second view", async || {
-        (seen.lock().unwrap().len() >= 2).then_some(())
-    })
-    .await;
+    wait_until("the second view", async || seen.lock().unwrap().len() >= 2).await;
     let second = seen.lock().unwrap()[1].clone();
     assert!(
         second.leader.is_some() && second.connected == newest.connected,
@@ -179,38 +164,32 @@ async fn a_slow_watcher_receives_only_the_newest_view() {
 
 #[actix::test]
 async fn a_failed_node_is_neither_live_nor_ready() {
-    let configs = node_configs(1);
-    let nodes = spawn_nodes(&configs);
-    let mut views = watch_view(&nodes[0]).await;
+    let cluster = Cluster::plain(1).start();
+    let mut views = cluster[1].ask(Watch).await;
     wait_for_view(&mut views, "a leader", |view| view.leader.is_some()).await;
-    configs[0].1.fail_write(1);
-    nodes[0]
-        .send(Propose::new("lost"))
-        .await
-        .unwrap()
-        .unwrap_err();
+    cluster.disk(1).fail_write(1);
+    cluster[1].ask(Propose::new("lost")).await.unwrap_err();
     let failed = wait_for_view(&mut views, "the failure", |view| {
         matches!(view.phase, Phase::Failed(_))
     });
     assert_eq!(failed.await.leader, None);
-    let health = health(&nodes[0]).await;
+    let health = cluster[1].ask(GetHealth).await;
     assert!(!health.live && !health.ready, "{health:?}");
     assert!(
         matches!(health.why, Some(NotReady::Failed(NodeFailure::Storage(_)))),
         "{health:?}"
     );
-    nodes[0].send(Shutdown).await.unwrap().unwrap_err();
+    cluster[1].ask(Shutdown).await.unwrap_err();
 }
 
 #[actix::test]
 async fn the_status_contains_the_progress_of_all_members() {
-    let configs = node_configs(3);
-    let nodes = spawn_nodes(&configs);
-    let committed = nodes[0].send(Propose::new("x")).await.unwrap().unwrap();
+    let cluster = Cluster::plain(3).start_stable(NEVER).await;
+    let committed = cluster[1].commit("x").await;
     let settled = wait_for("all to have it", async || {
         let mut statuses = Vec::new();
-        for node in &nodes {
-            statuses.push(node.send(GetStatus).await.unwrap());
+        for node in cluster.nodes() {
+            statuses.push(node.status().await);
         }
         let leader = statuses.iter().find(|status| status.role == Role::Leader)?;
         let progress = |id: u64| leader.members[id as usize - 1].progress.clone();
@@ -230,6 +209,7 @@ async fn the_status_contains_the_progress_of_all_members() {
             (LogIndex::ZERO, LogIndex::ZERO)
         );
         assert_eq!(status.configuration.voters.len(), 3);
+        assert_eq!(status.members.len(), 3);
         for member in status.members {
             assert_eq!(member.queue.is_some(), member.id != status.id);
             assert_eq!(
@@ -251,11 +231,10 @@ async fn the_status_contains_the_progress_of_all_members() {
 #[actix::test]
 async fn log_lines_have_the_span_of_their_node() {
     let (lines, _guard) = CapturedLogs::capture("warn,raft_actor=info");
-    let mut config = node_configs(1).remove(0).0;
-    config = config.election_timeout(Duration::from_millis(110), Duration::from_millis(130));
+    let config = quick_elections(Cluster::plain(1).config(1));
     let node = RaftActor::spawn(config.current_thread()).unwrap();
-    node.send(Propose::new("x")).await.unwrap().unwrap();
-    node.send(Shutdown).await.unwrap().unwrap();
+    node.commit("x").await;
+    node.stop().await;
     let log = lines.lines();
     let last = log
         .iter()

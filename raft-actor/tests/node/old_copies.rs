@@ -2,16 +2,13 @@
 //! joined. According to that old log, the node can become the leader on its own.
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use raft_actor::{
-    ChangeMembership, Config, NodeFailure, Phase, Propose, RaftActor, Role, Shutdown,
+    ChangeMembership, Config, NodeFailure, Propose, RaftActor, Role, Shutdown, WaitForEnd,
 };
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::hosts::{Host, Node, free_address, wait_for};
+use crate::support::{Host, Node, Proxy, Requests, copy_folder, free_address, in_time};
 
 /// The first node of a cluster. Its data folder is named `current`, and the folder `old` is an earlier copy.
 struct FirstNode {
@@ -38,11 +35,7 @@ impl FirstNode {
     }
 
     fn copy_data_folder(&self) {
-        let copied = Command::new("cp")
-            .arg("-r")
-            .args(["current", "old"].map(|name| self.folder(name)))
-            .status();
-        assert!(copied.unwrap().success());
+        copy_folder(&self.folder("current"), &self.folder("old"));
     }
 
     fn folder(&self, name: &str) -> PathBuf {
@@ -54,14 +47,12 @@ impl FirstNode {
     }
 
     async fn lead_from_folder(&self, folder: &str) -> Node {
-        self.start(self.config(folder)).await
+        lead(self.config(folder)).await
     }
+}
 
-    async fn start(&self, config: Config) -> Node {
-        self.host
-            .wrap_actor(RaftActor::lead(config).await.unwrap())
-            .await
-    }
+async fn lead(config: Config) -> Node {
+    Node::new(RaftActor::lead(config).await.unwrap()).await
 }
 
 /// A node that starts from the old copy of its data folder always stops, whatever the other nodes remember about it.
@@ -83,28 +74,21 @@ async fn a_node_with_an_old_folder_stops_before_it_leads() {
     // The remaining node has restarted. It remembers no earlier start of the first node, and has no leader.
     third.stop().await;
     second.stop().await;
-    let second = RaftActor::spawn(hosts[0].config()).unwrap();
+    let _second = hosts[0].spawn().await;
     assert_old_copy_ends(&first).await;
-    drop(second);
 }
 
 /// Starts the node from the old copy of its data folder, and checks that it stops without committing anything.
 async fn assert_old_copy_ends(first: &FirstNode) {
-    let old = first.start(long_timeouts(first.config("old"))).await;
-    let propose = Propose::new("by the old copy").timeout(Duration::from_secs(30));
-    old.actor.send(propose).await.unwrap().unwrap_err();
+    let old = lead(long_timeouts(first.config("old"))).await;
+    let propose = Propose::new("by the old copy");
+    old.ask(propose).await.unwrap_err();
     wait_for_old_copy_failure(&old).await;
-    old.actor.send(Shutdown).await.unwrap().ok();
+    old.ask(Shutdown).await.ok();
 }
 
 async fn wait_for_old_copy_failure(old: &Node) {
-    let failure = wait_for("the end of the old copy", async || {
-        match old.status().await.phase {
-            Phase::Failed(failure) => Some(failure),
-            _ => None,
-        }
-    })
-    .await;
+    let failure = in_time(old.ask(WaitForEnd)).await.unwrap_err();
     assert!(matches!(failure, NodeFailure::OldCopy { .. }), "{failure}");
 }
 
@@ -122,24 +106,13 @@ async fn a_leader_with_an_old_folder_stops_once_others_connect() {
     one.stop().await;
     second.commit("as two").await;
     let hidden = free_address();
-    let old = first
-        .start(first.config("old").listen(hidden.clone()))
-        .await;
+    let old = lead(first.config("old").listen(hidden.clone())).await;
     for _ in 0..20 {
         old.commit("by the old copy").await;
     }
     assert_eq!(old.status().await.role, Role::Leader);
-    let proxy = TcpListener::bind(&first.host.address).await.unwrap();
-    let proxy = actix_rt::spawn(async move {
-        while let Ok((mut from, _)) = proxy.accept().await {
-            let Ok(mut to) = TcpStream::connect(&hidden).await else {
-                continue;
-            };
-            actix_rt::spawn(async move { copy_bidirectional(&mut from, &mut to).await });
-        }
-    });
+    Proxy::start_at(&first.host.address, hidden);
     wait_for_old_copy_failure(&old).await;
-    proxy.abort();
     second.commit("and on").await;
 }
 
@@ -156,9 +129,8 @@ fn longer_timeouts(config: Config) -> Config {
 
 /// Checks that `leader` commits what is proposed on `old`.
 async fn assert_follows(old: &Node, leader: &Node) {
-    let propose = Propose::new("by the old copy").timeout(Duration::from_secs(30));
-    let committed = old.actor.send(propose);
-    let committed = committed.await.unwrap().unwrap();
+    let propose = Propose::new("by the old copy");
+    let committed = old.commit(propose).await;
     let status = leader.status().await;
     assert!(status.commit >= committed.index, "{status:?}");
     assert_eq!(status.role, Role::Leader);
@@ -172,13 +144,13 @@ async fn a_node_with_an_old_folder_waits_for_its_learner() {
     let one = first.lead_from_folder("current").await;
     let learner = hosts[0].config().learner(true);
     let learner = RaftActor::join(learner, [first.host.address.clone()]);
-    let second = hosts[0].wrap_actor(learner.await.unwrap()).await;
+    let second = Node::new(learner.await.unwrap()).await;
     one.commit("with a learner").await;
     one.stop().await;
     first.copy_data_folder();
     let one = first.lead_from_folder("current").await;
     let promote = ChangeMembership::new().promote(second.id);
-    one.actor.send(promote).await.unwrap().unwrap();
+    one.ask_ok(promote).await;
     let third = hosts[1].join(&[&first.host]).await;
     second.wait_for_voters(&[&one, &second, &third]).await;
     third.stop().await;
@@ -188,8 +160,8 @@ async fn a_node_with_an_old_folder_waits_for_its_learner() {
     second.stop().await;
     one.stop().await;
     let second = RaftActor::spawn(longer_timeouts(hosts[0].config())).unwrap();
-    let second = hosts[0].wrap_actor(second).await;
-    let old = first.start(long_timeouts(first.config("old"))).await;
+    let second = Node::new(second).await;
+    let old = lead(long_timeouts(first.config("old"))).await;
     assert_follows(&old, &second).await;
 }
 
@@ -200,15 +172,14 @@ async fn the_only_voter_leads_despite_a_demoted_node() {
     let one = hosts[0].lead().await;
     let second = hosts[1].join(&[&hosts[0]]).await;
     let promote = ChangeMembership::new().promote(second.id);
-    one.actor.send(promote).await.unwrap().unwrap();
+    one.ask_ok(promote).await;
     one.wait_for_voters(&[&one, &second]).await;
     let demote = ChangeMembership::new().demote(second.id);
-    one.actor.send(demote).await.unwrap().unwrap();
+    one.ask_ok(demote).await;
     second.stop().await;
     one.commit("alone").await;
     one.stop().await;
-    let second = RaftActor::spawn(hosts[1].config()).unwrap();
-    let second = hosts[1].wrap_actor(second).await;
+    let second = hosts[1].spawn().await;
     let one = hosts[0].lead().await;
     one.commit("alone again").await;
     second.commit("and asked by the other").await;

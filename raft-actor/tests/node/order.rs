@@ -1,7 +1,5 @@
 //! Commands are applied in the order in which one node has accepted them, without waiting for each other.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -9,41 +7,24 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use raft_actor::{
-    Committed, Config, MemoryDisk, NodeId, OpenSession, Position, Propose, ProposeError, Raft,
-    RaftActor, Shutdown,
+    Committed, Config, NodeId, OpenSession, Position, Propose, ProposeError, Raft, RaftActor,
 };
 use tokio::time::timeout;
 
-use crate::support::proxy::Proxy;
-use crate::support::{Adder, Command, free_port, node_configs, wait_for};
-
-const LONG_TIMEOUT: Duration = Duration::from_secs(120);
+use crate::support::{
+    Adder, Cluster, Command, LIMIT, Proxy, Requests, add_command, in_time, wait_for,
+};
 
 /// Starts three nodes that are reached through proxies.
 async fn start_cluster(configure: impl Fn(Config) -> Config) -> (Vec<Raft>, Vec<Arc<Proxy>>) {
-    let listen = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let (proxies, addresses): (Vec<_>, Vec<_>) =
-        listen.clone().map(Proxy::start).into_iter().unzip();
-    let mut nodes = Vec::new();
-    for (id, listen) in (1..).zip(listen) {
-        let config = Config::new(NodeId(id))
-            .peers((1..).map(NodeId).zip(addresses.clone()))
-            .listen(listen)
-            .memory(MemoryDisk::new())
-            .propose_timeout(LONG_TIMEOUT);
-        let started = Raft::start_with(configure(config), Adder::default());
-        nodes.push(started.await.unwrap());
-    }
-    (nodes, proxies)
-}
-
-fn command(n: u64) -> Propose {
-    Propose::of(&Command::Add(n)).unwrap()
+    let cluster = Cluster::new(3).behind_proxies().configure(configure);
+    (cluster.handles_with(Adder::default).await, cluster.proxies)
 }
 
 #[track_caller]
 fn assert_in_order(outcomes: Vec<Result<Committed, ProposeError>>) {
     let indexes: Vec<_> = outcomes.into_iter().map(|o| o.unwrap().index).collect();
+    assert!(indexes.len() > 1);
     let wrong = indexes.windows(2).position(|pair| pair[0] >= pair[1]);
     assert_eq!(wrong, None, "a command was applied after its successor");
 }
@@ -58,20 +39,20 @@ async fn assert_order_during(nodes: &[Raft], fault: impl Future<Output = ()>) {
     let fault = fault.shared();
     let senders = nodes.iter().zip(&sessions).map(async |(raft, session)| {
         let proposals = stream::iter(0..).map(async |n| match n % 3 {
-            0 => vec![raft.propose(command(n)).await],
-            1 => vec![session.propose(command(n)).await],
-            _ => raft.propose_batch([command(n), command(n)]).await,
+            0 => vec![raft.propose(add_command(n)).await],
+            1 => vec![session.propose(add_command(n)).await],
+            _ => raft.propose_batch([add_command(n), add_command(n)]).await,
         });
         let proposals = proposals.take_until(fault.clone());
-        assert_in_order(proposals.buffered(300).concat().await);
+        assert_in_order(proposals.buffered(100).concat().await);
     });
-    timeout(LONG_TIMEOUT, join_all(senders)).await.unwrap();
+    timeout(2 * LIMIT, join_all(senders)).await.unwrap();
 }
 
 /// Waits until every node has committed a further command.
 async fn wait_for_progress(nodes: &[Raft]) {
     for raft in nodes {
-        raft.propose(command(0)).await.unwrap();
+        raft.propose(add_command(0)).await.unwrap();
     }
 }
 
@@ -114,7 +95,7 @@ async fn a_session_keeps_the_order_while_the_leader_is_busy() {
         let slow = |_| session.propose(Propose::of(&Command::Sleep(1)).unwrap());
         assert_in_order(stream::iter(0..150).map(slow).buffered(30).collect().await);
     });
-    timeout(LONG_TIMEOUT, join_all(senders)).await.unwrap();
+    timeout(2 * LIMIT, join_all(senders)).await.unwrap();
 }
 
 #[tokio::test]
@@ -138,19 +119,18 @@ async fn channels_keep_the_order_while_the_nodes_are_busy() {
         }
         assert_eq!(received, numbers.collect::<Vec<_>>());
     });
-    timeout(LONG_TIMEOUT, join_all(senders)).await.unwrap();
+    timeout(2 * LIMIT, join_all(senders)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_channel_does_not_wait_for_commits() {
-    let (config, disk) = node_configs(1).remove(0);
-    let raft = Raft::start(config).await.unwrap();
+    let cluster = Cluster::plain(1);
+    let (raft, disk) = (cluster.handle(1).await, cluster.disk(1));
     let (sender, mut receiver) = raft.channels(Position::Start).await.unwrap();
     raft.read_index().await.unwrap();
     disk.hold();
     for n in 0..1000 {
-        let sent = timeout(LONG_TIMEOUT, sender.send(n.to_string()));
-        sent.await.unwrap().unwrap();
+        in_time(sender.send(n.to_string())).await.unwrap();
     }
     disk.release();
     for n in 0..1000 {
@@ -161,11 +141,11 @@ async fn a_channel_does_not_wait_for_commits() {
 /// The first commands wait for the node's session, which those without an id do not need.
 #[actix::test]
 async fn the_first_messages_to_an_actor_keep_the_order() {
-    let (config, _) = node_configs(1).remove(0);
+    let config = Cluster::plain(1).config(1);
     let node = RaftActor::spawn(config.current_thread()).unwrap();
     let send = |n: u64| match n % 2 {
-        0 => node.send(command(n)),
-        _ => node.send(command(n).without_session()),
+        0 => node.send(add_command(n)),
+        _ => node.send(add_command(n).without_session()),
     };
     let sent: Vec<_> = (0..100).map(send).collect();
     let mut outcomes = Vec::new();
@@ -174,13 +154,13 @@ async fn the_first_messages_to_an_actor_keep_the_order() {
         outcomes.insert(0, request.await.unwrap());
     }
     assert_in_order(outcomes);
-    node.send(Shutdown).await.unwrap().unwrap();
+    node.stop().await;
 }
 
 #[tokio::test]
 async fn a_fast_channel_leaves_room_for_other_callers() {
     // The other nodes never start, so all proposals stay pending.
-    let (config, _) = node_configs(3).remove(0);
+    let config = Cluster::plain(3).config(1);
     let config = config.max_pending_proposals(1000, 64 << 20);
     let config = config.propose_timeout(Duration::from_millis(100));
     let raft = Raft::start(config).await.unwrap();

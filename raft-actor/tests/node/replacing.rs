@@ -2,7 +2,7 @@
 
 use raft_actor::{NodeId, Raft};
 
-use crate::support::hosts::{Host, Node, wait_for};
+use crate::support::{Host, Node, Requests, wait_for};
 
 /// Starts three nodes, calls `prepare` with the leader and node 2, and replaces node 2 with the returned host.
 async fn prepare_and_replace(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> Host) {
@@ -11,12 +11,12 @@ async fn prepare_and_replace(prepare: impl AsyncFnOnce(&Raft, &Host, &Node) -> H
     let old = hosts[1].join(&[&hosts[0]]).await;
     let third = hosts[2].join(&[&hosts[0]]).await;
     let wait_for_voters = async |ids: [u64; 3]| {
-        wait_for("the voters", async || {
-            let now = third.status().await.configuration;
-            let ids = ids.map(NodeId).into();
-            (now.voters == ids && now.members() == ids && !now.is_joint()).then_some(())
-        })
-        .await;
+        third
+            .wait_for("the voters", |status| {
+                let (now, ids) = (&status.configuration, ids.map(NodeId).into());
+                now.voters == ids && now.members() == ids && !now.is_joint()
+            })
+            .await;
     };
     wait_for_voters([1, 2, 3]).await;
 

@@ -2,39 +2,24 @@
 //! new leader takes over from its predecessor.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, Phase, Propose,
-    ProposeError, Raft, ReadError, SnapshotPolicy, SnapshotWriter, StateMachine, read_snapshot,
-    write_snapshot,
+    ApplyError, ChangeMembership, EntryContext, GetHealth, NodeId, NodeStatus, NotReady, Phase,
+    Propose, ProposeBatch, ProposeError, Read, ReadError, ReadIndex, SnapshotWriter, StateMachine,
+    TakeSnapshot, TransferLeadership, read_snapshot, write_snapshot,
 };
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
 
-use crate::support::proxy::Proxy;
-use crate::support::{free_port, wait_for};
-
-/// A policy that takes snapshots only on request, and keeps no log entries behind them.
-const MANUAL_SNAPSHOTS: SnapshotPolicy = SnapshotPolicy {
-    every_entries: 0,
-    every_bytes: 0,
-    margin_entries: 0,
+use crate::support::{
+    Cluster, Gate, MANUAL_SNAPSHOTS, Node, Requests, STEADY, election_timeout, wait_for, wait_until,
 };
 
-/// What a test can change about the state machine of one node.
-#[derive(Default)]
-struct MachineControls {
-    is_blocked: AtomicBool,
-    /// The number of commands that the state machine has started to apply.
-    apply_calls: AtomicU64,
-}
-
 struct BlockableMachine {
-    controls: Arc<MachineControls>,
+    gate: Gate,
     supported_version: u32,
     version: u32,
 }
@@ -47,11 +32,7 @@ impl StateMachine for BlockableMachine {
     type Response = Response;
 
     fn apply(&mut self, at: EntryContext, command: Self::Command) -> Result<Response, ApplyError> {
-        self.controls.apply_calls.fetch_add(1, SeqCst);
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while self.controls.is_blocked.load(SeqCst) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        self.gate.pass();
         Ok((self.version, at.log_time_ms, command))
     }
 
@@ -73,447 +54,373 @@ impl StateMachine for BlockableMachine {
     }
 }
 
-/// A test cluster. Its nodes are numbered from 0, so node `n` has the id `n + 1`.
-struct Cluster {
-    configs: Vec<Config>,
-    controls: Vec<Arc<MachineControls>>,
-    nodes: Vec<Raft>,
-}
-
-fn node_id(n: usize) -> NodeId {
-    NodeId(n as u64 + 1)
-}
-
-impl Cluster {
-    async fn start(size: usize, tweak: impl Fn(Config) -> Config) -> Self {
-        let address = |n| (node_id(n), format!("127.0.0.1:{}", free_port()));
-        let peers: Vec<_> = (0..size).map(address).collect();
-        let config = |n| Config::new(node_id(n)).peers(peers.clone());
-        let config = |n| tweak(config(n).memory(MemoryDisk::new()));
-        Self::from_configs((0..size).map(config).collect()).await
-    }
-
-    async fn from_configs(configs: Vec<Config>) -> Self {
-        let size = configs.len();
-        let mut cluster = Self {
-            configs,
-            controls: (0..size).map(|_| Arc::default()).collect(),
-            nodes: Vec::new(),
-        };
-        for n in 0..size {
-            cluster.nodes.push(cluster.spawn(n, 1).await);
-        }
-        cluster
-    }
-
-    async fn spawn(&self, n: usize, supported_version: u32) -> Raft {
-        let machine = BlockableMachine {
-            controls: Arc::clone(&self.controls[n]),
+impl BlockableMachine {
+    fn new(gate: Gate, supported_version: u32) -> Self {
+        Self {
+            gate,
             supported_version,
             version: 0,
-        };
-        let started = Raft::start_with(self.configs[n].clone(), machine);
-        started.await.unwrap()
-    }
-
-    async fn stop(&self, n: usize) {
-        self.nodes[n].shutdown().await.unwrap();
-    }
-
-    async fn apply_on(&self, n: usize) -> Response {
-        self.nodes[n]
-            .apply::<BlockableMachine>(&Some(None))
-            .await
-            .unwrap()
-    }
-
-    /// Applies a command, and returns the leader when all nodes are healthy.
-    async fn wait_until_healthy(&self) -> usize {
-        self.apply_on(0).await;
-        let leader = wait_for("healthy nodes", async || {
-            let members = self.nodes[0].members().await.ok()?;
-            let all = members.members.iter().all(|m| m.healthy == Some(true));
-            all.then_some(members.leader)
-        });
-        let leader = leader.await;
-        for node in &self.nodes {
-            node.read(|_: &BlockableMachine| ()).await.unwrap();
-        }
-        leader.0 as usize - 1
-    }
-
-    fn set_blocked(&self, n: usize, is_blocked: bool) {
-        self.controls[n].is_blocked.store(is_blocked, SeqCst);
-    }
-
-    async fn leader_known_to(&self, n: usize) -> Option<NodeId> {
-        self.nodes[n].health().await.unwrap().leader
-    }
-
-    async fn is_healthy(&self, asked: usize, n: usize) -> bool {
-        let members = self.nodes[asked].members().await.unwrap().members;
-        members[n].healthy.unwrap()
-    }
-
-    /// Waits until the node knows a leader, and returns why it is not ready then.
-    async fn why_not_ready(&self, n: usize) -> Option<NotReady> {
-        let health = async || {
-            let health = self.nodes[n].health().await.unwrap();
-            health.leader.map(|_| health.why)
-        };
-        wait_for("a leader", health).await
-    }
-
-    async fn shut_down(self) {
-        for (n, node) in self.nodes.iter().enumerate() {
-            self.set_blocked(n, false);
-            // The result is ignored, because the test may already have stopped the node.
-            let _ = node.shutdown().await;
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
-    let patient = |config: Config| config.propose_timeout(Duration::from_secs(30));
-    let cluster = Cluster::start(3, patient).await;
-    let leader = cluster.wait_until_healthy().await;
-    let follower = (leader + 1) % 3;
-    cluster.set_blocked(leader, true);
-    // Both callers wait for the blocked state machine at first.
-    tokio::join!(cluster.apply_on(leader), cluster.apply_on(follower));
-    assert_ne!(
-        cluster.leader_known_to(follower).await,
-        Some(node_id(leader))
-    );
-    let why = cluster.why_not_ready(leader).await;
+/// Starts the nodes. Returns the gate of each state machine, at the index that is the id of its node.
+fn start(cluster: Cluster) -> (Cluster, [Gate; 4]) {
+    let gates: [Gate; 4] = Default::default();
+    let shared = gates.clone();
+    let cluster = cluster.machine(move |id| BlockableMachine::new(shared[id as usize].clone(), 1));
+    (cluster.start(), gates)
+}
+
+/// Describes three nodes that count as lagging after four seconds.
+fn three_steady_nodes() -> Cluster {
+    Cluster::new(3).configure(election_timeout(Duration::from_secs(1)))
+}
+
+fn command() -> Propose {
+    Propose::of(&Some(None::<u8>)).unwrap()
+}
+
+async fn apply(node: &Node) -> Response {
+    node.commit(command()).await.response_as().unwrap()
+}
+
+/// Waits until the node has applied all committed entries.
+async fn catch_up(node: &Node) {
+    node.ask_ok(Read::new(|_: &BlockableMachine| ())).await;
+}
+
+/// Applies a command on all nodes, and returns the leader when all are healthy.
+async fn apply_everywhere(cluster: &Cluster) -> u64 {
+    apply(&cluster[1]).await;
+    join_all(cluster.nodes().map(catch_up)).await;
+    cluster.wait_until_healthy().await
+}
+
+async fn is_healthy(asked: &Node, id: u64) -> bool {
+    asked.members().await.members[id as usize - 1]
+        .healthy
+        .unwrap()
+}
+
+/// Waits until the node knows a leader, and returns why it is not ready then.
+async fn why_not_ready(node: &Node) -> Option<NotReady> {
+    let health = async || Some(node.ask(GetHealth).await).filter(|it| it.leader.is_some());
+    wait_for("a leader", health).await.why
+}
+
+async fn assert_lagging(node: &Node) {
+    let why = why_not_ready(node).await;
     assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
-    assert!(!cluster.is_healthy(follower, leader).await);
-    let tolerance = wait_for("the tolerance", async || {
-        cluster.nodes[follower].members().await.unwrap().tolerance
-    });
+}
+
+/// Takes snapshots until two nodes have removed entries that the third node lacks. The leader keeps these entries while
+/// that node has answered recently.
+async fn compact_without(cluster: &Cluster, absent: u64) {
+    let nodes = cluster.others::<2>(absent).map(|id| &cluster[id]);
+    let missed = nodes[0].commit(command()).await.index;
+    wait_until("a compaction", async || {
+        sleep(Duration::from_millis(500)).await;
+        apply(nodes[0]).await;
+        let compacted = nodes.map(async |node| {
+            catch_up(node).await;
+            node.ask_ok(TakeSnapshot).await;
+            node.status().await.log_start >= missed
+        });
+        join_all(compacted).await == [true; 2]
+    })
+    .await;
+}
+
+#[actix::test]
+async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
+    let (cluster, gates) = start(three_steady_nodes());
+    let leader = apply_everywhere(&cluster).await;
+    let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
+    gate.set_blocked(true);
+    // Both callers wait for the blocked state machine at first.
+    tokio::join!(apply(&cluster[leader]), apply(follower));
+    assert_ne!(follower.status().await.leader, Some(NodeId(leader)));
+    assert_lagging(&cluster[leader]).await;
+    assert!(!is_healthy(follower, leader).await);
+    let tolerance = wait_for("the tolerance", async || follower.members().await.tolerance);
     assert_eq!(tolerance.await.now, 0);
 
-    cluster.set_blocked(leader, false);
-    cluster.wait_until_healthy().await;
-    assert_eq!(cluster.controls[leader].apply_calls.load(SeqCst), 4);
-    cluster.shut_down().await;
+    gate.set_blocked(false);
+    apply_everywhere(&cluster).await;
+    assert_eq!(gate.calls(), 4);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn calls_time_out_while_the_state_machine_is_blocked() {
-    let hasty = |config: Config| config.propose_timeout(Duration::from_secs(2));
-    let cluster = Cluster::start(1, hasty).await;
-    cluster.wait_until_healthy().await;
-    cluster.set_blocked(0, true);
-    let error = cluster.nodes[0]
-        .apply::<BlockableMachine>(&None)
-        .await
-        .unwrap_err();
-    let is_unknown = matches!(error, CommandError::Propose(ProposeError::Unknown { .. }));
-    assert!(is_unknown, "{error}");
-    let error = cluster.nodes[0]
-        .read(|_: &BlockableMachine| ())
-        .await
-        .unwrap_err();
+    let (cluster, gates) = start(Cluster::new(1));
+    apply_everywhere(&cluster).await;
+    gates[1].set_blocked(true);
+    let limit = Duration::from_secs(2);
+    let error = cluster[1].ask(command().timeout(limit)).await.unwrap_err();
+    assert!(matches!(error, ProposeError::Unknown { .. }), "{error}");
+    let read = Read::new(|_: &BlockableMachine| ()).timeout(limit / 4);
+    let error = cluster[1].ask(read).await.unwrap_err();
     assert!(matches!(error, ReadError::TimedOut { .. }), "{error}");
-    cluster.shut_down().await;
+    gates[1].set_blocked(false);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
-    let steady = |config: Config| {
-        let config = config.election_timeout(Duration::from_secs(1), Duration::from_secs(2));
-        config.propose_timeout(Duration::from_secs(30))
-    };
-    let cluster = Cluster::start(3, steady).await;
-    let leader = cluster.wait_until_healthy().await;
-    let term = cluster.nodes[leader].status().await.unwrap().term;
-    (0..3).for_each(|n| cluster.set_blocked(n, true));
-    let release = async {
-        wait_for("the leader to lag", async || {
-            cluster.why_not_ready(leader).await
-        })
-        .await;
-        sleep(Duration::from_secs(3)).await;
-        // Unblock the followers' state machines before the leader's.
-        (0..3).for_each(|n| cluster.set_blocked(n, n == leader));
-        sleep(Duration::from_millis(300)).await;
-        cluster.set_blocked(leader, false);
-    };
-    tokio::join!(cluster.apply_on(leader), release);
-    assert_eq!(cluster.wait_until_healthy().await, leader);
-    assert_eq!(cluster.nodes[leader].status().await.unwrap().term, term);
-    cluster.shut_down().await;
+    let (cluster, gates) = start(three_steady_nodes());
+    let leader = apply_everywhere(&cluster).await;
+    let term = cluster[leader].status().await.term;
+    gates.iter().for_each(|gate| gate.set_blocked(true));
+    let outcome = cluster[leader].spawn_send(command());
+    wait_for("the leader to lag", async || {
+        why_not_ready(&cluster[leader]).await
+    })
+    .await;
+    sleep(Duration::from_secs(3)).await;
+    // Unblock the followers' state machines before the leader's.
+    for id in cluster.others::<2>(leader) {
+        gates[id as usize].set_blocked(false);
+    }
+    sleep(Duration::from_millis(300)).await;
+    gates[leader as usize].set_blocked(false);
+    outcome.await.unwrap().unwrap();
+    assert_eq!(apply_everywhere(&cluster).await, leader);
+    assert_eq!(cluster[leader].status().await.term, term);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn a_node_that_replays_its_log_does_not_take_the_leadership() {
-    let mut cluster = Cluster::start(3, |config| config).await;
-    let leader = cluster.wait_until_healthy().await;
+    let (mut cluster, gates) = start(three_steady_nodes());
+    let leader = apply_everywhere(&cluster).await;
     // Of two followers with the same log, the one with the lower id is preferred.
-    let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
-    let (replaying, other) = (others[0], others[1]);
-    cluster.stop(replaying).await;
-    cluster.set_blocked(replaying, true);
-    cluster.nodes[replaying] = cluster.spawn(replaying, 1).await;
-    let why = cluster.why_not_ready(replaying).await;
-    assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
+    let [replaying, other] = cluster.others(leader);
+    gates[replaying as usize].set_blocked(true);
+    cluster.restart(replaying).await;
+    assert_lagging(&cluster[replaying]).await;
     sleep(Duration::from_secs(1)).await;
-    assert!(!cluster.is_healthy(leader, replaying).await);
-    let refused = cluster.nodes[leader].transfer_leadership(node_id(replaying));
-    refused.await.unwrap_err();
+    assert!(!is_healthy(&cluster[leader], replaying).await);
+    let to = Some(NodeId(replaying));
+    cluster[leader]
+        .ask(TransferLeadership { to })
+        .await
+        .unwrap_err();
 
-    cluster.stop(leader).await;
-    cluster.apply_on(other).await;
-    assert_eq!(cluster.leader_known_to(other).await, Some(node_id(other)));
-    cluster.shut_down().await;
+    cluster[leader].stop().await;
+    apply(&cluster[other]).await;
+    assert_eq!(cluster[other].status().await.leader, Some(NodeId(other)));
+    gates[replaying as usize].set_blocked(false);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn a_restarted_node_is_not_ready_without_the_entries_that_it_has_just_missed() {
     for keeps_leader in [true, false] {
-        let mut cluster = Cluster::start(3, |config| config).await;
-        let leader = cluster.wait_until_healthy().await;
-        let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let (mut cluster, gates) = start(Cluster::new(3));
+        let leader = apply_everywhere(&cluster).await;
+        let [behind, other] = cluster.others(leader);
         // With a snapshot, the node has no commands of its own log to apply.
-        cluster.nodes[behind].take_snapshot().await.unwrap();
-        cluster.stop(behind).await;
-        cluster.apply_on(other).await;
-        cluster.nodes[other]
-            .read(|_: &BlockableMachine| ())
-            .await
-            .unwrap();
+        cluster[behind].ask_ok(TakeSnapshot).await;
+        cluster[behind].stop().await;
+        apply(&cluster[other]).await;
+        catch_up(&cluster[other]).await;
         if !keeps_leader {
-            cluster.stop(leader).await;
-            let is_alone = async || cluster.leader_known_to(other).await.is_none().then_some(());
-            wait_for("the loss of the leader", is_alone).await;
+            cluster[leader].stop().await;
+            cluster[other]
+                .wait_for("the loss of the leader", |it| it.leader.is_none())
+                .await;
         }
-        cluster.set_blocked(behind, true);
-        cluster.nodes[behind] = cluster.spawn(behind, 1).await;
+        gates[behind as usize].set_blocked(true);
+        cluster.spawn(behind);
         for _ in 0..30 {
-            assert_ne!(cluster.why_not_ready(behind).await, None);
+            assert_ne!(why_not_ready(&cluster[behind]).await, None);
             sleep(Duration::from_millis(10)).await;
         }
-        cluster.set_blocked(behind, false);
-        let is_ready = async || cluster.why_not_ready(behind).await.is_none().then_some(());
-        wait_for("readiness", is_ready).await;
-        cluster.shut_down().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
-    let mut cluster = Cluster::start(3, |config| config).await;
-    cluster.wait_until_healthy().await;
-    cluster.nodes[0].set_priority(node_id(2), 9).await.unwrap();
-    // Only the node with the old program has the last entry, so the other voter cannot be elected first.
-    cluster.stop(1).await;
-    cluster.apply_on(0).await;
-    cluster.stop(2).await;
-    cluster.stop(0).await;
-    cluster.nodes[2] = cluster.spawn(2, 0).await;
-    cluster.nodes[1] = cluster.spawn(1, 1).await;
-    let applied = async || cluster.nodes[1].apply::<BlockableMachine>(&None).await.ok();
-    assert_eq!(wait_for("a leader that applies", applied).await.0, 1);
-    let term = cluster.nodes[1].status().await.unwrap().term;
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(cluster.nodes[1].status().await.unwrap().term, term);
-    assert!(!cluster.is_healthy(1, 2).await);
-    cluster.shut_down().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
-    let mut cluster = Cluster::start(3, |config| {
-        let config = config.snapshots(MANUAL_SNAPSHOTS);
-        config.max_snapshot_bytes_per_second(Some(64 << 10))
-    })
-    .await;
-    let leader = cluster.wait_until_healthy().await;
-    let behind = (leader + 1) % 3;
-    cluster.stop(behind).await;
-    cluster.apply_on(leader).await;
-    // Wait first, because the leader keeps log entries for a follower that has answered recently.
-    sleep(Duration::from_millis(2500)).await;
-    for n in (0..3).filter(|n| *n != behind) {
-        cluster.nodes[n].take_snapshot().await.unwrap();
-    }
-    cluster.nodes[behind] = cluster.spawn(behind, 1).await;
-    let why = cluster.why_not_ready(behind).await;
-    assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
-    // The lagging node can encode a command even though its own log does not contain the version switch yet.
-    assert_eq!(cluster.apply_on(behind).await.2, Some(None));
-    let why = cluster.why_not_ready(behind).await;
-    assert!(matches!(why, Some(NotReady::Lagging { .. })), "{why:?}");
-    cluster.shut_down().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
-    let listen = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let (proxy, address) = Proxy::start(listen[2].clone());
-    let peers = (0..3)
-        .map(node_id)
-        .zip([listen[0].clone(), listen[1].clone(), address]);
-    let config = |n: usize| {
-        let config = Config::new(node_id(n))
-            .peers(peers.clone())
-            .listen(&listen[n]);
-        config.memory(MemoryDisk::new()).snapshots(MANUAL_SNAPSHOTS)
-    };
-    let cluster = Cluster::from_configs((0..3).map(config).collect()).await;
-    cluster.wait_until_healthy().await;
-    cluster.nodes[0].demote(node_id(2)).await.unwrap();
-    cluster.set_blocked(2, true);
-    cluster.apply_on(0).await;
-    let has_begun = async || (cluster.controls[2].apply_calls.load(SeqCst) == 2).then_some(());
-    wait_for("the blocked command", has_begun).await;
-    let mut first = None;
-    for _ in 0..2 {
-        proxy.is_paused.store(true, SeqCst);
-        // Wait first, because the leader keeps log entries for a follower that has answered recently.
-        sleep(Duration::from_millis(2500)).await;
-        cluster.apply_on(0).await;
-        for node in &cluster.nodes[..2] {
-            node.read_index().await.unwrap();
-            first.get_or_insert(node.take_snapshot().await.unwrap().index);
-        }
-        proxy.generation.fetch_add(1, SeqCst);
-        proxy.is_paused.store(false, SeqCst);
-        wait_for("the first snapshot", async || {
-            let installed = cluster.nodes[2].status().await.unwrap().snapshot;
-            (Some(installed) >= first).then_some(())
+        gates[behind as usize].set_blocked(false);
+        wait_until("readiness", async || {
+            why_not_ready(&cluster[behind]).await.is_none()
         })
         .await;
     }
+}
+
+#[actix::test]
+async fn a_node_with_an_old_program_does_not_keep_the_leadership() {
+    let (mut cluster, _) = start(three_steady_nodes());
+    apply_everywhere(&cluster).await;
+    cluster[1]
+        .ask_ok(ChangeMembership::new().priority(NodeId(3), 9))
+        .await;
+    // Only the node with the old program has the last entry, so the other voter cannot be elected first.
+    cluster[2].stop().await;
+    apply(&cluster[1]).await;
+    cluster[3].stop().await;
+    cluster[1].stop().await;
+    cluster.spawn_with(3, BlockableMachine::new(Gate::default(), 0));
+    cluster.spawn(2);
+    let applied = wait_for("a leader that applies", async || {
+        cluster[2].ask(command()).await.ok()
+    });
+    assert_eq!(applied.await.response_as::<Response>().unwrap().0, 1);
+    let term = cluster[2].status().await.term;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(cluster[2].status().await.term, term);
+    assert!(!is_healthy(&cluster[2], 3).await);
+}
+
+#[actix::test]
+async fn a_node_that_waits_for_a_snapshot_is_not_ready() {
+    let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let (mut cluster, _) =
+        start(cluster.configure(|config| config.max_snapshot_bytes_per_second(Some(64 << 10))));
+    let behind = apply_everywhere(&cluster).await % 3 + 1;
+    cluster[behind].stop().await;
+    compact_without(&cluster, behind).await;
+    cluster.spawn(behind);
+    assert_lagging(&cluster[behind]).await;
+    // The lagging node can encode a command even though its own log does not contain the version switch yet.
+    assert_eq!(apply(&cluster[behind]).await.2, Some(None));
+    assert_lagging(&cluster[behind]).await;
+}
+
+#[actix::test]
+async fn a_snapshot_is_restored_although_a_newer_one_arrives() {
+    let cluster = Cluster::new(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let (cluster, gates) = start(cluster.behind_proxies());
+    apply_everywhere(&cluster).await;
+    cluster[1]
+        .ask_ok(ChangeMembership::new().demote(NodeId(3)))
+        .await;
+    gates[3].set_blocked(true);
+    apply(&cluster[1]).await;
+    wait_until("the blocked command", async || gates[3].calls() == 2).await;
+    let proxy = cluster.proxy(3);
+    for _ in 0..2 {
+        proxy.is_paused.store(true, Ordering::SeqCst);
+        compact_without(&cluster, 3).await;
+        proxy.generation.fetch_add(1, Ordering::SeqCst);
+        proxy.is_paused.store(false, Ordering::SeqCst);
+        cluster[3]
+            .wait_for("the first snapshot", |it| it.snapshot.0 > 0)
+            .await;
+    }
+    // Give the second snapshot time to arrive.
     sleep(Duration::from_secs(3)).await;
-    cluster.set_blocked(2, false);
-    let last = cluster.nodes[0].read_index().await.unwrap();
-    wait_for("both snapshots", async || {
-        let status = cluster.nodes[2].status().await.unwrap();
-        assert_eq!(status.phase, Phase::Running);
-        (status.applied >= last).then_some(())
-    })
-    .await;
-    cluster.shut_down().await;
+    gates[3].set_blocked(false);
+    let last = cluster[1].ask_ok(ReadIndex::new()).await;
+    cluster[3]
+        .wait_for("both snapshots", |status| {
+            assert_eq!(status.phase, Phase::Running);
+            status.applied >= last
+        })
+        .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn entries_truncated_after_a_restart_do_not_make_later_entries_overdue() {
-    let mut cluster = Cluster::start(3, |config| {
-        let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(3));
-        config.propose_timeout(Duration::from_secs(30))
-    })
-    .await;
-    let old = cluster.wait_until_healthy().await;
-    let others: Vec<usize> = (0..3).filter(|n| *n != old).collect();
-    for n in &others {
-        cluster.stop(*n).await;
+    let (mut cluster, gates) = start(Cluster::new(3).configure(election_timeout(STEADY)));
+    let old = apply_everywhere(&cluster).await;
+    let others: [_; 2] = cluster.others(old);
+    let last = cluster[old].status().await.last.index.0;
+    join_all(others.map(|id| cluster[id].stop())).await;
+    cluster[old].do_send(ProposeBatch(vec![command().without_session(); 50]));
+    cluster[old]
+        .wait_for("the entries", |it| it.durable.0 >= last + 50)
+        .await;
+    cluster[old].stop().await;
+    for id in others {
+        cluster.spawn(id);
     }
-    let lost = (0..50).map(|_| Propose::new("lost").timeout(Duration::from_millis(100)));
-    join_all(lost.map(|lost| cluster.nodes[old].propose(lost))).await;
-    cluster.stop(old).await;
-    for n in &others {
-        cluster.nodes[*n] = cluster.spawn(*n, 1).await;
-    }
-    cluster.apply_on(others[0]).await;
-    cluster.nodes[old] = cluster.spawn(old, 1).await;
-    let leader = cluster.wait_until_healthy().await;
-    cluster.set_blocked(old, true);
-    cluster.apply_on(leader).await;
-    sleep(Duration::from_millis(500)).await;
-    assert_eq!(cluster.why_not_ready(old).await, None);
-    cluster.shut_down().await;
+    apply(&cluster[others[0]]).await;
+    cluster.spawn(old);
+    let leader = apply_everywhere(&cluster).await;
+    gates[old as usize].set_blocked(true);
+    let index = cluster[leader].commit(command()).await.index;
+    cluster[old]
+        .wait_for("the commit", |it| it.commit >= index)
+        .await;
+    // Give the node time to update its health. The entry is due only after six seconds.
+    sleep(Duration::from_millis(300)).await;
+    assert_eq!(why_not_ready(&cluster[old]).await, None);
+    gates[old as usize].set_blocked(false);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn a_restarted_high_priority_node_leads_again_only_after_a_delay() {
-    let mut cluster = Cluster::start(3, |config| config).await;
-    cluster.wait_until_healthy().await;
-    cluster.nodes[0].set_priority(node_id(2), 9).await.unwrap();
-    let leads = async |cluster: &Cluster| {
-        (cluster.leader_known_to(0).await == Some(node_id(2))).then_some(())
-    };
-    wait_for("the preferred leader", async || leads(&cluster).await).await;
-    cluster.stop(2).await;
+    let (mut cluster, _) = start(Cluster::new(3));
+    apply_everywhere(&cluster).await;
+    cluster[1]
+        .ask_ok(ChangeMembership::new().priority(NodeId(3), 9))
+        .await;
+    let is_led_by_3 = |seen: &NodeStatus| seen.leader == Some(NodeId(3));
+    cluster[1]
+        .wait_for("the preferred leader", is_led_by_3)
+        .await;
+    cluster[3].stop().await;
+    apply(&cluster[1]).await;
     sleep(Duration::from_secs(1)).await;
     let returned = Instant::now();
-    cluster.nodes[2] = cluster.spawn(2, 1).await;
-    wait_for("its return", async || leads(&cluster).await).await;
+    cluster.spawn(3);
+    cluster[1].wait_for("its return", is_led_by_3).await;
     assert!(returned.elapsed() >= Duration::from_secs(5));
-    cluster.shut_down().await;
 }
 
-/// Applies a command on one node, awaits `between`, and applies a command on a second node. Asserts that the entries'
-/// timestamps differ by the real elapsed time, minus at most `lost_ms`.
+/// Applies a command on one node, waits for `idle`, awaits `then`, and applies a command on a second node. Asserts that
+/// the log time has advanced by at least `idle` minus `lost_ms`, and by at most the real time.
 async fn assert_log_time_advances(
-    cluster: &Cluster,
-    (first, second): (usize, usize),
-    between: impl Future<Output = ()>,
+    [first, second]: [&Node; 2],
+    idle: Duration,
+    then: impl Future<Output = ()>,
     lost_ms: u64,
 ) {
-    let outer = Instant::now();
-    let before = cluster.apply_on(first).await.1;
-    let inner = Instant::now();
-    between.await;
-    let least = (inner.elapsed().as_millis() as u64).saturating_sub(lost_ms);
-    let advanced = cluster.apply_on(second).await.1 - before;
-    let most = outer.elapsed().as_millis() as u64 + 1;
+    let began = Instant::now();
+    let before = apply(first).await.1;
+    sleep(idle).await;
+    then.await;
+    let advanced = apply(second).await.1 - before;
+    let expected = idle.as_millis() as u64 - lost_ms..=began.elapsed().as_millis() as u64 + 1;
     assert!(
-        (least..=most).contains(&advanced),
-        "{advanced} ms instead of {least} to {most}"
+        expected.contains(&advanced),
+        "{advanced} ms instead of {expected:?}"
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn the_log_time_advances_after_a_restart() {
-    let mut cluster = Cluster::start(1, |config| config).await;
-    cluster.apply_on(0).await;
+    let (mut cluster, _) = start(Cluster::new(1));
+    apply(&cluster[1]).await;
     sleep(Duration::from_secs(2)).await;
-    let before = cluster.apply_on(0).await.1;
-    cluster.stop(0).await;
-    cluster.nodes[0] = cluster.spawn(0, 1).await;
-    assert!(cluster.apply_on(0).await.1 >= before);
-    assert_log_time_advances(&cluster, (0, 0), sleep(Duration::from_millis(500)), 2).await;
-    cluster.shut_down().await;
+    let before = apply(&cluster[1]).await.1;
+    cluster.restart(1).await;
+    assert!(apply(&cluster[1]).await.1 >= before);
+    assert_log_time_advances([&cluster[1]; 2], Duration::from_millis(500), async {}, 2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn the_next_leader_continues_the_log_time_of_an_idle_cluster() {
-    let cluster = Cluster::start(3, |config| config).await;
-    let leader = cluster.wait_until_healthy().await;
-    let follower = (leader + 1) % 3;
-    let idle = async {
-        let last = cluster.nodes[leader].status().await.unwrap().last;
-        sleep(Duration::from_secs(4)).await;
-        let status = cluster.nodes[leader].status().await.unwrap();
-        assert!(
-            status.last == last || status.term > last.term,
-            "it has written"
+    let (cluster, _) = start(three_steady_nodes());
+    let leader = apply_everywhere(&cluster).await;
+    let nodes = [&cluster[leader], &cluster[leader % 3 + 1]];
+    let last = nodes[0].commit(command()).await.index;
+    let stop = async {
+        assert_eq!(
+            nodes[0].status().await.last.index,
+            last.next(),
+            "it has written while idle"
         );
-        cluster.stop(leader).await;
+        nodes[0].stop().await;
     };
-    assert_log_time_advances(&cluster, (leader, follower), idle, 2_000).await;
-    cluster.shut_down().await;
+    assert_log_time_advances(nodes, Duration::from_secs(4), stop, 2_000).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[actix::test]
 async fn the_first_commands_after_a_start_have_the_newest_versions() {
     for size in [1, 3] {
-        let mut cluster = Cluster::start(size, |config| config).await;
+        let (mut cluster, _) = start(Cluster::new(size));
         for _ in 0..2 {
-            let first = (0..size).map(|n| cluster.apply_on(n));
-            for (version, _, command) in join_all(first).await {
+            for (version, _, command) in join_all(cluster.nodes().map(apply)).await {
                 assert_eq!((version, command), (1, Some(None)));
             }
-            for n in 0..size {
-                cluster.stop(n).await;
-            }
-            for n in 0..size {
-                cluster.nodes[n] = cluster.spawn(n, 1).await;
-            }
+            cluster.shut_down().await;
+            cluster = cluster.start();
         }
-        cluster.shut_down().await;
     }
 }

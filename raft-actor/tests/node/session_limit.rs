@@ -3,18 +3,19 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, add_command, spawn_send};
 use raft_actor::{CloseSession, OpenSession, ProposeError};
+
+use crate::support::{Cluster, Requests, add_command};
 
 #[actix::test]
 async fn nodes_can_propose_while_clients_use_all_sessions() {
     // The burst below must not cause an election, because a repeated request can open a second session.
-    let (min, max) = (Duration::from_secs(3), Duration::from_secs(4));
-    let mut cluster = Cluster::start(3, move |config| config.election_timeout(min, max));
-    cluster.leader().await;
+    let mut cluster = Cluster::adders(3)
+        .start_stable(Duration::from_secs(4))
+        .await;
     // Request more sessions than the limit allows, through two nodes at once.
     let opening: Vec<_> = (0..10_002_u64)
-        .map(|n| spawn_send(cluster.node(n % 2 + 1), OpenSession::new()))
+        .map(|n| cluster[n % 2 + 1].spawn_send(OpenSession::new()))
         .collect();
     let (mut opened, mut refused) = (Vec::new(), 0);
     for session in opening {
@@ -29,19 +30,19 @@ async fn nodes_can_propose_while_clients_use_all_sessions() {
     // The nodes have no sessions for their own proposals, and try to open one again after each restart.
     for round in 1..=3 {
         for id in cluster.ids() {
-            let proposed = cluster.node(id).send(add_command(1)).await.unwrap();
+            let proposed = cluster[id].ask(add_command(1)).await;
             proposed.unwrap_or_else(|error| panic!("node {id}, round {round}: {error}"));
         }
         for id in cluster.ids() {
             cluster.restart(id).await;
         }
     }
-    assert_eq!(cluster.sum_and_count(1).await, (9, 9));
+    assert_eq!(cluster[1].sum_and_count().await, (9, 9));
 
     // When a client closes a session, another one can be opened.
-    let closed = cluster.node(3).send(CloseSession(opened[0])).await.unwrap();
+    let closed = cluster[3].ask(CloseSession(opened[0])).await;
     closed.unwrap();
-    let session = cluster.node(3).send(OpenSession::new()).await.unwrap();
+    let session = cluster[3].ask(OpenSession::new()).await;
     session.unwrap();
     cluster.shut_down().await;
 }

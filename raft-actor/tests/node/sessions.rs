@@ -2,56 +2,42 @@
 //! reflect this outcome.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{
-    Adder, Cluster, Collector, add_command, spawn_send, status, wait_for, wait_for_deliveries,
-};
 use actix::prelude::*;
 use raft_actor::{
-    Cancel, Cancellation, CloseSession, Committed, Delivered, GetStatus, OpenSession, ProposalId,
-    Propose, ProposeBatch, ProposeError, RaftActor, Read, ReadIndex, Resolve, Role, SessionId,
-    SnapshotPolicy, Subscribe, TakeSnapshot, TransferLeadership,
+    Cancel, Cancellation, CloseSession, Committed, OpenSession, ProposalId, Propose, ProposeBatch,
+    ProposeError, RaftActor, Read, Resolve, Role, SessionId, SnapshotPolicy, TakeSnapshot,
 };
+use tokio::time::sleep;
 
-fn manual_snapshots() -> SnapshotPolicy {
-    SnapshotPolicy {
-        every_entries: 0,
-        every_bytes: 0,
-        margin_entries: 0,
-    }
-}
+use crate::support::{
+    Adder, Cluster, Collector, MANUAL_SNAPSHOTS, NEVER, Requests, add_command, in_time,
+    quick_elections, wait_for,
+};
 
 fn proposal_id(session: SessionId, sequence: u64) -> ProposalId {
     ProposalId { session, sequence }
 }
 
-async fn open_session(node: &Addr<RaftActor>) -> SessionId {
-    node.send(OpenSession::new()).await.unwrap().unwrap()
-}
-
-type ProposeResult = Result<Committed, ProposeError>;
-
-async fn propose(node: &Addr<RaftActor>, proposal: ProposalId, n: u64) -> ProposeResult {
-    node.send(add_command(n).with_id(proposal)).await.unwrap()
-}
-
-async fn resolve(
+async fn propose(
     node: &Addr<RaftActor>,
     proposal: ProposalId,
-) -> Result<Option<Committed>, ProposeError> {
-    node.send(Resolve(proposal)).await.unwrap()
+    n: u64,
+) -> Result<Committed, ProposeError> {
+    node.ask(add_command(n).with_id(proposal)).await
 }
 
 #[actix::test]
 async fn a_repeated_proposal_always_returns_the_first_outcome() {
-    let mut cluster = Cluster::start(3, |config| config.snapshots(manual_snapshots()));
-    let session = open_session(cluster.node(2)).await;
+    let mut cluster = Cluster::adders(3)
+        .configure(|config| config.snapshots(MANUAL_SNAPSHOTS))
+        .start();
+    let session = cluster[2].ask_ok(OpenSession::new()).await;
     let mut first = Vec::new();
     // Send the proposals out of the order of their sequence numbers.
     for sequence in [3, 1, 2] {
-        let node = cluster.node(sequence);
+        let node = &cluster[sequence];
         first.push((
             sequence,
             propose(node, proposal_id(session, sequence), sequence)
@@ -65,34 +51,27 @@ async fn a_repeated_proposal_always_returns_the_first_outcome() {
                 // A repeated proposal returns the outcome of the first attempt, even if it contains a different
                 // command.
                 let proposal = proposal_id(session, *sequence);
-                let repeated = propose(cluster.node(node), proposal, 1000).await;
+                let repeated = propose(&cluster[node], proposal, 1000).await;
                 assert_eq!(repeated.as_ref(), Ok(committed), "node {node}, {when}");
-                let resolved = resolve(cluster.node(node), proposal).await;
+                let resolved = cluster[node].ask(Resolve(proposal)).await;
                 assert_eq!(resolved, Ok(Some(committed.clone())), "node {node}, {when}");
             }
             assert_eq!(
-                cluster.sum_and_count(node).await,
+                cluster[node].sum_and_count().await,
                 (6, 3),
                 "node {node}, {when}"
             );
         }
     };
     again(&cluster, "at once").await;
-    let leader = cluster.leader().await;
-    let transferred = cluster.node(leader).send(TransferLeadership { to: None });
-    transferred.await.unwrap().unwrap();
+    cluster.make_leader(cluster.follower().await).await;
     again(&cluster, "with another leader").await;
     for node in cluster.ids() {
         cluster.restart(node).await;
     }
     again(&cluster, "after a restart of all").await;
     for node in cluster.ids() {
-        cluster
-            .node(node)
-            .send(TakeSnapshot)
-            .await
-            .unwrap()
-            .unwrap();
+        cluster[node].ask_ok(TakeSnapshot).await;
         cluster.restart(node).await;
     }
     again(&cluster, "after a restart from snapshots").await;
@@ -101,60 +80,44 @@ async fn a_repeated_proposal_always_returns_the_first_outcome() {
     let done = add_command(5)
         .with_id(proposal_id(session, 4))
         .done_below(3);
-    cluster.node(1).send(done).await.unwrap().unwrap();
-    let forgotten = propose(cluster.node(1), proposal_id(session, 2), 1000).await;
+    cluster[1].ask_ok(done).await;
+    let forgotten = propose(&cluster[1], proposal_id(session, 2), 1000).await;
     assert_eq!(forgotten, Err(ProposeError::Done(proposal_id(session, 2))));
-    let kept = propose(cluster.node(1), proposal_id(session, 3), 1000).await;
+    let kept = propose(&cluster[1], proposal_id(session, 3), 1000).await;
     assert_eq!(kept.unwrap().index, first[0].1.index);
-    assert_eq!(cluster.sum_and_count(2).await, (11, 4));
+    assert_eq!(cluster[2].sum_and_count().await, (11, 4));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn repeated_proposals_are_delivered_once() {
-    let mut cluster = Cluster::start(1, |config| {
-        let margin_entries = 1000;
-        let snapshots = SnapshotPolicy {
-            margin_entries,
-            ..manual_snapshots()
-        };
-        config.snapshots(snapshots)
-    });
-    let session = open_session(cluster.node(1)).await;
-    let collect = async |node: &Addr<RaftActor>| {
-        let collector = Collector::default();
-        let log = Arc::clone(&collector.log);
-        let to = collector.start().recipient::<Delivered>();
-        node.send(Subscribe::from_start(to)).await.unwrap().unwrap();
-        log
+    let snapshots = SnapshotPolicy {
+        margin_entries: 1000,
+        ..MANUAL_SNAPSHOTS
     };
-    let live = collect(cluster.node(1)).await;
+    let mut cluster = Cluster::adders(1)
+        .configure(|config| config.snapshots(snapshots))
+        .start();
+    let session = cluster[1].ask_ok(OpenSession::new()).await;
+    let live = Collector::of(&cluster[1]).await;
     for sequence in 1..=20 {
         for _ in 0..3 {
             let proposal = proposal_id(session, sequence);
-            propose(cluster.node(1), proposal, sequence).await.unwrap();
+            propose(&cluster[1], proposal, sequence).await.unwrap();
         }
     }
-    cluster.node(1).send(add_command(0)).await.unwrap().unwrap();
-    wait_for_deliveries(&live, 21).await;
-    let live = live.lock().unwrap().clone();
+    cluster[1].add(0).await;
+    let live = live.wait_for(21).await;
     assert_eq!(live.len(), 21);
     let read_again = async |cluster: &Cluster, when: &str| {
-        cluster.sum_and_count(1).await;
-        let log = collect(cluster.node(1)).await;
-        wait_for_deliveries(&log, 21).await;
-        cluster
-            .node(1)
-            .send(ReadIndex::new())
-            .await
-            .unwrap()
-            .unwrap();
-        assert_eq!(*log.lock().unwrap(), live, "{when}");
+        cluster[1].sum_and_count().await;
+        let log = Collector::of(&cluster[1]).await;
+        assert_eq!(log.wait_for(21).await, live, "{when}");
     };
     read_again(&cluster, "at once").await;
     cluster.restart(1).await;
     read_again(&cluster, "after a restart").await;
-    cluster.node(1).send(TakeSnapshot).await.unwrap().unwrap();
+    cluster[1].ask_ok(TakeSnapshot).await;
     cluster.restart(1).await;
     read_again(
         &cluster,
@@ -166,49 +129,41 @@ async fn repeated_proposals_are_delivered_once() {
 
 #[actix::test]
 async fn a_proposal_is_either_cancelled_or_applied() {
-    let cluster = Cluster::start(3, |config| config);
-    let session = open_session(cluster.node(1)).await;
+    let cluster = Cluster::adders(3).start();
+    let session = cluster[1].ask_ok(OpenSession::new()).await;
     let (early, late) = (proposal_id(session, 1), proposal_id(session, 2));
-    assert_eq!(resolve(cluster.node(2), early).await, Ok(None));
-    let cancelled = cluster.node(2).send(Cancel(early)).await.unwrap();
+    assert_eq!(cluster[2].ask(Resolve(early)).await, Ok(None));
+    let cancelled = cluster[2].ask(Cancel(early)).await;
     assert_eq!(cancelled, Ok(Cancellation::Cancelled));
     for node in cluster.ids() {
-        let outcome = propose(cluster.node(node), early, 1).await;
+        let outcome = propose(&cluster[node], early, 1).await;
         assert_eq!(outcome, Err(ProposeError::Cancelled));
-        let resolved = resolve(cluster.node(node), early).await;
+        let resolved = cluster[node].ask(Resolve(early)).await;
         assert_eq!(resolved, Err(ProposeError::Cancelled));
     }
-    let applied = propose(cluster.node(3), late, 2).await.unwrap();
-    let too_late = cluster.node(1).send(Cancel(late)).await.unwrap();
+    let applied = propose(&cluster[3], late, 2).await.unwrap();
+    let too_late = cluster[1].ask(Cancel(late)).await;
     assert_eq!(too_late, Ok(Cancellation::Applied(applied)));
-    assert_eq!(cluster.sum_and_count(1).await, (2, 1));
+    assert_eq!(cluster[1].sum_and_count().await, (2, 1));
 
-    cluster
-        .node(1)
-        .send(CloseSession(session))
-        .await
-        .unwrap()
-        .unwrap();
-    let outcome = propose(cluster.node(2), proposal_id(session, 3), 1).await;
+    cluster[1].ask_ok(CloseSession(session)).await;
+    let outcome = propose(&cluster[2], proposal_id(session, 3), 1).await;
     assert_eq!(outcome, Err(ProposeError::SessionExpired(session)));
-    let none = propose(cluster.node(2), proposal_id(session, 0), 1).await;
+    let none = propose(&cluster[2], proposal_id(session, 0), 1).await;
     assert_eq!(none, Err(ProposeError::SequenceZero));
-    assert_eq!(cluster.sum_and_count(1).await, (2, 1));
+    assert_eq!(cluster[1].sum_and_count().await, (2, 1));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn only_unused_sessions_expire() {
-    let cluster = Cluster::start(1, |config| config);
-    let node = cluster.node(1);
+    let cluster = Cluster::adders(1).start();
+    let node = &cluster[1];
     let short = OpenSession::new().expires_after(Duration::from_secs(3));
-    let (used, unused) = (
-        node.send(short).await.unwrap().unwrap(),
-        node.send(short).await.unwrap().unwrap(),
-    );
-    let last = propose(node, proposal_id(unused, 1), 1).await.unwrap();
-    for sequence in 1..=8 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+    let (used, unused) = (node.ask_ok(short).await, node.ask_ok(short).await);
+    propose(node, proposal_id(unused, 1), 1).await.unwrap();
+    for sequence in 1..=32 {
+        sleep(Duration::from_millis(100)).await;
         propose(node, proposal_id(used, sequence), 1).await.unwrap();
     }
     // After the session has expired, the command is not proposed again without a session, and the error does not claim
@@ -216,25 +171,27 @@ async fn only_unused_sessions_expire() {
     let expired = propose(node, proposal_id(unused, 1), 1).await.unwrap_err();
     assert_eq!(expired, ProposeError::SessionExpired(unused));
     assert!(!expired.is_certainly_not_applied());
-    assert_eq!(resolve(node, proposal_id(unused, 1)).await, Err(expired));
-    assert!(last.index.0 > 0);
-    assert_eq!(cluster.sum_and_count(1).await, (9, 9));
+    assert_eq!(
+        node.ask(Resolve(proposal_id(unused, 1))).await,
+        Err(expired)
+    );
+    assert_eq!(cluster[1].sum_and_count().await, (33, 33));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_sequence_number_beyond_the_session_window_is_refused() {
-    let cluster = Cluster::start(1, |config| config);
-    let session = open_session(cluster.node(1)).await;
+    let cluster = Cluster::adders(1).start();
+    let session = cluster[1].ask_ok(OpenSession::new()).await;
     let far = proposal_id(session, 65_537);
-    let beyond = propose(cluster.node(1), far, 1).await;
+    let beyond = propose(&cluster[1], far, 1).await;
     assert_eq!(beyond, Err(ProposeError::BeyondWindow(far)));
-    propose(cluster.node(1), proposal_id(session, 65_536), 2)
+    propose(&cluster[1], proposal_id(session, 65_536), 2)
         .await
         .unwrap();
     let raised = add_command(1).with_id(far).done_below(2);
-    cluster.node(1).send(raised).await.unwrap().unwrap();
-    assert_eq!(cluster.sum_and_count(1).await, (3, 2));
+    cluster[1].ask_ok(raised).await;
+    assert_eq!(cluster[1].sum_and_count().await, (3, 2));
     cluster.shut_down().await;
 }
 
@@ -243,18 +200,21 @@ async fn a_sequence_number_beyond_the_session_window_is_refused() {
 #[actix::test]
 async fn a_pause_does_not_shorten_the_next_timeout() {
     let timeout = Duration::from_secs(3);
-    let cluster = Cluster::start(1, |config| config.propose_timeout(Duration::from_secs(3)));
-    cluster.node(1).send(add_command(1)).await.unwrap().unwrap();
+    let cluster = Cluster::adders(1)
+        .configure(|config| config.propose_timeout(timeout))
+        .start();
+    cluster.leader().await;
+    cluster[1].add(1).await;
     tokio::time::sleep(timeout + Duration::from_millis(500)).await;
-    cluster.node(1).send(add_command(2)).await.unwrap().unwrap();
+    cluster[1].add(2).await;
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_batch_returns_its_outcomes_in_order() {
-    let cluster = Cluster::start(3, |config| config);
+    let cluster = Cluster::adders(3).start();
     let follower = cluster.follower().await;
-    let session = open_session(cluster.node(1)).await;
+    let session = cluster[1].ask_ok(OpenSession::new()).await;
     let long = Propose::new(vec![0; 2 << 20]);
     let repeated = || add_command(7).with_id(proposal_id(session, 1));
     let batch = vec![
@@ -265,66 +225,44 @@ async fn a_batch_returns_its_outcomes_in_order() {
         repeated(),
         add_command(3).without_session(),
     ];
-    let outcomes = cluster
-        .node(follower)
-        .send(ProposeBatch(batch))
-        .await
-        .unwrap();
+    let outcomes = cluster[follower].ask(ProposeBatch(batch)).await;
     assert_eq!(outcomes.len(), 6);
     assert!(matches!(outcomes[1], Err(ProposeError::TooLarge { .. })));
     assert_eq!(outcomes[2], outcomes[4]);
     let indexes: Vec<_> = [0, 2, 3, 5]
         .map(|at: usize| outcomes[at].as_ref().unwrap().index)
         .into();
-    assert!(indexes.iter().all(|index| index.0 > 0));
-    let none = cluster.node(follower).send(ProposeBatch(Vec::new()));
+    assert!(indexes.is_sorted_by(|a, b| a < b), "{indexes:?}");
+    let none = cluster[follower].send(ProposeBatch(Vec::new()));
     assert_eq!(none.await.unwrap(), []);
-    assert_eq!(cluster.sum_and_count(1).await, (13, 4));
+    assert_eq!(cluster[1].sum_and_count().await, (13, 4));
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn proposals_are_applied_once_while_leaders_change() {
-    let mut cluster = Cluster::start(3, |config| {
-        let (min, max) = (Duration::from_millis(300), Duration::from_millis(600));
-        config
-            .election_timeout(min, max)
-            .propose_timeout(Duration::from_secs(50))
-    });
-    cluster.leader().await;
+    let mut cluster = Cluster::adders(3).configure(quick_elections).start();
     let mut expected = BTreeMap::new();
     let (mut next, mut total) = (0u64, 0);
     for round in 0..6 {
         let leader = cluster.leader().await;
         let mut under_way = Vec::new();
-        let stays: Vec<_> = cluster.ids().filter(|node| *node != leader).collect();
-        let disk = &cluster.disks[leader as usize - 1];
+        let stays: [_; 2] = cluster.others(leader);
+        let disk = cluster.disk(leader);
         if round % 2 == 1 {
             // Block the disk, so that a write is pending and detects the crash.
             disk.hold();
         }
         for _ in 0..100 {
             next += 1;
-            let node = cluster.node(stays[next as usize % 2]);
-            under_way.push((next, spawn_send(node, add_command(next))));
+            let node = &cluster[stays[next as usize % 2]];
+            under_way.push((next, node.spawn_send(add_command(next))));
         }
         if round % 2 == 0 {
             cluster.restart(leader).await;
         } else {
-            // Simulate a power loss on the leader, without a clean shutdown.
-            cluster.disks[leader as usize - 1].crash();
-            wait_for("it to fail", async || {
-                let status = status(cluster.node(leader)).await;
-                matches!(status.phase, raft_actor::Phase::Failed(_)).then_some(())
-            })
-            .await;
-            cluster
-                .node(leader)
-                .send(raft_actor::Shutdown)
-                .await
-                .unwrap()
-                .unwrap_err();
-            cluster.nodes[leader as usize - 1] = cluster.spawn(leader);
+            cluster.crash(leader).await;
+            cluster.spawn(leader);
         }
         for (n, outcome) in under_way {
             let committed = outcome.await.unwrap().unwrap();
@@ -339,19 +277,13 @@ async fn proposals_are_applied_once_while_leaders_change() {
     );
     for node in cluster.ids() {
         assert_eq!(
-            cluster.sum_and_count(node).await,
+            cluster[node].sum_and_count().await,
             (total, next),
             "node {node}"
         );
-        let collector = Collector::default();
-        let log = Arc::clone(&collector.log);
-        let to = collector.start().recipient::<Delivered>();
-        let subscribe = Subscribe::from_start(to);
-        cluster.node(node).send(subscribe).await.unwrap().unwrap();
-        wait_for_deliveries(&log, next as usize).await;
-        let delivered = log.lock().unwrap().clone();
-        let indexes: Vec<_> = delivered.iter().map(|(index, _)| *index).collect();
-        assert_eq!(indexes, expected.keys().copied().collect::<Vec<_>>());
+        let log = Collector::of(&cluster[node]).await;
+        log.wait_for(next as usize).await;
+        assert_eq!(log.indexes(), expected.keys().copied().collect::<Vec<_>>());
     }
     cluster.shut_down().await;
 }
@@ -359,73 +291,64 @@ async fn proposals_are_applied_once_while_leaders_change() {
 async fn assert_reads_see_acknowledged_writes(cluster: &Cluster) {
     let mut total = 0;
     for round in 1..=60u64 {
-        let writer = cluster.node(round % 3 + 1);
-        writer.send(add_command(round)).await.unwrap().unwrap();
+        let writer = &cluster[round % 3 + 1];
+        writer.add(round).await;
         total += round;
         let read = || Read::new(|adder: &Adder| adder.state.sum);
-        let reads: Vec<_> = cluster.nodes.iter().map(|node| node.send(read())).collect();
+        let reads: Vec<_> = cluster.nodes().map(|node| node.send(read())).collect();
         for read in reads {
             assert_eq!(read.await.unwrap().unwrap().value, total);
         }
         if round % 20 == 0 {
-            let leader = cluster.leader().await;
-            let transferred = cluster.node(leader).send(TransferLeadership { to: None });
-            transferred.await.unwrap().unwrap();
+            cluster.make_leader(cluster.follower().await).await;
         }
     }
 }
 
 #[actix::test]
 async fn linearizable_reads_see_all_acknowledged_writes() {
-    let cluster = Cluster::start(3, |config| config);
+    let cluster = Cluster::adders(3).start();
     assert_reads_see_acknowledged_writes(&cluster).await;
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn lease_reads_see_all_acknowledged_writes() {
-    let cluster = Cluster::start(3, |config| config.lease_reads(Duration::from_millis(50)));
+    let cluster = Cluster::adders(3)
+        .configure(|config| config.lease_reads(Duration::from_millis(50)))
+        .start();
     assert_reads_see_acknowledged_writes(&cluster).await;
     cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_busy_leader_without_a_session_keeps_responding() {
-    let cluster = Cluster::start(3, |config| {
-        config
-            .election_timeout(Duration::from_secs(5), Duration::from_secs(6))
-            .propose_timeout(Duration::from_secs(60))
-            .max_pending_proposals(65_536, 256 << 20)
-    });
-    let leader = cluster.leader().await;
-    let node = cluster.node(leader);
+    let cluster =
+        Cluster::adders(3).configure(|config| config.max_pending_proposals(65_536, 256 << 20));
+    let cluster = cluster.start_stable(NEVER).await;
+    let node = &cluster[1];
     let first = node.send(Propose::new("x").without_session());
     assert!(first.await.unwrap().is_err());
-    let others: Vec<_> = cluster.ids().filter(|id| *id != leader).collect();
-    for other in &others {
-        cluster.disks[*other as usize - 1].hold();
-    }
+    let disks = [cluster.disk(2), cluster.disk(3)];
+    disks.iter().for_each(|disk| disk.hold());
     // Propose more bytes than the limit for uncommitted entries allows.
     let flood: Vec<_> = (0..80)
-        .map(|_| spawn_send(node, Propose::new(vec![1; 1 << 20]).without_session()))
+        .map(|_| node.spawn_send(Propose::new(vec![1; 1 << 20]).without_session()))
         .collect();
-    wait_for("Busy", async || {
-        let small = node.send(Propose::new("x").without_session());
-        let outcome = tokio::time::timeout(Duration::from_millis(100), small).await;
-        matches!(outcome, Ok(Ok(Err(ProposeError::Busy)))).then_some(())
-    })
-    .await;
-    let with_session = spawn_send(node, add_command(1));
+    let mut small = Vec::new();
+    // Without a majority, only a refused proposal is answered.
+    let refused = wait_for("a refusal", async || {
+        small.push(node.spawn_send(Propose::new("x").without_session()));
+        let at = small.iter().position(|sent| sent.is_finished())?;
+        Some(small.remove(at))
+    });
+    assert_eq!(refused.await.await.unwrap(), Err(ProposeError::Busy));
+    let with_session = node.spawn_send(add_command(1));
     for _ in 0..20 {
-        // If the thread of the leader were blocked for an election timeout, the leader would step down.
-        let asked = tokio::time::timeout(Duration::from_secs(3), node.send(GetStatus)).await;
-        let status = asked.expect("the node does not answer any more").unwrap();
-        assert_eq!(status.role, Role::Leader);
+        assert_eq!(in_time(node.status()).await.role, Role::Leader);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for other in &others {
-        cluster.disks[*other as usize - 1].release();
-    }
+    disks.iter().for_each(|disk| disk.release());
     with_session.await.unwrap().unwrap();
     for outcome in flood {
         // The proposals fail, because the state machine cannot decode their commands.

@@ -4,12 +4,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use raft_actor::{
-    ApplyError, Config, EntryContext, LogIndex, MemoryDisk, NodeId, Raft, SnapshotCheck,
-    SnapshotError, SnapshotPolicy, SnapshotWriter, StateMachine, read_snapshot, write_snapshot,
+    ApplyError, EntryContext, LogIndex, Raft, SnapshotCheck, SnapshotError, SnapshotWriter,
+    StateMachine, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::support::free_port;
+use crate::support::{Cluster, MANUAL_SNAPSHOTS};
 
 /// A command that `rmp-serde` can write but not read back if it contains an IP address. `rmp-serde` writes the address
 /// as bytes, but Serde buffers the fields until it has found the enum's tag, and then expects text.
@@ -58,28 +58,16 @@ impl StateMachine for RuleMachine {
     }
 }
 
-async fn start_node(address: &str, disk: &MemoryDisk, checked: bool) -> Raft {
-    let snapshots = SnapshotPolicy {
-        every_entries: 0,
-        every_bytes: 0,
-        margin_entries: 0,
-    };
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), address)]);
-    let config = config.memory(disk.clone()).snapshots(snapshots);
+async fn start_node(cluster: &Cluster, checked: bool) -> Raft {
     let rules = RuleMachine {
         rules: Vec::new(),
         has_explicit_check: checked,
     };
-    Raft::start_with(config, rules).await.unwrap()
+    cluster.handle_with(1, rules).await
 }
 
 /// Checks that the snapshot is refused, and that log and state stay the same, also after a restart.
-async fn assert_snapshot_refused(
-    raft: Raft,
-    address: &str,
-    disk: &MemoryDisk,
-    log_start: LogIndex,
-) {
+async fn assert_snapshot_refused(raft: Raft, cluster: &Cluster, log_start: LogIndex) {
     raft.apply::<RuleMachine>(&true).await.unwrap();
     let error = raft.take_snapshot().await.unwrap_err();
     let SnapshotError::Write(why) = error else {
@@ -93,26 +81,26 @@ async fn assert_snapshot_refused(
     };
     let before = rules(&raft).await;
     raft.shutdown().await.unwrap();
-    let raft = start_node(address, disk, true).await;
+    let raft = start_node(cluster, true).await;
     assert_eq!(rules(&raft).await, before);
     raft.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_cannot_be_restored_is_refused() {
-    let (address, disk) = (format!("127.0.0.1:{}", free_port()), MemoryDisk::new());
-    let raft = start_node(&address, &disk, true).await;
-    assert_snapshot_refused(raft, &address, &disk, LogIndex::ZERO).await;
+    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let raft = start_node(&cluster, true).await;
+    assert_snapshot_refused(raft, &cluster, LogIndex::ZERO).await;
 }
 
 /// The state machine provides no snapshot check of its own, so the automatic check applies.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_are_checked_after_the_first_restore() {
-    let (address, disk) = (format!("127.0.0.1:{}", free_port()), MemoryDisk::new());
-    let raft = start_node(&address, &disk, false).await;
+    let cluster = Cluster::new(1).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    let raft = start_node(&cluster, false).await;
     raft.apply::<RuleMachine>(&false).await.unwrap();
     let last = raft.take_snapshot().await.unwrap();
     raft.shutdown().await.unwrap();
-    let raft = start_node(&address, &disk, false).await;
-    assert_snapshot_refused(raft, &address, &disk, last.index).await;
+    let raft = start_node(&cluster, false).await;
+    assert_snapshot_refused(raft, &cluster, last.index).await;
 }

@@ -8,11 +8,10 @@ use futures_util::future::join_all;
 use raft_actor::{ClusterId, Config, ConfigError, NodeId, Raft, RaftActor, StartError};
 use tokio::task::JoinHandle;
 
-use crate::support::hosts::{Host, Node, free_address};
-use crate::support::lines::CapturedLogs;
-use crate::support::proxy::Proxy;
-use crate::support::{Adder, Command, wait_for};
-use crate::tls::TestCa;
+use crate::support::{
+    Adder, CapturedLogs, Command, Host, Node, Proxy, Requests, TestCa, free_address, in_time,
+    quick_elections, wait_for,
+};
 
 /// Returns hosts in the order of their addresses, which is the order of the founders' ids.
 fn sorted_hosts<const N: usize>() -> [Host; N] {
@@ -22,21 +21,16 @@ fn sorted_hosts<const N: usize>() -> [Host; N] {
 }
 
 fn listed(host: &Host, list: &[Host]) -> Config {
-    host.config().cluster(list.iter().map(|host| &host.address))
+    quick_elections(host.config()).cluster(list.iter().map(|host| &host.address))
 }
 
 /// Begins to start a node. The task ends when the node is a member.
 fn begin(config: Config) -> JoinHandle<Node> {
-    actix::spawn(async {
-        let actor = RaftActor::start(config).await.unwrap();
-        let id = crate::support::status(&actor).await.id;
-        Node { actor, id }
-    })
+    actix::spawn(async { Node::new(RaftActor::start(config).await.unwrap()).await })
 }
 
 async fn finish(start: JoinHandle<Node>) -> Node {
-    let started = tokio::time::timeout(Duration::from_secs(60), start).await;
-    started.expect("a start within a minute").unwrap()
+    in_time(start).await.unwrap()
 }
 
 async fn start_all(configs: impl IntoIterator<Item = Config>) -> Vec<Node> {
@@ -80,7 +74,7 @@ async fn wait_for_cluster(nodes: &[Node], ids: &[u64]) -> ClusterId {
 }
 
 async fn stop_all(nodes: Vec<Node>) {
-    join_all(nodes.iter().map(Node::stop)).await;
+    join_all(nodes.iter().map(|node| node.stop())).await;
 }
 
 #[actix::test]
@@ -201,7 +195,11 @@ async fn interrupt_founding(victim: usize, is_emptied: bool, ids: [u64; 3]) {
     proxies.sort_by_key(|((_, address), _)| address.clone());
     hosts = proxies.clone().map(|(_, host)| host);
     let list = proxies.clone().map(|((_, address), _)| address);
-    let config = |n: usize, host: &Host| host.config().advertise(&list[n]).cluster(&list);
+    let config = |n: usize, host: &Host| {
+        quick_elections(host.config())
+            .advertise(&list[n])
+            .cluster(&list)
+    };
     let ((first_proxy, _), _) = &proxies[0];
     first_proxy.is_paused.store(true, SeqCst);
     let (logs, _guard) = CapturedLogs::capture("raft_actor=info");

@@ -2,15 +2,15 @@
 //! custom store.
 
 use raft_actor::{
-    Config, LogIndex, MemoryDisk, NodeId, OpenError, Propose, Raft, RaftActor, Shutdown,
-    StartError, StoreKind, block_on,
+    Config, LogIndex, MemoryDisk, NodeId, OpenError, Raft, RaftActor, StartError, StoreKind,
+    block_on,
 };
 use raft_storage::offline::store_kind;
 
-use crate::support::lines::CapturedLogs;
+use crate::support::{CapturedLogs, Cluster, Requests};
 
-fn single_node_config(name: &str) -> Config {
-    Config::new(NodeId(1)).peers([(NodeId(1), format!("memory/stores-{name}:1"))])
+fn single_node_config() -> Config {
+    Cluster::without_sockets(1).config(1)
 }
 
 /// Starts the node, commits a command, and stops the node. No async runtime is involved.
@@ -25,11 +25,7 @@ fn start_commit_stop(config: Config) -> LogIndex {
 async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
     use StoreKind::{RocksDb, Segments};
     let dir = tempfile::tempdir().unwrap();
-    let config = || {
-        single_node_config("kept")
-            .data_dir(dir.path())
-            .current_thread()
-    };
+    let config = || single_node_config().data_dir(dir.path()).current_thread();
     let (lines, _guard) = CapturedLogs::capture("raft_actor=warn");
     let mut last = LogIndex::ZERO;
     for (config, warnings) in [
@@ -38,8 +34,8 @@ async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
         (config().store(RocksDb), 1),
     ] {
         let node = RaftActor::spawn(config).unwrap();
-        let committed = node.send(Propose::new("command")).await.unwrap().unwrap();
-        node.send(Shutdown).await.unwrap().unwrap();
+        let committed = node.commit("command").await;
+        node.stop().await;
         assert!(std::mem::replace(&mut last, committed.index) < last);
         assert_eq!(store_kind(dir.path()).unwrap(), Segments);
         let logged = lines.lines().concat();
@@ -50,7 +46,7 @@ async fn a_new_folder_gets_the_configured_store_and_keeps_it() {
 #[test]
 fn the_default_is_rocksdb_if_the_program_includes_it() {
     let dir = tempfile::tempdir().unwrap();
-    start_commit_stop(single_node_config("default").data_dir(dir.path()));
+    start_commit_stop(single_node_config().data_dir(dir.path()));
     assert_eq!(store_kind(dir.path()).unwrap(), StoreKind::default());
     #[cfg(feature = "rocksdb")]
     assert_eq!(StoreKind::default(), StoreKind::RocksDb);
@@ -59,7 +55,7 @@ fn the_default_is_rocksdb_if_the_program_includes_it() {
 #[test]
 fn a_custom_store_is_opened_at_each_start() {
     let disk = MemoryDisk::new();
-    let config = single_node_config("custom").custom_store(move |node| {
+    let config = single_node_config().custom_store(move |node| {
         assert_eq!(node, Some(NodeId(1)));
         disk.open(node)
     });

@@ -9,14 +9,16 @@ use raft_actor::{
     Config, GetStatus, MemoryDisk, NodeId, NodeView, Propose, Raft, Role, SnapshotPolicy, block_on,
 };
 
-use crate::support::{Adder, Command, add_command};
+use crate::support::{
+    Adder, Command, LIMIT, NEVER, STEADY, add_command, election_timeout, wait_for,
+};
 
 const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Waits until the view of a node meets a condition.
-async fn wait_for(raft: &Raft, condition: impl FnMut(&NodeView) -> bool) -> Result<()> {
+async fn wait_for_view(raft: &Raft, condition: impl FnMut(&NodeView) -> bool) -> Result<()> {
     let mut views = raft.watch().await?;
-    tokio::time::timeout(Duration::from_secs(30), views.wait_for(condition)).await??;
+    tokio::time::timeout(LIMIT, views.wait_for(condition)).await??;
     Ok(())
 }
 
@@ -62,28 +64,26 @@ async fn a_killed_leader_does_not_hand_over() -> Result<()> {
 
 /// Kills the leader or shuts it down, and returns whether it has started an election on another node.
 async fn hands_over(is_killed: bool) -> Result<bool> {
-    let mut cluster = TestCluster::new(3)?.start().await?;
-    let old = cluster.leader().await?;
-    // From now on, the other nodes become leader only by a transfer.
-    let hour = Duration::from_secs(3600);
-    cluster = cluster.configure(move |config| {
-        let is_old = config.id() == Some(old);
-        let min = if is_old { hour / 3600 } else { hour };
-        config.election_timeout(min, min * 2).early_campaign(false)
+    let [old, others @ ..] = IDS;
+    // The other nodes become leader only by a transfer.
+    let cluster = TestCluster::new(3)?.configure(move |config| {
+        let min = if config.id() == Some(old) {
+            STEADY
+        } else {
+            NEVER
+        };
+        election_timeout(min)(config).early_campaign(false)
     });
-    let others = IDS.into_iter().filter(|id| *id != old);
-    for id in others.clone() {
-        cluster.kill(id).await?;
-    }
-    for id in others.clone().chain([old]) {
-        cluster.restart(id).await?;
-    }
-    assert_eq!(cluster.leader().await?, old);
+    let mut cluster = cluster.start().await?;
     // A leader hands over only to a node that it knows to be ready.
-    for id in others.clone() {
+    for id in others {
         cluster.node(id).propose("a").await?;
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    wait_for("healthy members", async || {
+        let tolerance = cluster.node(old).members().await.ok()?.tolerance?;
+        tolerance.why.is_empty().then_some(())
+    })
+    .await;
     let term = cluster.node(old).status().await?.term;
 
     match is_killed {
@@ -93,7 +93,7 @@ async fn hands_over(is_killed: bool) -> Result<bool> {
     let mut has_new_term = false;
     for id in others {
         let raft = cluster.node(id);
-        wait_for(&raft, |view| !view.connected.contains(&old)).await?;
+        wait_for_view(&raft, |view| !view.connected.contains(&old)).await?;
         has_new_term |= raft.addr().send(GetStatus).await?.term > term;
     }
     Ok(has_new_term)
@@ -114,7 +114,7 @@ async fn a_disconnected_leader_is_replaced_and_catches_up_by_a_snapshot() -> Res
     let new = cluster.leader().await?;
     assert_ne!(new, old);
     let is_alone = |view: &NodeView| view.connected.is_empty() && view.role != Role::Leader;
-    wait_for(&cluster.node(old), is_alone).await?;
+    wait_for_view(&cluster.node(old), is_alone).await?;
 
     cluster.restart(old).await?;
     cluster.node(new).propose(add_command(1)).await?;

@@ -2,14 +2,16 @@
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use actix::prelude::*;
 use raft_actor::{
-    ApplyError, Config, DeliveredBatch, EntryContext, GetStatus, MemoryDisk, NodeFailure, NodeId,
-    Phase, Propose, RaftActor, Role, Shutdown, SnapshotWriter, StateMachine, Subscribe,
-    write_snapshot,
+    ApplyError, Config, DeliveredBatch, EntryContext, NodeFailure, NodeId, Propose, RaftActor,
+    Shutdown, SnapshotWriter, StateMachine, Subscribe, WaitForEnd, write_snapshot,
 };
+use tokio::time::timeout;
+
+use crate::support::{Cluster, Requests, STEADY, in_time, wait_for};
 
 /// The commands that were applied or delivered, each with its thread.
 type CommandThreads = Arc<Mutex<Vec<(String, ThreadId)>>>;
@@ -54,17 +56,6 @@ impl StateMachine for RecordingMachine {
     }
 }
 
-async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(40);
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited too long for {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 /// Returns the id of the thread that an actix arbiter runs on.
 async fn thread_of(arbiter: &ArbiterHandle) -> ThreadId {
     let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -75,19 +66,15 @@ async fn thread_of(arbiter: &ArbiterHandle) -> ThreadId {
 #[actix::test]
 async fn nodes_can_share_a_delivery_thread() {
     let arbiter = Arbiter::new().handle();
-    let peers: Vec<_> = (1..=3)
-        .map(|id| (NodeId(id), format!("memory/deliver-on:{id}")))
-        .collect();
+    let cluster = Cluster::without_sockets(3).configure(Config::current_thread);
     let (mut nodes, mut all) = (Vec::new(), Vec::new());
     for id in 1..=3 {
-        let config = Config::new(NodeId(id)).peers(peers.clone());
-        let config = config.memory(MemoryDisk::new()).current_thread();
-        let node = RaftActor::spawn(config.delivery_arbiter(arbiter.clone())).unwrap();
+        let node = RaftActor::spawn(cluster.config(id).delivery_arbiter(arbiter.clone())).unwrap();
         let seen = CommandThreads::default();
         let subscriber = Subscriber(Arc::clone(&seen));
         let subscriber = Subscriber::start_in_arbiter(&arbiter, |_| subscriber);
         let subscribe = Subscribe::from_start(subscriber.recipient::<DeliveredBatch>());
-        node.send(subscribe).await.unwrap().unwrap();
+        node.ask_ok(subscribe).await;
         nodes.push(node);
         all.push(seen);
     }
@@ -104,7 +91,7 @@ async fn nodes_can_share_a_delivery_thread() {
         assert_eq!(*seen.lock().unwrap(), expected);
     }
     for node in nodes {
-        node.send(Shutdown).await.unwrap().unwrap();
+        node.stop().await;
     }
     assert_eq!(
         thread_of(&arbiter).await,
@@ -116,25 +103,19 @@ async fn nodes_can_share_a_delivery_thread() {
 #[actix::test]
 async fn a_node_fails_when_its_delivery_arbiter_stops() {
     let arbiter = Arbiter::new();
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/deliver-on-machine:1")]);
-    let config = config
-        .memory(MemoryDisk::new())
-        .delivery_arbiter(arbiter.handle())
-        .propose_timeout(Duration::from_secs(5));
+    let config = Cluster::without_sockets(1)
+        .config(1)
+        .delivery_arbiter(arbiter.handle());
     let seen = CommandThreads::default();
     let node = RaftActor::spawn_with(config, RecordingMachine(Arc::clone(&seen))).unwrap();
     let command = rmp_serde::to_vec("one").unwrap();
-    node.send(Propose::new(command)).await.unwrap().unwrap();
+    node.commit(command).await;
     let expected = ("one".to_owned(), thread_of(&arbiter.handle()).await);
     assert_eq!(*seen.lock().unwrap(), [expected]);
     arbiter.stop();
-    let failed = async || match node.send(GetStatus).await.unwrap().phase {
-        Phase::Failed(failure) => Some(failure),
-        _ => None,
-    };
-    let failure = wait_for("the node's failure", failed).await;
+    let failure = in_time(node.ask(WaitForEnd)).await.unwrap_err();
     assert_eq!(failure, NodeFailure::PartStopped("delivery"));
-    let refused = node.send(Propose::new("two")).await.unwrap();
+    let refused = node.ask(Propose::new("two")).await;
     assert!(refused.is_err());
 }
 
@@ -144,27 +125,21 @@ async fn a_node_with_a_stopped_delivery_arbiter_fails() {
     let gone = arbiter.handle();
     arbiter.stop();
     arbiter.join().unwrap();
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/deliver-on-none:1")]);
-    let config = config.memory(MemoryDisk::new()).delivery_arbiter(gone);
+    let config = Cluster::without_sockets(1).config(1).delivery_arbiter(gone);
     let node = RaftActor::spawn(config).unwrap();
-    let failed = async || match node.send(GetStatus).await.unwrap().phase {
-        Phase::Failed(failure) => Some(failure),
-        _ => None,
-    };
-    let failure = wait_for("the node's failure", failed).await;
+    let failure = in_time(node.ask(WaitForEnd)).await.unwrap_err();
     assert_eq!(failure, NodeFailure::PartStopped("delivery"));
-    let refused = node.send(Propose::new("one")).await.unwrap();
+    let refused = node.ask(Propose::new("one")).await;
     assert!(refused.is_err());
-    let ended = node.send(Shutdown).await.unwrap();
+    let ended = node.ask(Shutdown).await;
     assert_eq!(ended, Err(NodeFailure::PartStopped("delivery")));
 }
 
 #[actix::test]
 async fn delivery_stops_when_the_nodes_thread_stops() {
     let (arbiter, home) = (Arbiter::new(), Arbiter::new());
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), "memory/deliver-on-left:1")]);
-    let config = config
-        .memory(MemoryDisk::new())
+    let config = Cluster::without_sockets(1)
+        .config(1)
         .current_thread()
         .delivery_arbiter(arbiter.handle());
     let seen = CommandThreads::default();
@@ -173,7 +148,7 @@ async fn delivery_stops_when_the_nodes_thread_stops() {
     assert!(home.spawn(async move {
         let node = RaftActor::spawn_with(config, recorder).unwrap();
         let command = rmp_serde::to_vec("one").unwrap();
-        node.send(Propose::new(command)).await.unwrap().unwrap();
+        node.commit(command).await;
         // The test deliberately does not shut the node down before its thread ends.
         sender.send(node.downgrade()).unwrap();
     }));
@@ -189,51 +164,22 @@ async fn delivery_stops_when_the_nodes_thread_stops() {
 
 #[actix::test]
 async fn a_leader_blocked_by_its_disk_is_replaced() {
-    let peers: Vec<_> = (1..=3)
-        .map(|id| (NodeId(id), format!("memory/inline:{id}")))
-        .collect();
-    let disks = [(); 3].map(|()| MemoryDisk::new());
-    let start = |(id, disk): (u64, &MemoryDisk)| {
-        let config = Config::new(NodeId(id)).peers(peers.clone());
-        let config = config.propose_timeout(Duration::from_secs(60));
-        RaftActor::spawn(config.memory(disk.clone()).sync_inline(true)).unwrap()
-    };
-    let nodes: Vec<_> = (1..).zip(&disks).map(start).collect();
-    nodes[0].send(Propose::new("one")).await.unwrap().unwrap();
-    let leader_of = async |among: &[usize]| {
-        for at in among {
-            let status = nodes[*at].send(GetStatus).await.unwrap();
-            if status.role == Role::Leader {
-                return Some(*at);
-            }
-        }
-        None
-    };
-    let leads = wait_for("a leader", || leader_of(&[0, 1, 2])).await;
-    let others: Vec<_> = (0..3).filter(|at| *at != leads).collect();
-    disks[leads].hold();
-    let hangs = nodes[leads].send(Propose::new("two"));
-    let disk = disks[leads].clone();
-    let held = tokio::task::spawn_blocking(move || disk.wait_until_held());
-    held.await.unwrap();
-    wait_for("another leader", || leader_of(&others)).await;
-    let next = nodes[others[0]].send(Propose::new("three"));
-    let committed = next.await.unwrap().unwrap();
-    let status = nodes[leads].send(GetStatus);
-    let blocked = tokio::time::timeout(Duration::from_millis(100), status).await;
-    assert!(
-        blocked.is_err(),
-        "its thread waits for the disk: {blocked:?}"
-    );
-    disks[leads].release();
-    let late = tokio::time::timeout(Duration::from_secs(20), hangs).await;
-    late.unwrap().unwrap().unwrap();
-    let caught_up = async || {
-        let status = nodes[leads].send(GetStatus).await.unwrap();
-        (status.applied >= committed.index).then_some(())
-    };
-    wait_for("what was committed meanwhile", caught_up).await;
-    for node in nodes {
-        node.send(Shutdown).await.unwrap().unwrap();
-    }
+    let cluster = Cluster::without_sockets(3).configure(|config| config.sync_inline(true));
+    let cluster = cluster.start_stable(STEADY).await;
+    cluster[1].commit("one").await;
+    cluster.disk(1).hold();
+    let hangs = cluster[1].spawn_send(Propose::new("two"));
+    cluster.host(1).wait_until_held().await;
+    cluster[2]
+        .wait_for("another leader", |it| it.leader > Some(NodeId(1)))
+        .await;
+    let committed = cluster[2].commit("three").await;
+    let blocked = timeout(Duration::from_millis(100), cluster[1].status()).await;
+    assert!(blocked.is_err(), "its thread must wait for the disk");
+    cluster.disk(1).release();
+    hangs.await.unwrap().unwrap();
+    cluster[1]
+        .wait_for("the new command", |it| it.applied >= committed.index)
+        .await;
+    cluster.shut_down().await;
 }

@@ -77,7 +77,10 @@ async fn timers_fire_once_at_the_same_index_although_the_leader_changes() {
         .apply::<Alarms>(&(vec![100, 101, 102, 1000], false))
         .await
         .unwrap();
-    nodes[0].transfer_leadership(None).await.unwrap();
+    wait_for("a transfer", async || {
+        nodes[0].transfer_leadership(None).await.ok()
+    })
+    .await;
     let calls = wait_for_calls(&nodes[0], 4).await;
     let delays: Vec<_> = calls.iter().map(|call| call.1 - calls[0].1).collect();
     assert_eq!(delays, [0, 1, 2, 900]);

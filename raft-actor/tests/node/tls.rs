@@ -1,105 +1,48 @@
 //! Clusters with TLS.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::path::PathBuf;
+use std::fs;
 use std::time::Duration;
 
-use actix::prelude::*;
+use crate::membership::refusal;
 use raft_actor::{
-    Config, GetStatus, JoinError, MemoryDisk, NodeId, Phase, Propose, Raft, RaftActor, Refusal,
-    Shutdown, StartError, TlsFile, TlsFileProblem,
+    Config, JoinError, MemoryDisk, NodeId, NodeStatus, Phase, Raft, RaftActor, Refusal, StartError,
+    TlsFile, TlsFileProblem,
 };
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
+use tokio::time::sleep;
 
-use crate::support::{free_port, node_configs, spawn_nodes, status, wait_for};
-
-/// A test certificate authority, and the folder that holds its files.
-pub(crate) struct TestCa(TempDir, Issuer<'static, KeyPair>);
-
-impl TestCa {
-    pub(crate) fn new() -> Self {
-        let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
-        let mut params = CertificateParams::new([]).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = params.self_signed(&key).unwrap();
-        fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
-        Self(dir, Issuer::new(params, key))
-    }
-
-    /// Creates a certificate for `name`. Returns the paths of the CA certificate, the new certificate and its key.
-    pub(crate) fn issue_certificate(&self, name: &str) -> [PathBuf; 3] {
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new([name.to_owned()]).unwrap();
-        let cert = params.signed_by(&key, &self.1).unwrap();
-        let path = |end: &str| self.0.path().join(format!("{name}{end}"));
-        fs::write(path(".pem"), cert.pem()).unwrap();
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let mut file = options.open(path(".key")).unwrap();
-        file.write_all(key.serialize_pem().as_bytes()).unwrap();
-        [self.0.path().join("ca.pem"), path(".pem"), path(".key")]
-    }
-
-    fn enable_tls(&self, config: Config) -> Config {
-        let [ca, cert, key] = self.issue_certificate(&format!("node-{}", config.id().unwrap()));
-        config.tls(ca, cert, key)
-    }
-}
-
-async fn commit_command(node: &Addr<RaftActor>) {
-    let committed = wait_for("a commit", async || {
-        node.send(Propose::new("x")).await.unwrap().ok()
-    });
-    committed.await;
-}
-
-async fn shut_down(nodes: &[Addr<RaftActor>]) {
-    for node in nodes {
-        node.send(Shutdown).await.unwrap().unwrap();
-    }
-}
+use crate::support::{Cluster, Host, Requests, TestCa, wait_for};
 
 #[actix::test]
 async fn a_node_without_a_valid_certificate_is_excluded() {
     let (ca, other) = (TestCa::new(), TestCa::new());
-    let mut configs = node_configs(3);
-    let plain = configs[2].0.clone();
-    for (config, _) in &mut configs {
-        *config = ca.enable_tls(config.clone());
+    let cluster = Cluster::plain(3);
+    let plain = cluster.config(3);
+    let mut cluster = cluster.configure(|config| ca.enable_tls(config)).start();
+    for node in cluster.nodes() {
+        node.commit("x").await;
     }
-    let nodes = spawn_nodes(&configs);
-    for node in &nodes {
-        commit_command(node).await;
-    }
+    let connected = |status: &NodeStatus| {
+        let members = status.members.iter().filter(|member| member.connected);
+        members.map(|member| member.id.0).collect::<Vec<_>>()
+    };
     // Node 3 restarts with a certificate of another CA, and then without one.
-    let mut third = nodes[2].clone();
-    for wrong in [other.enable_tls(plain.clone()), plain] {
-        third.send(Shutdown).await.unwrap().unwrap();
-        let before = status(&nodes[0]).await.commit;
-        third = RaftActor::spawn(wrong).unwrap();
-        for _ in 0..20 {
-            commit_command(&nodes[0]).await;
-        }
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        let alone = status(&third).await;
-        assert!(alone.leader.is_none() && alone.commit <= before);
-        let connected = |status: raft_actor::NodeStatus| {
-            let others = status.members.into_iter().filter(|m| m.connected);
-            others.map(|member| member.id.0).collect::<Vec<_>>()
-        };
-        assert_eq!(connected(alone), [3]);
-        assert_eq!(connected(status(&nodes[0]).await), [1, 2]);
-        assert!(status(&nodes[0]).await.commit.0 >= before.0 + 20);
+    for wrong in [other.enable_tls(plain.clone()), plain.clone()] {
+        cluster.reconfigure(3, |_| wrong);
+        cluster.restart(3).await;
+        let missed = cluster[1].commit("x").await.index;
+        // Give the nodes time for several attempts to connect.
+        sleep(Duration::from_secs(2)).await;
+        let alone = cluster[3].status().await;
+        assert!(alone.leader.is_none() && alone.last.index < missed);
+        assert_eq!(connected(&alone), [3]);
+        assert_eq!(connected(&cluster[1].status().await), [1, 2]);
     }
     // With its own certificate, node 3 takes part again.
-    third.send(Shutdown).await.unwrap().unwrap();
-    let third = RaftActor::spawn(configs[2].0.clone()).unwrap();
-    commit_command(&third).await;
-    shut_down(&[nodes[0].clone(), nodes[1].clone(), third]).await;
+    cluster.reconfigure(3, |_| ca.enable_tls(plain));
+    cluster.restart(3).await;
+    cluster[3].commit("x").await;
+    cluster.shut_down().await;
 }
 
 /// Follows the manual's steps for replacing the CA, under load. Node 3 keeps its certificate from the old CA, but also
@@ -107,7 +50,7 @@ async fn a_node_without_a_valid_certificate_is_excluded() {
 #[actix::test]
 async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
     let (old, new) = (TestCa::new(), TestCa::new());
-    let both = [&old, &new].map(|ca| fs::read(ca.0.path().join("ca.pem")).unwrap());
+    let both = [&old, &new].map(|ca| fs::read(ca.file()).unwrap());
     let dir = TempDir::new().unwrap();
     let path = |id: usize, file: &str| dir.path().join(format!("{id}.{file}"));
     let certify = |id: usize, ca: &TestCa| {
@@ -116,10 +59,14 @@ async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
         fs::copy(cert, path(id, "pem")).unwrap();
     };
     let mut nodes = Vec::new();
-    for ((config, _), id) in node_configs(3).into_iter().zip(1..) {
+    let cluster = Cluster::plain(3);
+    for id in 1..=3 {
         certify(id, &old);
         fs::write(path(id, "ca"), &both[0]).unwrap();
-        let config = config.tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
+        let config =
+            cluster
+                .config(id as u64)
+                .tls(path(id, "ca"), path(id, "pem"), path(id, "key"));
         let config = config.election_timeout(Duration::from_secs(2), Duration::from_secs(4));
         nodes.push(Raft::start(config).await.unwrap());
     }
@@ -164,20 +111,12 @@ async fn replacing_the_ca_locks_out_a_connected_node_and_keeps_the_leader() {
 #[actix::test]
 async fn a_forming_cluster_reports_untrusted_certificates() {
     let (ca, other) = (TestCa::new(), TestCa::new());
-    let mut configs = node_configs(3);
-    for (config, _) in &mut configs {
-        let ca = if config.id() == Some(NodeId(3)) {
-            &other
-        } else {
-            &ca
-        };
-        *config = ca.enable_tls(config.clone());
-    }
-    let nodes = spawn_nodes(&configs);
-    for (node, untrusted) in [(0, NodeId(3)), (2, NodeId(1))] {
+    let mut cluster = Cluster::plain(3).configure(|config| ca.enable_tls(config));
+    cluster.reconfigure(3, |config| other.enable_tls(config));
+    let cluster = cluster.start();
+    for (node, untrusted) in [(1, NodeId(3)), (3, NodeId(1))] {
         wait_for("a reason", async || {
-            let Phase::Forming { waiting_for } = nodes[node].send(GetStatus).await.unwrap().phase
-            else {
+            let Phase::Forming { waiting_for } = cluster[node].status().await.phase else {
                 panic!("the cluster must not form");
             };
             let (_, why) = waiting_for.into_iter().find(|(id, _)| *id == untrusted)?;
@@ -186,27 +125,21 @@ async fn a_forming_cluster_reports_untrusted_certificates() {
         })
         .await;
     }
-    shut_down(&nodes).await;
+    cluster.shut_down().await;
 }
 
 #[actix::test]
 async fn a_node_can_have_another_tls_name() {
     let ca = TestCa::new();
-    let mut configs = node_configs(2);
-    for (config, _) in &mut configs {
-        let bound = config.clone().tls_name(NodeId(2), "two.example");
-        *config = match bound.id() {
-            Some(NodeId(2)) => {
-                let [ca, cert, key] = ca.issue_certificate("two.example");
-                bound.tls(ca, cert, key)
-            }
-            _ => ca.enable_tls(bound),
-        };
-    }
-    let nodes = spawn_nodes(&configs);
-    commit_command(&nodes[0]).await;
-    commit_command(&nodes[1]).await;
-    shut_down(&nodes).await;
+    let mut cluster =
+        Cluster::plain(2).configure(|config| config.tls_name(NodeId(2), "two.example"));
+    cluster.reconfigure(1, |config| ca.enable_tls(config));
+    let [ca, cert, key] = ca.issue_certificate("two.example");
+    cluster.reconfigure(2, |config| config.tls(ca, cert, key));
+    let cluster = cluster.start();
+    cluster[1].commit("x").await;
+    cluster[2].commit("x").await;
+    cluster.shut_down().await;
 }
 
 #[actix::test]
@@ -229,8 +162,7 @@ async fn a_start_that_would_be_insecure_is_refused() {
         ca.enable_tls(alone("0.0.0.0:0")),
     ];
     for config in allowed {
-        let node = RaftActor::spawn(config).unwrap();
-        shut_down(&[node]).await;
+        RaftActor::spawn(config).unwrap().stop().await;
     }
 }
 
@@ -253,7 +185,7 @@ async fn tls_errors_name_the_invalid_file_and_the_reason() {
     assert_eq!((error.file, &error.path), (TlsFile::Key, &foreign));
     assert!(matches!(error.problem, TlsFileProblem::KeyMismatch));
     assert!(text.contains(&foreign.display().to_string()), "{text}");
-    let missing = ca.0.path().join("nowhere.pem");
+    let missing = ca.file().with_file_name("nowhere.pem");
     let refused = RaftActor::spawn(config().tls(&ca_file, &missing, &key)).unwrap_err();
     let text = refused.to_string();
     let expected = format!(
@@ -265,11 +197,8 @@ async fn tls_errors_name_the_invalid_file_and_the_reason() {
 
 /// Returns the configuration and the address of a node whose certificate is issued for `name`.
 fn config_with_cert_name(ca: &TestCa, name: &str) -> (Config, String) {
-    let address = format!("127.0.0.1:{}", free_port());
-    let [ca, cert, key] = ca.issue_certificate(name);
-    let config = Config::at(&address).memory(MemoryDisk::new());
-    let config = config.join_timeout(std::time::Duration::from_secs(5));
-    (config.tls(ca, cert, key), address)
+    let (host, [ca, cert, key]) = (Host::new(), ca.issue_certificate(name));
+    (host.config().tls(ca, cert, key), host.address)
 }
 
 #[actix::test]
@@ -278,16 +207,13 @@ async fn a_joining_node_needs_its_own_certificate() {
     let (config, at) = config_with_cert_name(&ca, "node-1");
     let first = RaftActor::lead(config).await.unwrap();
     let join = async |config: Config| RaftActor::join(config, [&at]).await;
-    let name_refused = async |config: Config| match join(config).await {
-        Err(StartError::Join(JoinError::Refused { refusal, .. })) => match *refusal {
-            Refusal::TlsName { name } => name,
-            other => panic!("{other}"),
-        },
-        other => panic!("{other:?}"),
+    let name_refused = async |config: Config| match refusal(join(config).await) {
+        Refusal::TlsName { name } => name,
+        other => panic!("{other}"),
     };
     // The certificate of a joining node can be issued for `node-<id>`, with the id that the node will get.
     let second = join(config_with_cert_name(&ca, "node-2").0).await.unwrap();
-    assert_eq!(status(&second).await.id, NodeId(2));
+    assert_eq!(second.status().await.id, NodeId(2));
     // A certificate that is issued for another node id is refused, even if that id belongs to a member.
     assert_eq!(
         name_refused(config_with_cert_name(&ca, "node-7").0).await,
@@ -310,26 +236,27 @@ async fn a_joining_node_needs_its_own_certificate() {
         .0
         .own_tls_name("three.example");
     let third = join(third).await.unwrap();
-    assert_eq!(status(&third).await.id, NodeId(3));
+    assert_eq!(third.status().await.id, NodeId(3));
     let (config, _) = config_with_cert_name(&ca, "three.example");
     assert_eq!(
         name_refused(config.own_tls_name("three.example")).await,
         "three.example"
     );
     // The certificate must not come from another CA.
-    match join(config_with_cert_name(&other, "node-4").0).await {
+    let (config, _) = config_with_cert_name(&other, "node-4");
+    match join(config.join_timeout(Duration::from_secs(2))).await {
         Err(StartError::Join(JoinError::Refused { .. } | JoinError::TimedOut { .. })) => {}
         other => panic!("{other:?}"),
     }
     for node in [&first, &second, &third] {
-        commit_command(node).await;
+        node.commit("x").await;
     }
     wait_for("three voters", async || {
-        let configuration = status(&third).await.configuration;
+        let configuration = third.status().await.configuration;
         (configuration.voters.len() == 3).then_some(())
     })
     .await;
-    let members = status(&first).await.configuration.members();
+    let members = first.status().await.configuration.members();
     assert_eq!(members.len(), 3);
-    shut_down(&[first, second, third]).await;
+    tokio::join!(first.stop(), second.stop(), third.stop());
 }

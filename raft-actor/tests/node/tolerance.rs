@@ -3,16 +3,7 @@
 
 use raft_actor::{GetMissingLeader, NodeId, UnhealthyReason};
 
-use crate::support::hosts::{Host, Node, wait_for};
-
-async fn three_nodes() -> ([Host; 3], [Node; 3]) {
-    let hosts = [Host::new(), Host::new(), Host::new()];
-    let first = hosts[0].lead().await;
-    let second = hosts[1].join(&[&hosts[0]]).await;
-    let third = hosts[2].join(&[&hosts[0]]).await;
-    first.wait_for_voters(&[&first, &second, &third]).await;
-    (hosts, [first, second, third])
-}
+use crate::support::{Requests, three_nodes, wait_for};
 
 /// The follower answers heartbeats, but acknowledges no entries. A single unacknowledged entry is enough for the leader
 /// to notice.
@@ -45,7 +36,7 @@ async fn a_follower_whose_disk_hangs_is_unhealthy() {
 #[actix::test]
 async fn a_node_without_a_leader_names_missing_voters() {
     let (hosts, [first, second, third]) = three_nodes().await;
-    let missing_leader = async || first.actor.send(GetMissingLeader).await.unwrap();
+    let missing_leader = async || first.ask(GetMissingLeader).await;
     wait_for("a leader that the node has noted", async || {
         missing_leader().await.is_none().then_some(())
     })

@@ -6,13 +6,13 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 use raft_actor::CommandOutcome::{Applied, Refused, Unknown};
 use raft_actor::{
-    ApplyError, CatchUpError, CommandOutcome, Config, EntryContext, LogIndex, MemoryDisk, NodeId,
-    OpenSession, Position, Propose, Raft, ReadError, RecvAppliedError, SimpleStateMachine,
-    SnapshotPolicy, Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, read_snapshot,
+    ApplyError, CatchUpError, CommandOutcome, Config, EntryContext, LogIndex, OpenSession,
+    Position, Propose, Raft, ReadError, RecvAppliedError, SimpleStateMachine, SnapshotPolicy,
+    Subscribe, Subscription, SubscriptionEnd, Update, UpdateBatch, read_snapshot,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::support::{Cluster, Collector, add_command, wait_for};
+use crate::support::{Cluster, Collector, NEVER, Requests, wait_for};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -97,11 +97,9 @@ fn to_call(update: Update<Command>) -> Option<Call> {
 }
 
 /// Returns the configuration of a cluster of one, whose snapshots leave `margin_entries` in the log.
-fn config(name: &str, margin_entries: u64) -> Config {
-    Config::new(NodeId(1))
-        .peers([(NodeId(1), format!("memory/updates-{name}:1"))])
-        .memory(MemoryDisk::new())
-        .propose_timeout(Duration::from_secs(60))
+fn config(margin_entries: u64) -> Config {
+    Cluster::without_sockets(1)
+        .config(1)
         .snapshots(SnapshotPolicy {
             every_entries: 0,
             every_bytes: 0,
@@ -156,7 +154,7 @@ async fn replayed_outcomes(raft: &Raft) -> Vec<CommandOutcome> {
 
 #[tokio::test]
 async fn refusals_and_timers_are_the_same_live_in_a_replay_and_after_restarts() {
-    let config = config("same", 1000);
+    let config = config(1000);
     let mut raft = start(&config).await;
     let mut live = raft.of::<Journal>().updates(Position::Start).await.unwrap();
     // The first timer fires at the refused command, and the second at an entry of its own.
@@ -199,7 +197,7 @@ async fn refusals_and_timers_are_the_same_live_in_a_replay_and_after_restarts() 
 
 #[tokio::test]
 async fn only_outcomes_from_before_library_version_2_can_be_unknown() {
-    let config = config("old", 1000).automatic_upgrade(false);
+    let config = config(1000).automatic_upgrade(false);
     let mut raft = start(&config).await;
     propose(&raft, &[note("a"), Command::Refuse]).await;
     raft = restart(raft, &config).await;
@@ -230,7 +228,7 @@ async fn only_outcomes_from_before_library_version_2_can_be_unknown() {
 
 #[tokio::test]
 async fn a_loop_over_applied_commands_skips_refusals_and_fails_at_a_snapshot() {
-    let config = config("applied", 0);
+    let config = config(0);
     let raft = start(&config).await;
     let (journal, cursor) = (raft.of::<Journal>(), Position::Cursor("mailer".into()));
     let mut updates = journal.updates(Position::Start).await.unwrap();
@@ -272,7 +270,7 @@ async fn a_loop_over_applied_commands_skips_refusals_and_fails_at_a_snapshot() {
 
 #[tokio::test]
 async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
-    let config = config("plain", 0).automatic_upgrade(false);
+    let config = config(0).automatic_upgrade(false);
     let config = config.retention(Some(2));
     let raft = Raft::start(config.clone()).await.unwrap();
     for _ in 0..10 {
@@ -306,7 +304,7 @@ async fn without_a_state_machine_commands_are_applied_and_gaps_are_reported() {
 /// With many subscriptions, batches are shared, and a long command is moved to the next batch.
 #[tokio::test]
 async fn many_subscribers_of_both_kinds_receive_a_timer_at_a_long_command_once() {
-    let raft = start(&config("many", 1000)).await;
+    let raft = start(&config(1000)).await;
     propose(&raft, &[note("first")]).await;
     let (journal, mut subscribers) = (raft.of::<Journal>(), Vec::new());
     for _ in 0..10 {
@@ -376,10 +374,10 @@ impl Handler<GetCalls> for Mirror {
 
 #[actix::test]
 async fn an_actor_catches_up_from_its_own_handler() {
-    let raft = start(&config("actor", 1000)).await;
+    let raft = start(&config(1000)).await;
     let context = Context::<Mirror>::new();
     let subscribe = Subscribe::updates(Position::Start, context.address().recipient());
-    let subscription = Some(raft.addr().send(subscribe).await.unwrap().unwrap());
+    let subscription = Some(raft.addr().ask_ok(subscribe).await);
     let mirror = context.run(Mirror {
         subscription,
         ..Mirror::default()
@@ -393,32 +391,23 @@ async fn an_actor_catches_up_from_its_own_handler() {
 
 #[actix::test]
 async fn a_follower_catches_up_with_an_internal_entry_without_writing() {
-    let cluster = Cluster::start(3, |config| {
-        config
-            .automatic_upgrade(false)
-            .propose_timeout(Duration::from_secs(60))
-    });
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let (leader, follower) = (cluster.node(leader), cluster.node(follower));
-    let collector = Collector::default();
-    let log = collector.log.clone();
-    let to = collector.start().recipient::<raft_actor::Delivered>();
+    let cluster = Cluster::adders(3).configure(|config| config.automatic_upgrade(false));
+    let cluster = cluster.start_stable(NEVER).await;
+    let (leader, follower, log) = (&cluster[1], &cluster[2], Collector::default());
     let subscription = follower
-        .send(Subscribe::from_start(to))
-        .await
-        .unwrap()
-        .unwrap();
+        .ask_ok(Subscribe::from_start(log.recipient()))
+        .await;
     for count in 1..=10 {
-        leader.send(add_command(1)).await.unwrap().unwrap();
+        leader.add(1).await;
         subscription.caught_up().await.unwrap();
-        assert_eq!(log.lock().unwrap().len(), count);
+        assert_eq!(log.commands().len(), count);
     }
-    let session = leader.send(OpenSession::new()).await.unwrap().unwrap();
-    let before = crate::support::status(leader).await;
+    let session = leader.ask_ok(OpenSession::new()).await;
+    let before = leader.status().await;
     assert!(subscription.caught_up().await.unwrap() >= LogIndex(session.0));
-    let after = crate::support::status(leader).await;
-    assert!(after.last == before.last || after.term != before.last.term);
-    assert_eq!(log.lock().unwrap().len(), 10);
+    let after = leader.status().await;
+    assert_eq!(after.last, before.last);
+    assert_eq!(log.commands().len(), 10);
     cluster.shut_down().await;
     assert_eq!(
         subscription.caught_up().await,
@@ -428,7 +417,7 @@ async fn a_follower_catches_up_with_an_internal_entry_without_writing() {
 
 #[tokio::test]
 async fn another_task_waits_until_the_stream_has_handled_everything() {
-    let raft = start(&config("task", 1000)).await;
+    let raft = start(&config(1000)).await;
     let mut updates = raft.of::<Journal>().updates(Position::Start).await.unwrap();
     let subscription = updates.subscription();
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -459,7 +448,7 @@ async fn another_task_waits_until_the_stream_has_handled_everything() {
 
 #[tokio::test]
 async fn catching_up_times_out_while_the_subscriber_is_stalled() {
-    let config = config("stalled", 1000).propose_timeout(Duration::from_millis(200));
+    let config = config(1000).propose_timeout(Duration::from_millis(200));
     let raft = start(&config).await;
     let proposal = Propose::of(&note("a")).unwrap();
     let committed = raft.propose(proposal.timeout(Duration::from_secs(60)));

@@ -2,17 +2,16 @@
 
 use std::io;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CommandError, Config, EntryContext, MemoryDisk, NodeId, NotReady, ProposeError,
-    Raft, SnapshotCheck, SnapshotPolicy, SnapshotWriter, StateMachine, VersionStatus,
-    read_snapshot, write_snapshot,
+    ApplyError, CommandError, EntryContext, NodeId, NotReady, ProposeError, Raft, SnapshotCheck,
+    SnapshotWriter, StateMachine, VersionStatus, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
-use crate::support::free_port;
+use crate::support::{Cluster, MANUAL_SNAPSHOTS, wait_for};
 
 /// What the state machine has observed: each command with the version in effect at that time, and each version switch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,48 +78,15 @@ impl StateMachine for VersionedMachine {
     }
 }
 
-/// The addresses and disks of the nodes of a cluster, and whether it switches to newer versions by itself.
-struct ClusterSetup {
-    peers: Vec<(NodeId, String)>,
-    disks: Vec<MemoryDisk>,
-    automatic_upgrade: bool,
+fn new_cluster(size: u64, automatic_upgrade: bool) -> Cluster {
+    let cluster = Cluster::new(size).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
+    cluster.configure(|config| config.automatic_upgrade(automatic_upgrade))
 }
 
-impl ClusterSetup {
-    fn new(size: u64, automatic_upgrade: bool) -> Self {
-        let addresses = (0..size).map(|_| format!("127.0.0.1:{}", free_port()));
-        Self {
-            peers: (1..=size).map(NodeId).zip(addresses).collect(),
-            disks: (0..size).map(|_| MemoryDisk::new()).collect(),
-            automatic_upgrade,
-        }
-    }
-
-    async fn start(&self, id: u64, supported: u32) -> Raft {
-        let snapshots = SnapshotPolicy {
-            every_entries: 0,
-            every_bytes: 0,
-            margin_entries: 0,
-        };
-        let config = Config::new(NodeId(id))
-            .peers(self.peers.clone())
-            .memory(self.disks[id as usize - 1].clone())
-            .automatic_upgrade(self.automatic_upgrade)
-            .snapshots(snapshots);
-        let started = Raft::start_with(config, VersionedMachine::with_supported_version(supported));
-        started.await.unwrap()
-    }
-}
-
-async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited too long for {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// Starts node `id` with a program that supports the version `supported`.
+async fn start(cluster: &Cluster, id: u64, supported: u32) -> Raft {
+    let machine = VersionedMachine::with_supported_version(supported);
+    cluster.handle_with(id, machine).await
 }
 
 async fn wait_for_version(raft: &Raft, machine: u32) -> VersionStatus {
@@ -138,10 +104,10 @@ async fn read_history(raft: &Raft) -> History {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
-    let plan = ClusterSetup::new(3, true);
+    let cluster = new_cluster(3, true);
     let mut nodes = Vec::new();
     for (id, supported) in [(1, 2), (2, 2), (3, 0)] {
-        nodes.push(plan.start(id, supported).await);
+        nodes.push(start(&cluster, id, supported).await);
     }
     assert_eq!(
         nodes[0].apply::<VersionedMachine>(&None).await.unwrap().0,
@@ -151,7 +117,7 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
     let versions = wait_for_version(&nodes[0], 0).await;
     assert_eq!(versions.missing, [NodeId(3)]);
     nodes[2].shutdown().await.unwrap();
-    nodes[2] = plan.start(3, 3).await;
+    nodes[2] = start(&cluster, 3, 3).await;
     for node in &nodes {
         wait_for_version(node, 2).await;
         assert_eq!(node.apply::<VersionedMachine>(&None).await.unwrap().0, 2);
@@ -167,13 +133,13 @@ async fn a_cluster_switches_versions_when_its_last_member_is_upgraded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_does_not_repeat_the_version_switch() {
-    let plan = ClusterSetup::new(1, true);
-    let mut raft = plan.start(1, 1).await;
+    let cluster = new_cluster(1, true);
+    let mut raft = start(&cluster, 1, 1).await;
     wait_for_version(&raft, 1).await;
     for _ in 0..3 {
         let last = raft.status().await.unwrap().last.index;
         raft.shutdown().await.unwrap();
-        raft = plan.start(1, 1).await;
+        raft = start(&cluster, 1, 1).await;
         // The version is restored once the whole log is applied. If the leader repeated the version switch, the log
         // would contain the extra entry by then.
         wait_for_version(&raft, 1).await;
@@ -185,10 +151,10 @@ async fn a_restarted_leader_does_not_repeat_the_version_switch() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_program_waits_until_it_is_replaced() {
-    let plan = ClusterSetup::new(3, true);
+    let cluster = new_cluster(3, true);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(plan.start(id, 1).await);
+        nodes.push(start(&cluster, id, 1).await);
     }
     wait_for_version(&nodes[0], 1).await;
     assert_eq!(
@@ -201,7 +167,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
             nodes[2].take_snapshot().await.unwrap();
         }
         nodes[2].shutdown().await.unwrap();
-        nodes[2] = plan.start(3, 0).await;
+        nodes[2] = start(&cluster, 3, 0).await;
         wait_for("the old program to stop", async || {
             let versions = nodes[2].versions().await.unwrap();
             versions.waits_for_program.then_some(())
@@ -227,7 +193,7 @@ async fn an_old_program_waits_until_it_is_replaced() {
             assert_eq!(applied.await, (1, Some(Some(7))));
         }
         nodes[2].shutdown().await.unwrap();
-        nodes[2] = plan.start(3, 1).await;
+        nodes[2] = start(&cluster, 3, 1).await;
         let all = read_history(&nodes[0]).await;
         assert_eq!(read_history(&nodes[2]).await, all);
     }
@@ -240,13 +206,13 @@ async fn an_old_program_waits_until_it_is_replaced() {
 /// see.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_is_as_recent_as_every_read() {
-    let plan = ClusterSetup::new(1, false);
-    let mut raft = plan.start(1, 1).await;
+    let cluster = new_cluster(1, false);
+    let mut raft = start(&cluster, 1, 1).await;
     raft.apply::<VersionedMachine>(&None).await.unwrap();
     for _ in 0..5 {
         raft.shutdown().await.unwrap();
         // The first read after a start waits until the log is applied.
-        raft = plan.start(1, 1).await;
+        raft = start(&cluster, 1, 1).await;
         let (node, runtime) = (raft.clone(), Handle::current());
         let read = raft.read(move |_: &VersionedMachine| {
             let (sender, status) = mpsc::channel();
@@ -262,8 +228,8 @@ async fn the_status_is_as_recent_as_every_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nested_options_are_preserved_after_the_version_switch() {
-    let plan = ClusterSetup::new(1, false);
-    let mut raft = plan.start(1, 1).await;
+    let cluster = new_cluster(1, false);
+    let mut raft = start(&cluster, 1, 1).await;
     let cleared = Some(None);
     // The library's first release encodes `Some(None)` like `None`. Entries in that encoding must keep their meaning.
     assert_eq!(
@@ -287,7 +253,7 @@ async fn nested_options_are_preserved_after_the_version_switch() {
     // Restart twice: first from the old snapshot and the log after it, and then from a new snapshot.
     for _ in 0..2 {
         raft.shutdown().await.unwrap();
-        raft = plan.start(1, 1).await;
+        raft = start(&cluster, 1, 1).await;
         assert_eq!(read_history(&raft).await, expected);
         assert_eq!(raft.versions().await.unwrap().machine, 1);
         raft.take_snapshot().await.ok();
@@ -317,8 +283,8 @@ impl StateMachine for OtherMachine {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_of_another_state_machine_is_not_proposed() {
-    let plan = ClusterSetup::new(1, false);
-    let raft = plan.start(1, 0).await;
+    let cluster = new_cluster(1, false);
+    let raft = start(&cluster, 1, 0).await;
     raft.apply::<VersionedMachine>(&None).await.unwrap();
     let last = raft.status().await.unwrap().last;
     let error = raft.apply::<OtherMachine>(&None).await.unwrap_err();
@@ -331,8 +297,7 @@ async fn a_command_of_another_state_machine_is_not_proposed() {
     assert_eq!(raft.status().await.unwrap().last, last);
     raft.shutdown().await.unwrap();
 
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
-    let raft = Raft::start(config.memory(MemoryDisk::new())).await.unwrap();
+    let raft = Cluster::new(1).handle(1).await;
     let error = raft
         .apply::<VersionedMachine>(&None)
         .await
@@ -364,9 +329,7 @@ impl StateMachine for PanickingMachine {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_panics_has_an_unknown_outcome() {
-    let config = Config::new(NodeId(1)).peers([(NodeId(1), format!("127.0.0.1:{}", free_port()))]);
-    let config = config.memory(MemoryDisk::new());
-    let raft = Raft::start_with(config, PanickingMachine).await.unwrap();
+    let raft = Cluster::new(1).handle_with(1, PanickingMachine).await;
     let error = raft.apply::<PanickingMachine>(&()).await.unwrap_err();
     let CommandError::Propose(error @ ProposeError::Unknown { .. }) = error else {
         panic!("{error}");

@@ -1,20 +1,11 @@
-//! Helpers for tests whose nodes create and join clusters. Each node has its own address and disk.
+//! The address and the disk of a node, and nodes that create and join clusters.
 
-// Each test program uses only some of these helpers.
-#![allow(dead_code, clippy::unwrap_used)]
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use std::time::{Duration, Instant};
+use actix::Addr;
+use raft_actor::{Config, MemoryDisk, RaftActor, StartError};
 
-use actix::prelude::*;
-use raft_actor::{
-    Config, GetStatus, MemoryDisk, NodeId, NodeStatus, Propose, RaftActor, Shutdown, StartError,
-};
-
-use super::ports::free_port;
-
-pub(crate) fn free_address() -> String {
-    format!("127.0.0.1:{}", free_port())
-}
+use super::{LIMIT, Node, Requests, STEADY, election_timeout, free_address};
 
 /// The address and the disk of a node.
 #[derive(Clone)]
@@ -25,100 +16,74 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new() -> Self {
-        Self {
-            address: free_address(),
-            disk: MemoryDisk::new(),
-        }
+        Self::at(free_address())
+    }
+
+    /// Returns a host that can only be reached from within this process.
+    pub(crate) fn without_socket() -> Self {
+        static NEXT: AtomicU32 = AtomicU32::new(1);
+        Self::at(format!(
+            "memory/host:{}",
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        ))
+    }
+
+    fn at(address: String) -> Self {
+        let disk = MemoryDisk::new();
+        Self { address, disk }
     }
 
     /// Returns a host with the same disk and a new address.
     pub(crate) fn with_new_address(&self) -> Self {
-        Self {
-            address: free_address(),
-            disk: self.disk.clone(),
-        }
+        let (address, disk) = (free_address(), self.disk.clone());
+        Self { address, disk }
     }
 
     /// Returns a host with the same address and an empty disk.
     pub(crate) fn with_empty_disk(&self) -> Self {
-        Self {
-            address: self.address.clone(),
-            disk: MemoryDisk::new(),
-        }
+        Self::at(self.address.clone())
     }
 
+    /// Waits until a write waits for the disk, after [`MemoryDisk::hold`].
+    pub(crate) async fn wait_until_held(&self) {
+        let disk = self.disk.clone();
+        let held = tokio::task::spawn_blocking(move || disk.wait_until_held());
+        held.await.unwrap();
+    }
+
+    /// Returns the configuration of a node whose id is assigned by its cluster.
     pub(crate) fn config(&self) -> Config {
-        Config::at(&self.address)
-            .memory(self.disk.clone())
-            .heartbeat_interval(Duration::from_millis(30))
-            .election_timeout(Duration::from_millis(150), Duration::from_millis(300))
-            .join_timeout(Duration::from_secs(15))
+        let config = Config::at(&self.address).memory(self.disk.clone());
+        election_timeout(STEADY)(config.propose_timeout(LIMIT))
     }
 
     pub(crate) async fn lead(&self) -> Node {
-        self.wrap_actor(RaftActor::lead(self.config()).await.unwrap())
-            .await
+        Node::new(RaftActor::lead(self.config()).await.unwrap()).await
     }
 
     pub(crate) async fn join(&self, at: &[&Host]) -> Node {
-        self.wrap_actor(self.try_join(at).await.unwrap()).await
+        Node::new(self.try_join(at).await.unwrap()).await
     }
 
     pub(crate) async fn try_join(&self, at: &[&Host]) -> Result<Addr<RaftActor>, StartError> {
-        let addresses = at.iter().map(|host| host.address.clone());
-        RaftActor::join(self.config(), addresses).await
+        RaftActor::join(self.config(), at.iter().map(|host| &host.address)).await
     }
 
-    pub(crate) async fn wrap_actor(&self, actor: Addr<RaftActor>) -> Node {
-        let id = actor.send(GetStatus).await.unwrap().id;
-        Node { actor, id }
-    }
-}
-
-pub(crate) struct Node {
-    pub(crate) actor: Addr<RaftActor>,
-    pub(crate) id: NodeId,
-}
-
-impl Node {
-    pub(crate) async fn status(&self) -> NodeStatus {
-        self.actor.send(GetStatus).await.unwrap()
-    }
-
-    pub(crate) async fn commit(&self, command: &str) {
-        let propose = Propose::new(command.to_owned());
-        self.actor.send(propose).await.unwrap().unwrap();
-    }
-
-    pub(crate) async fn stop(&self) {
-        self.actor.send(Shutdown).await.unwrap().unwrap();
-    }
-
-    /// Waits until the node sees exactly these voters. There can also be learners.
-    pub(crate) async fn wait_for_voters(&self, voters: &[&Node]) {
-        let voters: Vec<_> = voters.iter().map(|node| node.id).collect();
-        wait_for("these voters", async || {
-            let configuration = self.status().await.configuration;
-            (configuration.voters.iter().eq(voters.iter()) && !configuration.is_joint())
-                .then_some(())
-        })
-        .await;
+    /// Starts the member whose data is on this host's disk.
+    pub(crate) async fn spawn(&self) -> Node {
+        Node::new(RaftActor::spawn(self.config()).unwrap()).await
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.actor.do_send(Shutdown);
+/// Starts three voters: one node creates the cluster, and two nodes join it.
+pub(crate) async fn three_nodes() -> ([Host; 3], [Node; 3]) {
+    let hosts = [Host::new(), Host::new(), Host::new()];
+    let first = hosts[0].lead().await;
+    let second = hosts[1].join(&[&hosts[0]]).await;
+    let third = hosts[2].join(&[&hosts[1]]).await;
+    let nodes = [first, second, third];
+    for node in &nodes {
+        node.wait_for_voters(&nodes.each_ref()).await;
     }
-}
-
-pub(crate) async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "waited too long for {what}");
-        actix_rt::time::sleep(Duration::from_millis(20)).await;
-    }
+    (hosts, nodes)
 }

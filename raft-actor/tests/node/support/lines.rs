@@ -34,13 +34,24 @@ impl CapturedLogs {
     pub(crate) fn capture(filter: &str) -> (Self, DefaultGuard) {
         LazyLock::force(&SECOND_DISPATCHER);
         let lines = Self::default();
-        let writer = lines.clone();
-        let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::new(filter))
+        let guard = tracing::dispatcher::set_default(&lines.dispatcher(filter));
+        (lines, guard)
+    }
+
+    /// Captures the log lines of all threads. A process can do this only once.
+    pub(crate) fn capture_process(filter: &str) -> Self {
+        let lines = Self::default();
+        tracing::dispatcher::set_global_default(lines.dispatcher(filter)).unwrap();
+        lines
+    }
+
+    fn dispatcher(&self, filter: &str) -> Dispatch {
+        let writer = self.clone();
+        let builder = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(filter));
+        builder
             .with_ansi(false)
             .with_writer(move || writer.clone())
-            .finish();
-        (lines, tracing::subscriber::set_default(subscriber))
+            .into()
     }
 
     pub(crate) fn lines(&self) -> Vec<String> {

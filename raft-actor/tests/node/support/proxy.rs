@@ -20,7 +20,11 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Starts a proxy that forwards to the address `to`. Returns the proxy and the address on which it listens.
     pub(crate) fn start(to: String) -> (Arc<Self>, String) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::start_at("127.0.0.1:0", to)
+    }
+
+    pub(crate) fn start_at(address: &str, to: String) -> (Arc<Self>, String) {
+        let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let proxy = Arc::new(Self::default());
         let shared = Arc::clone(&proxy);
