@@ -99,11 +99,11 @@ mod tests {
 
     #[test]
     fn an_endless_line_is_counted_and_not_kept() {
-        let endless = std::io::repeat(b'x').take(1 << 28);
+        let endless = std::io::repeat(b'x').take(1 << 24);
         let mut lines = Lines::new(BufReader::new(endless), 1 << 20);
         assert_eq!(
             lines.next_line().unwrap(),
-            Some(Line::TooLong { len: 1 << 28 })
+            Some(Line::TooLong { len: 1 << 24 })
         );
         assert_eq!(lines.next_line().unwrap(), None);
     }

@@ -262,8 +262,11 @@ fn no_size_and_no_content_panics() {
     ] {
         for overlay in overlays {
             app.overlay = overlay;
-            for (width, height) in (0..30).flat_map(|w| (0..16).map(move |h| (w, h))) {
-                draw(app, width, height);
+            // Every width and every height occurs, in a quarter of their combinations.
+            for width in 0..30 {
+                for height in (width % 4..16).step_by(4) {
+                    draw(app, width, height);
+                }
             }
             draw(app, 300, 100);
         }

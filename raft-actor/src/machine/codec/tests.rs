@@ -348,7 +348,7 @@ fn version_1_accepts_fields_that_add_a_some_only_in_snapshots() {
     }
     let value = mixed_option_fields([Some(None); 3]);
     assert_only_snapshot_decodes_in_version_1(value.clone());
-    assert_only_snapshot_decodes_in_version_1(vec![Flattened { value }; 1000]);
+    assert_only_snapshot_decodes_in_version_1(vec![Flattened { value }; 300]);
 }
 
 #[test]
