@@ -568,6 +568,12 @@ impl Node {
         self.published_state.health()
     }
 
+    /// Whether the node applies committed entries in time. Unlike readiness, this does not require a leader.
+    #[must_use]
+    pub fn can_serve(&self) -> bool {
+        self.group.view.can_serve(self.id())
+    }
+
     /// The versions that the cluster uses, and those that the node supports.
     #[must_use]
     pub fn versions(&self) -> VersionStatus {

@@ -44,6 +44,7 @@ sim::events! {
     EmptiedWhileFounding = "a listed node lost its disk before the cluster had an id",
     EmptiedAfterFounding = "a listed node lost its disk after the cluster had an id",
     Joined = "a node joined",
+    JoinRepeatedEarly = "a node asked to join again before its admission was committed",
     Removed = "a member was removed",
     Left = "a member left",
     DiskLost = "a member lost its disk, and had to be replaced",

@@ -131,7 +131,7 @@ impl World {
             host.supported_version,
         );
         let times = (self.start_instant, self.queue.now());
-        let cluster = u128::from(self.random.next());
+        let cluster = u128::from(self.random.next_u64());
         let mut node = match Node::start(config, &host.disk, machine, times, cluster) {
             Ok(node) => node,
             Err(StartError::Departed { .. }) => {
@@ -346,6 +346,7 @@ impl World {
                 }
                 self.history.lock().log_time.record_election();
                 self.past_leaders.push(id);
+                self.had_ready_rival = self.has_ready_rival(at);
                 (self.leader, self.highest_leader_term) = (Some(at), term.0);
             }
             Some((Role::Leader, _)) => {}

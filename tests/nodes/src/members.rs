@@ -43,8 +43,29 @@ impl World {
     }
 
     pub(crate) fn send_join_request(&mut self, at: usize, to: usize) {
-        let process_id = self.hosts[at].process_id;
-        let request = join_request(&self.node_config(at), self.hosts[at].disk_incarnation());
+        let is_impatient = !self.are_faults_healed && self.random.permille(300);
+        self.repeat_join_request(at, to, if is_impatient { 30 } else { 0 });
+    }
+
+    /// Sends a join request, and repeats it `repeats` times without waiting, as a node does whose connections break.
+    fn repeat_join_request(&mut self, at: usize, to: usize, repeats: u32) {
+        if repeats > 0 {
+            self.after_in_process(at, 2, move |world| {
+                world.repeat_join_request(at, to, repeats - 1)
+            });
+        }
+        let (process_id, folder) = (self.hosts[at].process_id, self.hosts[at].disk_incarnation());
+        let knows = |members: &Configuration| members.folders().values().any(|it| *it == folder);
+        let leader = self.hosts[to]
+            .node
+            .as_ref()
+            .filter(|_| self.leader == Some(to));
+        let is_appended = leader.is_some_and(|node| knows(&node.status().configuration));
+        self.counts.add_if(
+            is_appended && !knows(&self.members),
+            Event::JoinRepeatedEarly,
+        );
+        let request = join_request(&self.node_config(at), folder);
         self.send_inquiry(at, to, request, move |world, answer| {
             if world.hosts[at].process_id != process_id {
                 return;
@@ -56,6 +77,7 @@ impl World {
             let answer = answer.filter(|_| !is_lost).unwrap_or_default();
             match join_answered(&world.hosts[at].disk, &answer) {
                 Ok(Admission::Joined(id)) => world.on_joined(at, id),
+                Ok(_) if repeats > 0 => {}
                 Ok(Admission::Redirect(to)) => {
                     world.after_in_process(at, 5, move |world| {
                         world.send_join_request(at, find_host(&to))
@@ -101,7 +123,7 @@ impl World {
         let inquire = |node: &mut Node, now| node.inquire(now, remote, request);
         let mut answer = is_reached.then(|| self.with_node(to, inquire)).flatten();
         let (mut then, until) = (Some(then), self.queue.now() + Duration::from_secs(4));
-        self.every_ms(10, move |world| {
+        self.every_ms(1, move |world| {
             let answer = match answer.as_mut().map(|answer| answer.try_recv()) {
                 Some(Err(tokio::sync::oneshot::error::TryRecvError::Empty))
                     if world.queue.now() < until =>

@@ -67,13 +67,19 @@ impl World {
                 node.allow_upgrade(now)
             });
         }
+        // The leader must promote joining learners by itself, except for a single spare.
+        let (voters, joining) = (&self.members.voters, &self.members.joining);
+        let is_spare = joining.len() == 1 && voters.len() % 2 == 1;
         let mut change = ChangeMembership::new();
         for id in self.members.members() {
             if self.host_of(id).is_none() {
                 return Err(format!("node {id} does not exist: {}", self.members));
             }
-            if !self.members.voters.contains(&id) || self.members.priority(id) > 0 {
-                change = change.promote(id).priority(id, 0);
+            if !voters.contains(&id) && (is_spare || !joining.contains(&id)) {
+                change = change.promote(id);
+            }
+            if self.members.priority(id) > 0 {
+                change = change.priority(id, 0);
             }
         }
         if change != ChangeMembership::new() {
@@ -81,6 +87,9 @@ impl World {
                 self.change(leader, change, Event::Promoted, |_| true);
             }
             return Err(format!("not all members vote: {}", self.members));
+        }
+        if !joining.is_empty() {
+            return Err(format!("the leader promotes no learner: {}", self.members));
         }
         if self.active_client_count > 0 || self.queue.now() < self.callers_stop_at {
             return Err("a client does not know the outcome of its command".to_owned());

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use processes::Random;
 use raft_actor::simulation::{Bug, Work, joining};
 use raft_actor::{ClusterId, Configuration, LogIndex, NodeId};
 use raft_net::Frame;
-use sim::Random;
 
 use crate::events::{Counts, Event};
 use crate::history::{CommandId, SharedHistory};
@@ -106,6 +106,8 @@ pub(crate) struct World {
     /// The highest term that has had a leader.
     pub(crate) highest_leader_term: u64,
     pub(crate) past_leaders: Vec<NodeId>,
+    /// Whether another voter that could serve requests could have won the last election.
+    pub(crate) had_ready_rival: bool,
     /// The highest commit index of any node. The field `members` is the configuration at that index.
     pub(crate) commit: LogIndex,
     pub(crate) members: Configuration,
@@ -216,6 +218,7 @@ impl World {
             leader: None,
             highest_leader_term: 0,
             past_leaders: Vec::new(),
+            had_ready_rival: false,
             commit: LogIndex::ZERO,
             members: Configuration::default(),
             lost_member: None,

@@ -3,7 +3,9 @@
 //!
 //! - `progress`: every proposal on another node succeeds within [`PROPOSAL_TIMEOUT`].
 //! - `not-ready`, `not-healthy`, `not-elected`: a node that has not applied the entries committed [`MAX_APPLY_LAG`] ago
-//!   does not report itself as ready, is not reported as healthy by the leader, and is not elected.
+//!   does not report itself as ready, is not reported as healthy by the leader, and is not elected if a better voter
+//!   could win.
+//! - `hands-over`: such a node leads for at most [`MAX_STALE_LEADERSHIP`].
 //! - `stable`: a command that is slow on all nodes causes no election, and a node that is paused repeatedly does not
 //!   take the leadership back every time.
 //! - `timer-in-time`: a deadline in an idle cluster fires within [`MAX_TIMER_DELAY_MS`], also if the leader ends.
@@ -12,6 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raft_actor::simulation::Node;
 use raft_actor::{ChangeMembership, NodeId, ProposeError};
 
 use crate::events::Event;
@@ -24,6 +27,8 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that lags this far behind in applying committed entries must be considered stale. The value is the library's
 /// limit plus the time to detect the lag.
 const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
+/// How long a stale node may lead.
+const MAX_STALE_LEADERSHIP: Duration = Duration::from_secs(2);
 /// How late a timer may fire, in milliseconds: without a fault, and if the leader ends.
 const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
@@ -130,11 +135,11 @@ impl World {
         });
     }
 
-    /// Checks repeatedly, up to time `until`, that the faulty node is not ready, healthy or elected while it lags
-    /// behind in applying entries.
+    /// Checks repeatedly, up to time `until`, that the faulty node is not ready, healthy, preferred in an election
+    /// or the leader for long while it lags behind in applying entries.
     fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
         let (mut commits, mut term) = (VecDeque::new(), self.highest_leader_term);
-        let mut was_stale = false;
+        let (mut was_stale, mut leads_since) = (false, None);
         self.every_ms(50, move |world| {
             let now = world.queue.now();
             commits.push_back((now, world.commit));
@@ -152,10 +157,15 @@ impl World {
                 let mut members = leader.into_iter().flat_map(|node| node.status().members);
                 members.any(|member| member.id == id && member.healthy == Some(true))
             };
+            let leads = is_stale && world.leader == Some(faulty);
+            leads_since = leads.then(|| leads_since.unwrap_or(now));
             let wrong = match is_stale {
                 true if node.health().ready => Some("not-ready: it calls itself ready"),
-                true if was_stale && is_elected && world.leader == Some(faulty) => {
-                    Some("not-elected: it was elected")
+                true if was_stale && is_elected && leads && world.had_ready_rival => {
+                    Some("not-elected: it was elected instead of a ready voter")
+                }
+                true if leads_since.is_some_and(|since| now > since + MAX_STALE_LEADERSHIP) => {
+                    Some("hands-over: it still leads")
                 }
                 true if is_healthy() => Some("not-healthy: the leader calls it healthy"),
                 _ => None,
@@ -169,6 +179,23 @@ impl World {
             was_stale = is_stale;
             now < until
         });
+    }
+
+    /// Whether a ready voter could have won the election that the node on host `winner` has just won.
+    pub(crate) fn has_ready_rival(&self, winner: usize) -> bool {
+        let status = |at: usize| Some(self.hosts[at].node.as_ref()?.status());
+        // The winner has already appended the first entry of its term.
+        let last = status(winner).map(|status| status.last.index.prev());
+        let mut others = self
+            .used_hosts()
+            .filter(|at| *at != winner && self.is_up(*at));
+        others.any(|at| {
+            status(at).is_some_and(|status| {
+                self.members.votes(status.id)
+                    && Some(status.last.index) >= last
+                    && self.hosts[at].node.as_ref().is_some_and(Node::can_serve)
+            })
+        })
     }
 
     /// Keeps the faulty node offline until the log is compacted, and then makes it wait for a throttled snapshot.
