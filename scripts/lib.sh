@@ -18,7 +18,11 @@ target=${CARGO_TARGET_DIR:-$root/target}
 if [[ $system == Darwin ]]; then cxx=${CXX:-c++}; else cxx=${CXX:-g++}; fi
 
 # The released commits, oldest first. Programs that were written against them must keep working.
-releases=(65004768d4c93ab694a367f8d12de747041379fc fcc1f028b7bb5c42b72fb5dfac79c76cbc290816)
+releases=(
+  65004768d4c93ab694a367f8d12de747041379fc
+  fcc1f028b7bb5c42b72fb5dfac79c76cbc290816
+  bd4b8758ffb8efaadae13c7d0365d9c38fa2671a
+)
 
 say() { printf '%s: %s\n' "$name" "$*" >&2; }
 die() { say "$*"; exit 1; }

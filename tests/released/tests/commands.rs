@@ -15,6 +15,7 @@ fn lines() -> impl Iterator<Item = &'static str> {
     let files = [
         include_str!("../commands.txt"),
         include_str!("../fcc1f02/commands.txt"),
+        include_str!("../bd4b8758/commands.txt"),
     ];
     BTreeSet::from_iter(files.into_iter().flat_map(str::lines)).into_iter()
 }

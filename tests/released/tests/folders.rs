@@ -1,7 +1,8 @@
 //! Checks that the current programs can open data folders that the released programs wrote.
 //!
 //! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
-//! acknowledged data and accept more. The folders of commit fcc1f02 have switched to library version 1.
+//! acknowledged data and accept more. The folders of commit fcc1f02 use library version 1, and those of commit
+//! bd4b8758 version 2.
 
 use std::fs;
 use std::path::Path;
@@ -177,6 +178,8 @@ fn opens_folders_of_a_static_cluster() {
 fn opens_folders_after_membership_changes() {
     check_membership_folders(&unpack("folders/members"));
     check_membership_folders(&unpack("fcc1f02/folders/members"));
+    check_membership_folders(&unpack("bd4b8758/folders/members"));
+    check_membership_folders(&unpack("bd4b8758/folders/members-segments"));
 }
 
 fn check_membership_folders(folder: &TempDir) {
@@ -212,6 +215,8 @@ fn check_membership_folders(folder: &TempDir) {
 fn opens_folder_of_a_killed_node() {
     check_killed_folder(&unpack("folders/killed"));
     check_killed_folder(&unpack("fcc1f02/folders/killed"));
+    check_killed_folder(&unpack("bd4b8758/folders/killed"));
+    check_killed_folder(&unpack("bd4b8758/folders/killed-segments"));
 }
 
 fn check_killed_folder(folder: &TempDir) {
@@ -230,12 +235,24 @@ fn check_killed_folder(folder: &TempDir) {
     check_after_run(folder, [1]);
 }
 
+#[test]
+fn restores_a_backup_file() {
+    let folder = unpack("bd4b8758/folders/backup");
+    let folder = folder.path();
+    raftctl_json(folder, &["backup", "backup", "node1"]);
+    raftctl_json(folder, &["recover", "node1", "--voters=1", "--yes"]);
+    let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    check_nodes(&[start(folder, 1, "", Some((at, None)))], &messages(folder));
+}
+
 /// Two replicas of a state machine. The log starts after a snapshot, which the second node received from the first.
 /// The test repeats the recorded requests in their sessions, and expects the recorded responses.
 #[test]
 fn opens_folders_with_a_snapshot_and_sessions() {
     check_snapshot_folders(&unpack("folders/snapshot"));
     check_snapshot_folders(&unpack("fcc1f02/folders/snapshot"));
+    check_snapshot_folders(&unpack("bd4b8758/folders/snapshot"));
+    check_snapshot_folders(&unpack("bd4b8758/folders/snapshot-segments"));
 }
 
 fn check_snapshot_folders(folder: &TempDir) {

@@ -1,7 +1,7 @@
 //! Compatibility with the released commits: programs written against them compile and work, and their data folders
-//! open without loss. The files of commit fcc1f02 are in the folder of that name; all others belong to commit 6500476.
+//! open without loss. The files of later commits are in folders with their names; all others belong to commit 6500476.
 //!
-//! - [`api`] uses every released public item of the library crates
+//! - [`api`] uses every public item of the first two releases; `make semver` compares with all releases
 //! - [`pages`] has the code blocks of the first manual
 //! - [`programs`] runs the released examples, and the current `kv` with the released command lines
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`

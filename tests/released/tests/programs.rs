@@ -78,11 +78,15 @@ fn tail() {
 
 /// Each of these programs checks its own result, and fails if it is wrong.
 #[test]
-fn dinner_counter_and_tail_of_fcc1f02() {
+fn programs_that_check_their_own_result() {
     for (name, last) in [
         ("dinner-fcc1f02", "all nodes agree on "),
         ("counter-fcc1f02", " increments, and the counter is "),
         ("tail-fcc1f02", "20 orders, 20 mails"),
+        ("dinner-bd4b8758", "all nodes agree on "),
+        ("counter-bd4b8758", " increments, and the counter is "),
+        ("tail-bd4b8758", "20 orders, 20 mails"),
+        ("store-bd4b8758", "committed entry "),
     ] {
         let lines = lines(name);
         assert!(lines.last().unwrap().contains(last), "{lines:#?}");
@@ -124,6 +128,21 @@ impl Running {
 fn first() {
     run_first("first-6500476");
     run_first("first-fcc1f02");
+    run_first("first-bd4b8758");
+}
+
+#[test]
+fn locks() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let mut command = Command::new(example("locks-bd4b8758"));
+    command.args([&at, "--data=data", "--cluster-start=lead"]);
+    let locks = Running::start(command.current_dir(&folder).stdin(Stdio::piped()));
+    let mut input = locks.process.stdin.as_ref().unwrap();
+    writeln!(input, "acquire a 600\nacquire a 600").unwrap();
+    let [_usage, first, second] = [(); 3].map(|()| locks.line());
+    assert!(first.starts_with("acquired a with token "), "{first}");
+    assert!(second.contains("the lock is held"), "{second}");
 }
 
 fn run_first(name: &str) {
@@ -174,6 +193,7 @@ const KV_FCC1F02: KvArguments = |[http, at, data], members| {
 fn kv() {
     run_kv(&example("kv-6500476"), KV_6500476);
     run_kv(&example("kv-fcc1f02"), KV_FCC1F02);
+    run_kv(&example("kv-bd4b8758"), KV_FCC1F02);
 }
 
 #[test]

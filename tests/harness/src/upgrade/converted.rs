@@ -1,4 +1,4 @@
-//! Converts the folder of a stopped node to the other store. The released programs support only RocksDB. They must
+//! Converts the folder of a stopped node to the other store. The first two releases support only RocksDB. They must
 //! refuse both a folder of the segment store and the folder that a conversion has left behind, without changing either.
 
 use std::fs;
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use processes::command;
 use raft_storage::{StoreKind, offline, open_folder};
 
-use super::{Setup, Version};
+use super::{Release, Setup, Version};
 use crate::crash::corruption::file_checksums;
 use crate::programs;
 use crate::replicas::cluster::WAIT_TIMEOUT;
@@ -35,6 +35,9 @@ pub(super) fn convert_folder(run: &Setup, dir: &Path, to: StoreKind) -> Result<(
 }
 
 fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
+    if run.release == Release::Third {
+        return Ok(());
+    }
     let before = file_checksums(dir)?;
     let chat = run.demo_chat_path(Version::Released);
     let raftctl = run.released_programs_dir.join("raftctl");

@@ -18,7 +18,7 @@ use crate::replicas::slot::Slot;
 
 /// The sequence in which the folder is opened. Each entry has the version that opens it, the store to convert it to
 /// first (if any), and whether the cluster has already switched versions.
-pub(super) const FOLDER_OPEN_SEQUENCE: [(Version, Option<StoreKind>, bool); 6] = [
+const FOLDER_OPEN_SEQUENCE: [(Version, Option<StoreKind>, bool); 6] = [
     (Version::Current, None, false),
     (Version::Released, None, false),
     (Version::Current, Some(Segments), false),
@@ -27,9 +27,18 @@ pub(super) const FOLDER_OPEN_SEQUENCE: [(Version, Option<StoreKind>, bool); 6] =
     (Version::Current, None, true),
 ];
 
-/// Opens a node's folder with each version listed in [`FOLDER_OPEN_SEQUENCE`], and returns the number of successful
-/// openings.
-pub(super) fn test_folder_upgrade(run: &Setup) -> Result<u64> {
+/// The sequence for a release that has both stores and the current library version.
+const SEQUENCE_WITHOUT_SWITCH: [(Version, Option<StoreKind>, bool); 6] = [
+    (Version::Current, None, false),
+    (Version::Released, None, false),
+    (Version::Released, Some(Segments), false),
+    (Version::Current, None, false),
+    (Version::Released, None, false),
+    (Version::Released, Some(RocksDb), false),
+];
+
+/// Opens a node's folder with each version in turn, and checks its state and its answers.
+pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
     let members = Replicas::new(&run.dir.join("folder"), &["--margin", "10"])?;
     let slot = members.add(&["--lead"])?;
     let link = &slot.link;
@@ -50,8 +59,11 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<u64> {
         }
     }
     let state = read_state_summary(&slot, marks)?;
-    let mut opened = 0;
-    for (version, store, is_switched) in FOLDER_OPEN_SEQUENCE {
+    let sequence = match run.release {
+        Release::First | Release::Second => FOLDER_OPEN_SEQUENCE,
+        Release::Third => SEQUENCE_WITHOUT_SWITCH,
+    };
+    for (version, store, is_switched) in sequence {
         if is_switched {
             switch(run, &members, &members.running())?;
             expect_old_version_refuses(run, &members, &slot)?;
@@ -71,16 +83,15 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<u64> {
             now == state,
             "the {version} version has {now:?}, expected {state:?}"
         );
-        opened += 1;
     }
     if run.release == Release::First {
         expect_released_cannot_join(run, &members)?;
     }
     println!(
-        "upgrade: folder: {} answers and the state are unchanged after opening it {opened} times",
+        "upgrade: folder: {} answers and the state are unchanged after each change of version",
         recorded.len()
     );
-    Ok(opened)
+    Ok(())
 }
 
 /// Expects the cluster to refuse the join of a node of the released version, with an explanation. That node would

@@ -38,6 +38,9 @@ pub(crate) enum Release {
     /// After a switch to a newer version, this release still stores the log and votes, but applies nothing.
     #[value(name = "fcc1f02")]
     Second,
+    /// This release has both stores and the current library version, so there is no switch.
+    #[value(name = "bd4b8758")]
+    Third,
 }
 
 impl Release {
@@ -46,6 +49,7 @@ impl Release {
         match self {
             Self::First => 0,
             Self::Second => 1,
+            Self::Third => 2,
         }
     }
 }
@@ -125,6 +129,7 @@ pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Res
     let name = match release {
         Release::First => "upgrade",
         Release::Second => "upgrade_fcc1f02",
+        Release::Third => "upgrade_bd4b8758",
     };
     report::run(name, options, |report| {
         run_upgrade_scenarios(report, released, release)
@@ -149,24 +154,19 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
         );
     }
     // The single-node test mostly waits for elections, so it runs in parallel with the other scenarios.
-    let opened = thread::scope(|scope| {
+    thread::scope(|scope| {
         let folder = scope.spawn(|| folder::test_folder_upgrade(&run));
         chat::test_chat_upgrade(&run, report)?;
         state::test_state_machine_upgrade(&run, report)?;
         match release {
             Release::First => left_behind::test_rollback_before_switch(&run)?,
             Release::Second => rolled_back::test_rollback_after_switch(&run)?,
+            Release::Third => {}
         }
-        match folder.join() {
-            Ok(opened) => opened,
-            Err(panic) => std::panic::resume_unwind(panic),
-        }
-    })?;
-    let wanted = folder::FOLDER_OPEN_SEQUENCE.len() as u64;
-    report
-        .metrics
-        .add_exactly("folder_opened", opened, "count", wanted);
-    Ok(())
+        folder
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Allows the nodes in `slots` to switch the cluster to a newer library version, and waits until the switch is

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Setup, Version, expect_old_version_refuses, switch};
+use super::{Release, Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -48,7 +48,7 @@ pub(super) fn test_state_machine_upgrade(settings: &Setup, report: &mut Report) 
         for to in &targets[..settings.full_or_quick(3, 2)] {
             joined += state.change_all_versions(*to, random)?;
         }
-        if !settings.is_quick {
+        if !settings.is_quick && settings.release != Release::Third {
             state.switch_version()?;
         }
         Ok(())

@@ -1,0 +1,109 @@
+// Three nodes agree on one value: where to have dinner.
+//
+// Each node proposes a restaurant at the same time. Every node applies the proposals in the same order, and the state
+// machine keeps the first one, so all nodes get the same result. The result stays the same when the leader stops, and
+// when all nodes restart.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use raft_actor::{
+    ApplyError, Config, EntryContext, NodeId, Raft, SnapshotWriter, StateMachine, read_snapshot,
+    write_snapshot,
+};
+
+/// Three nodes agree on where to have dinner.
+#[derive(Parser)]
+#[command(name = "dinner")]
+struct Args;
+
+/// The restaurant, or `None` before the first proposal.
+#[derive(Default)]
+struct Dinner(Option<String>);
+
+impl StateMachine for Dinner {
+    /// The proposed restaurant.
+    type Command = String;
+    /// The restaurant that was proposed first.
+    type Response = String;
+
+    fn apply(&mut self, _: EntryContext, proposed: String) -> Result<String, ApplyError> {
+        Ok(self.0.get_or_insert(proposed).clone())
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        write_snapshot(self.0.clone())
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.0 = read_snapshot(from)?;
+        Ok(())
+    }
+}
+
+/// Starts three nodes in this process. Each has its own address and data folder, as it would on a machine of its own.
+async fn start(first_port: u16, folder: &Path) -> Result<Vec<(NodeId, Raft)>> {
+    let mut nodes = Vec::new();
+    for (id, _) in examples::peers(first_port) {
+        let config = Config::new(id)
+            .peers(examples::peers(first_port))
+            .data_dir(folder.join(format!("node{id}")));
+        nodes.push((id, Raft::start_with(config, Dinner::default()).await?));
+    }
+    Ok(nodes)
+}
+
+async fn propose((id, node): &(NodeId, Raft), restaurant: &str) -> Result<String> {
+    let result = node.apply::<Dinner>(&restaurant.to_owned()).await?;
+    println!("node {id} proposed {restaurant}, result: {result}");
+    Ok(result)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    Args::parse();
+    let folder = tempfile::tempdir()?;
+    let first_port = examples::free_ports()?;
+
+    let mut nodes = start(first_port, folder.path()).await?;
+    let (one, two, three) = tokio::try_join!(
+        propose(&nodes[0], "the noodle bar"),
+        propose(&nodes[1], "the pizzeria"),
+        propose(&nodes[2], "the taverna"),
+    )?;
+    let mut results = vec![one, two, three];
+
+    // The other two nodes are a majority, so they continue with a new leader. The result does not change.
+    let mut view = nodes[0].1.watch().await?;
+    let leader = view.wait_for(|view| view.leader.is_some()).await?.leader;
+    let position = nodes.iter().position(|(id, _)| Some(*id) == leader);
+    let (id, node) = nodes.remove(position.context("the leader is not one of the three nodes")?);
+    node.shutdown().await?;
+    println!("stopped the leader, node {id}");
+    results.push(propose(&nodes[0], "the bakery").await?);
+
+    // The result is on disk, so it also survives a restart of all nodes.
+    for (_, node) in &nodes {
+        node.shutdown().await?;
+    }
+    println!("restarting all nodes");
+    let nodes = start(first_port, folder.path()).await?;
+    for (id, node) in &nodes {
+        let read = node.read(|dinner: &Dinner| dinner.0.clone()).await?;
+        let restaurant = read.value.context("the result was lost")?;
+        println!("node {id} reads: {restaurant}");
+        results.push(restaurant);
+    }
+    for (_, node) in &nodes {
+        node.shutdown().await?;
+    }
+
+    ensure!(
+        results.iter().all(|result| *result == results[0]),
+        "the nodes have different results: {results:?}"
+    );
+    println!("all nodes agree on {}", results[0]);
+    Ok(())
+}

@@ -1,0 +1,241 @@
+// Named locks with leases and fencing tokens. Each process runs one node, and reads commands from its standard input.
+//
+// A lock is released when its lease ends, so a crashed holder cannot keep it for longer than that. A holder that was
+// paused may not know that it has lost the lock. So each holder receives a fencing token, which is higher than all
+// earlier ones. The resource that the lock protects must refuse a lower token than the highest that it has seen.
+//
+// Leases count in log time, which stands still while there is no leader. So a lease can end late, but never early.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use clap::Parser;
+use raft_actor::{ApplyError, ConfigArgs, EntryContext, Raft, SimpleStateMachine};
+use serde::{Deserialize, Serialize};
+use tracing_subscriber::filter::LevelFilter;
+
+const COMMANDS: &str =
+    "commands: acquire NAME SECONDS, renew NAME TOKEN SECONDS, release NAME TOKEN, show NAME";
+
+/// Runs one node of a lock service, and reads commands from the standard input.
+#[derive(Parser)]
+#[command(name = "locks", after_help = COMMANDS)]
+struct Args {
+    #[command(flatten)]
+    node: ConfigArgs,
+}
+
+/// What to do with a lock.
+#[derive(Serialize, Deserialize)]
+enum Action {
+    Acquire { seconds: u32 },
+    Renew { token: u64, seconds: u32 },
+    Release { token: u64 },
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Lease {
+    token: u64,
+    end_ms: u64,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Locks {
+    leases: BTreeMap<String, Lease>,
+    /// The end of each lease and the name of its lock, with the earliest first.
+    ends: BTreeSet<(u64, String)>,
+}
+
+impl SimpleStateMachine for Locks {
+    /// The name of a lock, and what to do with it.
+    type Command = (String, Action);
+    /// The fencing token.
+    type Response = u64;
+
+    fn apply(
+        &mut self,
+        at: EntryContext,
+        (name, action): Self::Command,
+    ) -> Result<u64, ApplyError> {
+        // Due timers run before a command, so this lease has not ended.
+        let held = self.leases.get(&name).copied();
+        let is_holder = |token| held.is_some_and(|lease| lease.token == token);
+        let (token, seconds) = match action {
+            // Log indexes only increase, so they can serve as fencing tokens.
+            Action::Acquire { seconds } if held.is_none() => (at.index.0, seconds),
+            Action::Acquire { .. } => return Err(ApplyError::new("the lock is held")),
+            Action::Renew { token, seconds } if is_holder(token) => (token, seconds),
+            Action::Release { token } if is_holder(token) => (token, 0),
+            _ => return Err(ApplyError::new("this token does not hold the lock")),
+        };
+        if let Some(lease) = self.leases.remove(&name) {
+            self.ends.remove(&(lease.end_ms, name.clone()));
+        }
+        if seconds > 0 {
+            let end_ms = at.log_time_ms + u64::from(seconds) * 1000;
+            self.ends.insert((end_ms, name.clone()));
+            self.leases.insert(name, Lease { token, end_ms });
+        }
+        Ok(token)
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        self.ends.first().map(|(end_ms, _)| *end_ms)
+    }
+
+    fn on_deadline(&mut self, at: EntryContext) {
+        while self.next_deadline().is_some_and(|ms| ms <= at.log_time_ms)
+            && let Some((_, name)) = self.ends.pop_first()
+        {
+            self.leases.remove(&name);
+        }
+    }
+}
+
+/// Carries out one line of input, and returns the answer.
+async fn run(raft: &Raft, line: &str) -> Result<String> {
+    let (name, action, done) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["acquire", name, seconds] => {
+            let seconds = seconds.parse()?;
+            (name, Action::Acquire { seconds }, "acquired")
+        }
+        ["renew", name, token, seconds] => {
+            let (token, seconds) = (token.parse()?, seconds.parse()?);
+            (name, Action::Renew { token, seconds }, "renewed")
+        }
+        ["release", name, token] => {
+            let token = token.parse()?;
+            (name, Action::Release { token }, "released")
+        }
+        ["show", name] => return show(raft, name.to_owned()).await,
+        _ => bail!(COMMANDS),
+    };
+    let token = raft.apply::<Locks>(&(name.to_owned(), action)).await?;
+    Ok(format!("{done} {name} with token {token}"))
+}
+
+async fn show(raft: &Raft, name: String) -> Result<String> {
+    let read = raft.read_with_time(move |locks: &Locks, now_ms| match locks.leases.get(&name) {
+        Some(Lease { token, end_ms }) => {
+            let left = end_ms.saturating_sub(now_ms);
+            format!("{name} is held with token {token} for another {left} ms")
+        }
+        None => format!("{name} is free"),
+    });
+    Ok(read.await?.value)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let config = Args::parse().node.config()?;
+    let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
+    log.with_max_level(LevelFilter::WARN).init();
+    println!("{COMMANDS}");
+    let raft = Raft::start_with(config, Locks::default()).await?;
+    let mut lines = examples::stdin_lines();
+    loop {
+        let line = tokio::select! {
+            line = lines.recv() => line,
+            ended = raft.ended() => return Ok(ended?),
+        };
+        let Some(line) = line else {
+            return Ok(raft.shutdown().await?);
+        };
+        match run(&raft, &line).await {
+            Ok(answer) => println!("{answer}"),
+            Err(error) => println!("error: {error}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use raft_actor::NodeId;
+    use raft_actor::testing::TestCluster;
+
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(2);
+
+    async fn acquire(raft: &Raft, seconds: u32) -> Result<u64> {
+        let command = ("door".to_owned(), Action::Acquire { seconds });
+        Ok(raft.apply::<Locks>(&command).await?)
+    }
+
+    #[tokio::test]
+    async fn a_lock_survives_a_failover() -> Result<()> {
+        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        let leader = cluster.leader().await?;
+        let token = acquire(&cluster.node(leader), 600).await?;
+        cluster.kill(leader).await?;
+        let raft = cluster.node(cluster.leader().await?);
+        assert!(acquire(&raft, 600).await.is_err());
+        run(&raft, &format!("release door {token}")).await?;
+        assert!(acquire(&raft, 600).await? > token);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn only_the_holder_renews_and_releases() -> Result<()> {
+        let cluster = TestCluster::new(1)?.start_with(Locks::default).await?;
+        let raft = cluster.node(NodeId(1));
+        let token = acquire(&raft, 600).await?;
+        for line in [
+            "renew door 0 9",
+            "release door 0",
+            "acquire gate -1",
+            "open",
+        ] {
+            assert!(run(&raft, line).await.is_err(), "{line}");
+        }
+        run(&raft, &format!("renew door {token} 900")).await?;
+        let shown = run(&raft, "show door").await?;
+        let left: u64 = shown.rsplit(' ').nth(1).unwrap().parse()?;
+        assert!((800_000..=900_000).contains(&left), "{shown}");
+        assert_eq!(raft.read(|locks: &Locks| locks.ends.len()).await?.value, 1);
+        Ok(())
+    }
+
+    /// Waits until the timer has released the lock, which must be between 2 s after `start` and `latest`.
+    async fn expect_release(cluster: &TestCluster, start: Instant, latest: Instant) -> Result<()> {
+        let raft = cluster.node(cluster.leader().await?);
+        while run(&raft, "show door").await? != "door is free" {
+            assert!(Instant::now() < latest, "held for {:?}", start.elapsed());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        println!("the lease has ended after {:?}", start.elapsed());
+        assert!(start.elapsed() >= LEASE, "held for {:?}", start.elapsed());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_lease_ends_in_time_whether_the_leader_is_killed_or_not() -> Result<()> {
+        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        for kills in [false, true] {
+            let (leader, start) = (cluster.leader().await?, Instant::now());
+            acquire(&cluster.node(leader), 2).await?;
+            let latest = Instant::now() + 2 * LEASE;
+            if kills {
+                cluster.kill(leader).await?;
+            }
+            expect_release(&cluster, start, latest).await?;
+        }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_lease_ends_in_time_after_a_restart_of_all_nodes() -> Result<()> {
+        let mut cluster = TestCluster::new(3)?.start_with(Locks::default).await?;
+        let start = Instant::now();
+        acquire(&cluster.node(NodeId(1)), 2).await?;
+        for id in 1..=3 {
+            cluster.kill(NodeId(id)).await?;
+        }
+        for id in 1..=3 {
+            cluster.restart(NodeId(id)).await?;
+        }
+        expect_release(&cluster, start, Instant::now() + 2 * LEASE).await
+    }
+}

@@ -1,0 +1,120 @@
+// A worker that follows the log and, after a restart, continues where it stopped.
+//
+// Orders are proposed on node 1. A worker on node 3 confirms each order by mail; here, a mail is a line in a file.
+// Node 3 stores a named cursor for the worker: its position in the log.
+//
+// With the cursor, the worker receives each order at least once: the cursor moves on only when the worker asks for
+// more orders, so after a restart the worker can receive its last orders again. To mail each order exactly once, it
+// stores the log index of the order together with the mail, and skips orders that it has already mailed.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Parser;
+use raft_actor::{Config, Event, Events, LogIndex, NodeId, Position, Raft};
+
+/// Three nodes with a worker that follows the log and, after a restart, continues where it stopped.
+#[derive(Parser)]
+#[command(name = "tail")]
+struct Args;
+
+const ORDERS: usize = 20;
+/// The number of orders after which node 3 is stopped.
+const ORDERS_BEFORE_STOP: usize = 8;
+
+struct Worker {
+    events: Events,
+    /// One line for each mail: the log index of the order, and its text.
+    outbox: File,
+    /// The log index of the last order that was mailed, or 0.
+    last_mailed: LogIndex,
+}
+
+impl Worker {
+    async fn start(node: &Raft, outbox: &Path) -> Result<Self> {
+        let events = node.subscribe(Position::Cursor("mailer".into())).await?;
+        println!("the worker starts at entry {}", events.first());
+        let file = File::options().create(true).append(true).open(outbox)?;
+        let last_mailed = match fs::read_to_string(outbox)?.lines().last() {
+            Some(mail) => mail.split(' ').next().context("no log index")?.parse()?,
+            None => 0,
+        };
+        Ok(Self {
+            events,
+            outbox: file,
+            last_mailed: LogIndex(last_mailed),
+        })
+    }
+
+    /// Waits for the next order that was not mailed yet, and mails it.
+    async fn mail_next(&mut self) -> Result<()> {
+        loop {
+            let order = match self.events.recv().await? {
+                Event::Delivered(order) => order,
+                // The node has neither a state machine nor `Config::retention`, so it keeps its whole log.
+                Event::Snapshot(_) | Event::Gap { .. } => bail!("orders were removed from the log"),
+            };
+            let (index, text) = (order.index, String::from_utf8_lossy(&order.command));
+            if index <= self.last_mailed {
+                println!("skipped {text}, which was already mailed");
+                continue;
+            }
+            // A single write, so that a crash of the process cannot leave the index without the mail.
+            let mail = format!("{index} {text}\n");
+            self.outbox.write_all(mail.as_bytes())?;
+            self.outbox.sync_data()?;
+            self.last_mailed = index;
+            println!("mailed: {text}, entry {index}");
+            return Ok(());
+        }
+    }
+}
+
+async fn start(id: NodeId, first_port: u16, folder: &Path) -> Result<Raft> {
+    let config = Config::new(id)
+        .peers(examples::peers(first_port))
+        .data_dir(folder.join(format!("node{id}")));
+    Ok(Raft::start(config).await?)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    Args::parse();
+    let folder = tempfile::tempdir()?;
+    let first_port = examples::free_ports()?;
+    let outbox = folder.path().join("outbox");
+    let one = start(NodeId(1), first_port, folder.path()).await?;
+    let two = start(NodeId(2), first_port, folder.path()).await?;
+    let three = start(NodeId(3), first_port, folder.path()).await?;
+
+    let mut worker = Worker::start(&three, &outbox).await?;
+    for n in 1..=ORDERS_BEFORE_STOP {
+        one.propose(format!("order {n}")).await?;
+        worker.mail_next().await?;
+    }
+
+    // Nodes 1 and 2 are a majority, so they still commit orders.
+    drop(worker);
+    three.shutdown().await?;
+    println!("stopped node 3 and its worker");
+    for n in ORDERS_BEFORE_STOP + 1..=ORDERS {
+        one.propose(format!("order {n}")).await?;
+    }
+    println!("{} more orders were committed", ORDERS - ORDERS_BEFORE_STOP);
+
+    let three = start(NodeId(3), first_port, folder.path()).await?;
+    println!("restarted node 3");
+    let mut worker = Worker::start(&three, &outbox).await?;
+    for _ in ORDERS_BEFORE_STOP + 1..=ORDERS {
+        worker.mail_next().await?;
+    }
+
+    for node in [one, two, three] {
+        node.shutdown().await?;
+    }
+    let mails = fs::read_to_string(&outbox)?.lines().count();
+    println!("{ORDERS} orders, {mails} mails");
+    Ok(())
+}
