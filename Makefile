@@ -3,7 +3,7 @@
 # CARGO_TARGET_DIR   cargo's target folder (default: target)
 # RAFT_ACTOR_CACHE   the cache for the RocksDB archive, tools and released programs (default: ~/.cache/raft-actor)
 # PROFILE            the profile of the nodes and the harness: release (default) or dev, which has debug assertions
-# STORE=segments     `make demo` and `make chat` without RocksDB; kill, crash and the benchmarks with this store only
+# STORE=segments     demo, chat and build without RocksDB; kill, crash and the benchmarks with this store only
 # QUICK=1            the short form of a verification tool or benchmark
 
 # The options are part of SHELL, because macOS has make 3.81, which has no variable for them.
@@ -25,7 +25,7 @@ unexport PROFILE SEED
 
 # Cargo.lock is committed, so a build never changes the versions of the dependencies.
 LOCKED := $(if $(wildcard Cargo.lock),--locked)
-# Always build the whole workspace. A part of it would select other features, and recompile the dependencies.
+# The tests build the whole workspace. A part of it would select other features, and recompile the dependencies.
 BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
 # With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
 ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
@@ -33,6 +33,9 @@ STORE_FLAG = $(if $(STORE),--store $(STORE))
 
 WORKSPACES = . tests/fuzz bench/peers
 LIBRARIES = $(addprefix --package ,raft-actor-core raft-actor-storage raft-actor-net raft-actor)
+PRODUCTS = $(addprefix --package ,demo-chat raftctl examples)
+# The packages that are left out always need RocksDB.
+WITHOUT_ROCKSDB = --workspace $(addprefix --exclude ,released bench parts) --no-default-features
 
 .PHONY: help
 help: ## this list
@@ -68,6 +71,13 @@ chat: PROFILE := dev
 chat: store ## run node ID=1, 2 or 3 of a chat in this terminal
 	@$(DEMO_ENV) $(BUILD) --bin demo-chat; PROGRAMS=$(PROGRAMS) PORT=$(PORT) ID=$(ID) scripts/chat
 
+.PHONY: check
+check: setup-lint ## check the format, run clippy and the libraries' quick tests; needs no RocksDB
+	cargo fmt --all --check
+	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
+	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --no-default-features --quiet \
+		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test paper --test rules --test scripts
+
 .PHONY: test
 test: PROFILE := dev
 test: rocksdb ## run every unit and integration test
@@ -93,16 +103,11 @@ verify-programs: rocksdb
 	scripts/fuzz --build
 	cargo build $(LOCKED) --release --package parts --bin instructions
 
+# With CHANGED=1, as in CI, a slow tool is skipped if it has passed with the same code.
 .PHONY: verify
 verify: ## run the short form of every verification tool (after make test)
-	@failed= times=; for tool in $(filter-out $(SKIPPED),$(VERIFY)); do \
-		printf '\n== make %s\n' $$tool; started=$$SECONDS; \
-		$(MAKE) $$tool PROFILE=dev QUICK=1 || failed+=" $$tool"; \
-		times+=$$(printf '%5d s  make %s QUICK=1\\n' $$((SECONDS - started)) $$tool); \
-	done; \
-	printf "\n$$times"; \
-	for tool in $(filter $(SKIPPED),$(VERIFY)); do echo "SKIPPED: make $$tool needs Linux"; done; \
-	if [[ $$failed ]]; then echo "failed:$$failed" >&2; exit 1; fi
+	@for tool in $(filter $(SKIPPED),$(VERIFY)); do echo "SKIPPED: make $$tool needs Linux"; done
+	@scripts/verify $(if $(CHANGED),--changed) $(filter-out $(SKIPPED),$(VERIFY))
 
 .PHONY: lint
 lint: setup-lint types rocksdb ## check format, clippy, JavaScript, API documentation, licences, and that raft-core does no I/O
@@ -110,9 +115,8 @@ lint: setup-lint types rocksdb ## check format, clippy, JavaScript, API document
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/portability
 	scripts/purity
-	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
-	cargo clippy $(LOCKED) $(addprefix --package ,demo-chat raftctl examples harness) --no-default-features -- -D warnings
-	cargo clippy $(LOCKED) $(LIBRARIES) --lib --features raft-actor-storage/fuzzing,raft-actor-net/fuzzing,raft-actor/fuzzing -- -D warnings
+	cargo clippy $(LOCKED) --workspace --all-targets --all-features -- -D warnings
+	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
 	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
 	scripts/peers --lint
 	$(MAKE) doc
@@ -154,8 +158,10 @@ setup-lint:
 rocksdb: setup ## compile RocksDB once, into the cache
 	@scripts/rocksdb-archive
 
+# With QUICK=1, as in `docs-check`, it reuses the programs of `make test`.
 .PHONY: build
-build: programs ## build demo-chat, raftctl and the examples into target/release
+build: store ## build demo-chat, raftctl and the examples into target/release (STORE=segments: no C++)
+	$(if $(QUICK),$(BUILD) $(ALL_PROGRAMS),cargo build $(LOCKED) --profile $(PROFILE) $(PRODUCTS) $(if $(filter segments,$(STORE)),--no-default-features))
 
 .PHONY: programs
 programs: rocksdb
@@ -188,10 +194,10 @@ api: programs
 cluster: programs
 	$(HARNESS) cluster $(PART) $(if $(RUNS),--runs $(RUNS)) $(FORM)
 
-# The released programs are built once from the git history, in the dev profile.
+# The released programs are built once from the git history, in the dev profile. CI upgrades only from the newest.
 .PHONY: upgrade
 upgrade: programs
-	for commit in $(or $(PART),6500476 fcc1f02); do \
+	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02) bd4b8758); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 
