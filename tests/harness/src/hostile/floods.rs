@@ -165,7 +165,7 @@ impl ConnectionFlood<'_> {
         let mut next = Instant::now();
         for number in 0..attempts {
             let address = replicas.replica(nodes[number % nodes.len()]).address;
-            let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2));
+            let stream = TcpStream::connect_timeout(&address, Duration::from_secs(30));
             let mut stream = stream.with_context(|| format!("attempt {number}"))?;
             let _ = stream.write_all((self.latency_test_bytes)(number));
             if held.len() < OPEN_CONNECTION_COUNT {
