@@ -247,20 +247,24 @@ impl World {
         1_500 + PAUSE_COUNT * 5_000
     }
 
-    /// Restarts a follower without the last entry that it has acknowledged.
+    /// Restarts a follower without the last entry whose acknowledgement has reached the leader.
     fn lose_acknowledged_entry(&mut self, faulty: usize) {
-        let status = self.hosts[faulty].node.as_ref().map(|node| node.status());
-        let Some(status) = status.filter(|status| status.snapshot < status.durable) else {
+        let status = |at: usize| Some(self.hosts[at].node.as_ref()?.status());
+        let (Some(own), Some(leader)) = (status(faulty), self.leader.and_then(status)) else {
+            return;
+        };
+        let member = leader.members.into_iter().find(|it| it.id == own.id);
+        let matched = member.and_then(|it| Some(it.progress?.matched));
+        let Some(lost) = matched.filter(|index| own.snapshot < *index) else {
             return;
         };
         self.crash(faulty);
-        self.hosts[faulty].disk.lose_from(status.durable);
+        self.hosts[faulty].disk.lose_from(lost);
         self.hosts[faulty].has_lost_entries = true;
         self.after(3_000, move |world| {
             if world.hosts[faulty].has_lost_entries {
                 world.fail(format!(
-                    "loss-noticed: n{faulty} takes part without entry {}",
-                    status.durable
+                    "loss-noticed: n{faulty} takes part without entry {lost}"
                 ));
             }
         });
