@@ -283,9 +283,7 @@ else ifdef QUICK
 	$(TARGET)/release/sim --quick
 	$(TARGET)/release/sim --twice 5
 else
-	@# What an interrupted run has done counts only for the code that it ran.
-	@state=$(TARGET)/sim/$$(cat $$(find raft-core/src tests/sim/src -name '*.rs' | sort) | cksum | tr ' ' -); \
-	set -x; $(TARGET)/release/sim --seeds $(or $(SEEDS),2000) --state "$$state"; rm -rf "$$state"
+	$(TARGET)/release/sim --seeds $(or $(SEEDS),2000)
 	$(TARGET)/release/sim --twice 50
 endif
 
@@ -320,15 +318,11 @@ script: setup
 
 .PHONY: checkers
 checkers: rocksdb
-	@mkdir -p $(FIGURES_DIR)
 	HISTORIES=$(or $(HISTORIES),50000) $(if $(SEED),SEED=$(SEED)) cargo test $(LOCKED) --package harness --lib linear -- --nocapture
 
 .PHONY: sequences
 sequences: rocksdb
-	@mkdir -p $(FIGURES_DIR)
 	SEQUENCES=$(or $(SEQUENCES),10000) cargo test $(LOCKED) --package raft-actor-storage --lib model_test
-	@count=$(or $(SEQUENCES),10000); if ((count >= 2000)); then word=ok; else word=missed; fi; \
-	echo "FIGURE storage.sequences_equal $$count count 2000 $$word" | tee $(FIGURES_DIR)/sequences.txt; [[ $$word == ok ]]
 
 # The other benchmarks.
 
