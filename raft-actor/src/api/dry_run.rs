@@ -65,6 +65,22 @@ impl DryRun {
         &self.configuration
     }
 
+    /// Returns the members as the leader saw them when the dry run began. Changes do not affect this list.
+    #[must_use]
+    pub fn members(&self) -> &[MemberStatus] {
+        &self.members
+    }
+
+    /// Returns a voter that takes the leadership from `leader` as soon as it is ready, because it has a higher
+    /// [priority](ChangeMembership::priority). Among several, this is the one with the highest priority.
+    #[must_use]
+    pub fn preferred_over(&self, leader: NodeId) -> Option<NodeId> {
+        let priority = |id| self.configuration.priority(id);
+        let voters = self.configuration.voters.iter().copied();
+        let preferred = voters.filter(|id| priority(*id) > priority(leader));
+        preferred.max_by_key(|id| (priority(*id), self.is_healthy(*id)))
+    }
+
     /// Returns how many voters can fail.
     #[must_use]
     pub fn tolerance(&self) -> FailureTolerance {

@@ -11,7 +11,7 @@ use crate::config::check::format_ids;
 
 /// Why a membership or leadership request failed. These requests are idempotent, so you can always retry them. The
 /// only exception is [`TransferLeadership`](crate::TransferLeadership) without a target node, which can transfer the
-/// leadership a second time.
+/// leadership a second time. Some requests [may take effect](Self::may_take_effect) although they have failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// There is no member with this id.
@@ -51,8 +51,9 @@ pub enum MembershipError {
     )]
     NoCandidate,
     /// The chosen node did not take over the leadership within an election timeout, or is not
-    /// [ready](crate::Health::ready) because it is behind. The old leader continues.
-    #[error("node {to} did not take over the leadership in time")]
+    /// [ready](crate::Health::ready) because it is behind. The old leader continues. A node that has only paused may
+    /// still take over when it resumes.
+    #[error("node {to} did not take over the leadership in time, but may still do so")]
     NotTransferred {
         /// The node that was chosen to become the leader.
         to: NodeId,
@@ -69,7 +70,7 @@ pub enum MembershipError {
         waited: Duration,
     },
     /// The result was not known before the timeout. The change may still take effect. Usually, another change was in
-    /// progress, or a majority of the voters could not be reached.
+    /// progress, a majority of the voters could not be reached, or an invited node has not answered.
     #[error("the outcome was not known within {} ms: the request may still take effect", waited.as_millis())]
     TimedOut {
         /// How long the request waited.
@@ -106,6 +107,22 @@ pub enum MembershipError {
     /// The requested membership is invalid, for example because it has more than 256 members.
     #[error("the change is not possible: {0}")]
     Change(ChangeError),
+}
+
+impl MembershipError {
+    /// Returns whether the request may have had an effect, or may have one later.
+    #[must_use]
+    pub fn may_take_effect(&self) -> bool {
+        matches!(
+            self,
+            Self::NotTransferred { .. }
+                | Self::TimedOut { .. }
+                // This error can also mean that the leader's answer was unreadable.
+                | Self::Malformed
+                | Self::NodeEnded
+                | Self::Failed(_)
+        )
+    }
 }
 
 impl From<ChangeError> for MembershipError {

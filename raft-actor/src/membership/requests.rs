@@ -250,6 +250,13 @@ impl<P: Ports> Group<P> {
                 request.resend_at = self.view.now.instant + NOT_LEADER_BACKOFF;
             }
             LeaderAnswer::Success(done) => self.finish_pending_request(number, Ok(done)),
+            // These refusals do not rule out that an earlier attempt has succeeded. It may even have used up the id.
+            LeaderAnswer::Error(MembershipError::Busy | MembershipError::IdUsed(_))
+                if request.earlier_attempt_may_be_executed =>
+            {
+                let error = request.timeout_error(self.view.now.instant);
+                self.finish_pending_request(number, Err(error));
+            }
             LeaderAnswer::Error(error) => self.finish_pending_request(number, Err(error)),
         }
     }
@@ -346,5 +353,39 @@ impl PendingRequest {
     fn is_fulfilled_by(&self, leader: NodeId) -> bool {
         let has_no_target = matches!(self.op, Op::Transfer { target: None });
         has_no_target && self.may_be_executed && self.sent_to.is_some_and(|to| to != leader)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::simulation::Node;
+    use crate::view::tests::follower_view;
+
+    #[actix::test]
+    async fn the_refusal_of_a_repetition_does_not_deny_the_effect_of_the_first_attempt() {
+        let (leader, waited) = (NodeId(3), Duration::ZERO);
+        let (busy, used) = (MembershipError::Busy, MembershipError::IdUsed(NodeId(4)));
+        for (attempts, refusal, expected) in [
+            (1, busy.clone(), busy.clone()),
+            (1, used.clone(), used.clone()),
+            (2, busy, MembershipError::TimedOut { waited }),
+            (2, used, MembershipError::TimedOut { waited }),
+            (2, MembershipError::LastVoter, MembershipError::LastVoter),
+        ] {
+            let mut node = Node::from_view(&mut follower_view(NodeId(1)));
+            let (group, (caller, mut result)) = (node.group(), oneshot::channel());
+            let (steps, forced) = (vec![MemberChange::Remove(NodeId(4))], false);
+            let requester = Requester::Caller(Box::new(|result| drop(caller.send(result))));
+            group.ask_leader(Op::Change { steps, forced }, QUEUE_TIMEOUT, requester);
+            let (number, now) = (group.leader_requests.last_request, group.view.now.instant);
+            for _ in 0..attempts {
+                group.leader_requests.mark_sent(number, leader, now);
+            }
+            group.handle_leader_answer(leader, number, LeaderAnswer::Error(refusal));
+            assert_eq!(result.try_recv(), Ok(Err(expected)));
+        }
     }
 }

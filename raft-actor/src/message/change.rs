@@ -128,7 +128,8 @@ pub struct MembershipChanged {
 ///
 /// Proposals and reads wait during the transfer, which usually takes one or two round trips. If the other node does not
 /// take over within an election timeout, the old leader continues, and the response is
-/// [`MembershipError::NotTransferred`].
+/// [`MembershipError::NotTransferred`]. A voter with a higher [priority](ChangeMembership::priority) takes the leadership
+/// back; [`DryRun::preferred_over`](crate::DryRun::preferred_over) names it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "Result<NodeId, MembershipError>")]
 pub struct TransferLeadership {
@@ -172,10 +173,10 @@ pub struct GetMembers;
 /// The response is the id of the new node, and comes when the new membership is committed. The node starts as a
 /// learner; see [when it becomes a voter](ChangeMembership::promote).
 ///
-/// If the node does not answer at the address, is no longer waiting, or belongs to another cluster, the response is
-/// [`MembershipError::Unreachable`]. If the leader refuses it, `join` returns the reason on the new node, and the
-/// response to this message is [`MembershipError::TimedOut`]. You can repeat the request: if the node is already a
-/// member, the response is its id.
+/// If no node listens at the address, or the node is no longer waiting or belongs to another cluster, the response is
+/// [`MembershipError::Unreachable`]. If the node does not answer, the response is [`MembershipError::TimedOut`], and the
+/// node may still join. That is also the response if the leader refuses the node; `join` then returns the reason on the
+/// new node. You can repeat the request: if the node is already a member, the response is its id.
 ///
 /// ```
 /// # use raft_actor::{Invite, NodeId};

@@ -114,7 +114,7 @@ async function askToConfirm(action, { tolerance }) {
     // Without a target, the transfer could go to another node than the one shown, if the leader changes meanwhile.
     if (result.leader) action.body = { to: result.leader };
     show("effect", ...describeTolerance(result.before ?? tolerance, result.after ?? tolerance),
-      result.leader ? element("p", {}, result.summary) : "");
+      result.summary ? element("p", { class: result.preferred ? "warn" : "" }, result.summary) : "");
     confirmButton.disabled = false;
   } catch (error) {
     const text = `${describeError(/** @type {RequestError} */ (error))} Nothing has changed.`;

@@ -3,24 +3,26 @@
 //! Invariants:
 //! - Every change of the members begins with its dry run, so both have the same refusals and the same prediction.
 //! - A parameter or a body that a route does not know is refused, so a misplaced `dry_run` changes nothing.
+//! - Once a route has passed its request to the node, an error has the effect `none` only if that is certain.
 
 use std::collections::BTreeSet;
 
 use raft_actor::{
-    ChangeError, ChangeMembership, DryRun, Invite, MembershipError, NodeFailure, NodeId,
-    SnapshotError,
+    ChangeError, ChangeMembership, Configuration, DryRun, Invite, MembershipError, NodeFailure,
+    NodeId, NodeStatus, SnapshotError,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa_axum::routes;
 
 use super::node::Node;
+use super::prediction::{Prediction, describe_transfer};
 use super::request::{Body, Id, Nothing, Query};
 use super::response::Reply;
 use super::routes::Routes;
 use crate::wire::{
     AddMember, ChangeMembers, Code, Effect, LeaderChanged, MembersChanged, Problem, SnapshotTaken,
-    TransferLeader, UpgradeAllowed, VoterCounts,
+    TransferLeader, UpgradeAllowed,
 };
 
 pub(super) fn routes() -> Routes {
@@ -111,15 +113,51 @@ async fn add_member(
     if address.is_empty() {
         return Err(Problem::new(Code::Invalid, "the address must be host:port"));
     }
-    let invite = Invite::new(address).learner(learner);
+    let invite = Invite::new(&address).learner(learner);
     let before = begin_dry_run(&node, []).await?;
-    let mut result = describe(&before, &before.invite(&invite)?, dry_run);
+    let (mut after, mut added) = (before.invite(&invite)?, None);
     if !dry_run {
-        let id = node.raft.invite(invite).await?;
-        result.summary = format!("Node {id} is a member: {}.", describe_voters(&result));
-        result.added = Some(id.to_string());
+        added = Some(node.raft.invite(invite.clone()).await?);
+        // With TLS, the new node replaces the member with its certificate's name, which no dry run knows.
+        if let Ok(NodeStatus {
+            configuration: now, ..
+        }) = node.raft.status().await
+            && let Some(replaced) = before
+                .configuration()
+                .members()
+                .into_iter()
+                .find(|id| !remains(&now, *id))
+            && let Ok(replacement) = before.invite(&invite.replacing(replaced))
+        {
+            after = replacement;
+        }
     }
-    Ok(Reply(result))
+    let same = before
+        .members()
+        .iter()
+        .filter(|member| member.address == address);
+    let named = same.map(|member| member.id).chain(added).collect();
+    Ok(Reply(
+        Prediction {
+            before,
+            after,
+            named,
+            added,
+            dry_run,
+        }
+        .describe(),
+    ))
+}
+
+/// Whether `id` is still a member when `configuration` is no longer joint.
+fn remains(configuration: &Configuration, id: NodeId) -> bool {
+    let Configuration {
+        voters,
+        learners,
+        learners_next,
+        ..
+    } = configuration;
+    voters.contains(&id) || learners.contains(&id) || learners_next.contains(&id)
 }
 
 /// Promote, demote or remove members, or set their priorities
@@ -196,73 +234,31 @@ async fn change(
         change = change.forced();
     }
     ids.extend(priorities.iter().map(|(id, _)| *id));
-    let before = begin_dry_run(node, ids).await?;
+    let before = begin_dry_run(node, ids.clone()).await?;
     let after = before.change(&change)?;
-    let mut result = describe(&before, &after, dry_run);
+    let removes_this_node = !after.configuration().contains(node.id);
+    let mut result = Prediction {
+        before,
+        after,
+        named: ids,
+        added: None,
+        dry_run,
+    }
+    .describe();
     if !dry_run {
         result.index = match node.raft.change(change).await {
             Ok(changed) => changed.index.map(|index| index.0),
             // This node can learn of its own removal, and stop, before the leader's answer arrives.
-            Err(MembershipError::Failed(NodeFailure::Removed { .. }))
-                if !after.configuration().contains(node.id) =>
-            {
-                None
-            }
+            Err(MembershipError::Failed(NodeFailure::Removed { .. })) if removes_this_node => None,
             Err(error) => return Err(error.into()),
         };
     }
     Ok(Reply(result))
 }
 
-fn describe(before: &DryRun, after: &DryRun, dry_run: bool) -> MembersChanged {
-    let count = |cluster: &DryRun| {
-        let tolerance = cluster.tolerance();
-        VoterCounts {
-            voters: tolerance.voters,
-            healthy: tolerance.voters - tolerance.why.len(),
-            can_fail: tolerance.now,
-        }
-    };
-    let mut result = MembersChanged {
-        dry_run,
-        before: count(before),
-        after: count(after),
-        ..MembersChanged::default()
-    };
-    let outcome = match dry_run {
-        true => "Dry run",
-        false => "Done",
-    };
-    result.summary = format!("{outcome}: {}.", describe_voters(&result));
-    result
-}
-
-fn describe_voters(change: &MembersChanged) -> String {
-    let counts = |VoterCounts {
-                      voters,
-                      healthy,
-                      can_fail,
-                  }| {
-        let plural = if voters == 1 { "" } else { "s" };
-        match healthy > voters / 2 {
-            true => format!("{voters} voter{plural} ({healthy} healthy, {can_fail} can fail)"),
-            false => {
-                format!("{voters} voter{plural} ({healthy} healthy, too few to commit anything)")
-            }
-        }
-    };
-    let (before, after) = (counts(change.before), counts(change.after));
-    match (change.dry_run, before == after) {
-        (true, true) => format!("the cluster would still have {after}"),
-        (true, false) => format!("the cluster would go from {before} to {after}"),
-        (false, true) => format!("the cluster still has {after}"),
-        (false, false) => format!("the cluster goes from {before} to {after}"),
-    }
-}
-
 /// Transfer the leadership
 ///
-/// A voter with a higher priority takes the leadership back.
+/// A voter with a higher priority takes the leadership back. The response names it.
 #[utoipa::path(
     post,
     path = "/v1/leader",
@@ -282,26 +278,23 @@ async fn transfer_leadership(
         .map(parse_id)
         .transpose()?;
     let before = begin_dry_run(&node, to).await?;
-    let (leader, leads) = match dry_run {
-        true => match before.transfer_leadership(to) {
-            Err(MembershipError::NotTransferred { to }) => {
-                let detail = format_args!("node {to} is not healthy, so it would not take over");
-                return Err(Problem::new(Code::NoCandidate, detail));
-            }
-            leader => (leader?, "would lead"),
-        },
-        false => (node.raft.transfer_leadership(to).await?, "leads"),
+    let is_connected = |id| {
+        before
+            .members()
+            .iter()
+            .any(|member| member.id == id && member.connected)
     };
-    let previous = before.leader();
-    Ok(Reply(LeaderChanged {
-        dry_run,
-        previous: previous.to_string(),
-        leader: leader.to_string(),
-        summary: match leader == previous {
-            true => format!("Node {leader} already leads."),
-            false => format!("Node {leader} {leads} instead of node {previous}."),
-        },
-    }))
+    let leader = match before.transfer_leadership(to) {
+        // The leader gives a connected node some time to catch up. For any other, a refusal is better than an unknown
+        // outcome.
+        Err(MembershipError::NotTransferred { to }) if dry_run || !is_connected(to) => {
+            let detail = format_args!("node {to} is not healthy, so it would not take over");
+            return Err(Problem::new(Code::NoCandidate, detail));
+        }
+        leader if dry_run => leader?,
+        _ => node.raft.transfer_leadership(to).await?,
+    };
+    Ok(Reply(describe_transfer(&before, leader, dry_run)))
 }
 
 /// Take a snapshot on this node
@@ -323,7 +316,7 @@ async fn take_snapshot(
         Err(SnapshotError::NothingNew) => (node.raft.status().await?.snapshot.0, false),
         Err(error @ SnapshotError::UnderWay) => return Err(Problem::new(Code::Busy, error)),
         Err(error @ SnapshotError::Write(_)) => return Err(Problem::new(Code::Internal, error)),
-        Err(error @ SnapshotError::NodeEnded) => return Err(Problem::new(Code::NotReady, error)),
+        Err(error @ SnapshotError::NodeEnded) => return Err(unknown_outcome(error)),
     };
     let has = if is_new { "has taken" } else { "already has" };
     let summary = format!("Node {} {has} a snapshot through entry {index}.", node.id);
@@ -350,8 +343,8 @@ async fn allow_upgrade(
 ) -> Result<Reply<UpgradeAllowed>, Problem> {
     let Nothing {} = optional_json(&body)?;
     node.raft.allow_upgrade().await?;
-    let is_leader = node.raft.status().await?.leader == Some(node.id);
-    let missing = node.raft.versions().await?.missing;
+    let is_leader = node.raft.status().await.map_err(unknown_outcome)?.leader == Some(node.id);
+    let missing = node.raft.versions().await.map_err(unknown_outcome)?.missing;
     let missing: Vec<String> = missing.iter().map(NodeId::to_string).collect();
     let condition = match (is_leader, missing.is_empty()) {
         (false, _) => " once it is the leader".to_owned(),
@@ -372,15 +365,18 @@ async fn allow_upgrade(
     }))
 }
 
+/// The error for a node that has stopped after it may have begun to carry out the request.
+fn unknown_outcome(error: impl std::fmt::Display) -> Problem {
+    Problem::new(Code::OutcomeUnknown, error)
+}
+
 impl From<MembershipError> for Problem {
     fn from(error: MembershipError) -> Self {
         let code = match error {
             MembershipError::NotAMember(_) | MembershipError::IdUsed(_) => Code::NotAMember,
             MembershipError::NoHealthyQuorum { .. } => Code::NoHealthyQuorum,
             MembershipError::LastVoter => Code::LastVoter,
-            MembershipError::NoCandidate | MembershipError::NotTransferred { .. } => {
-                Code::NoCandidate
-            }
+            MembershipError::NoCandidate => Code::NoCandidate,
             MembershipError::NoLeader { .. } => Code::NoLeader,
             MembershipError::Busy => Code::Busy,
             MembershipError::Change(ChangeError::NodeIdZero | ChangeError::BadAddress(_)) => {
@@ -391,14 +387,13 @@ impl From<MembershipError> for Problem {
             | MembershipError::Refused(_)
             | MembershipError::Malformed
             | MembershipError::Change(_) => Code::Conflict,
-            // The leader may have received the request before this node stopped.
             MembershipError::TimedOut { .. }
+            | MembershipError::NotTransferred { .. }
             | MembershipError::NodeEnded
             | MembershipError::Failed(_) => Code::OutcomeUnknown,
         };
         let mut problem = Self::new(code, &error);
-        // This error can also mean that the leader's answer was unreadable.
-        if error == MembershipError::Malformed {
+        if error.may_take_effect() {
             problem.effect = Effect::Unknown;
         }
         problem

@@ -36,6 +36,18 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(node)).routes(routes!(cluster))
 }
 
+pub(super) fn admin_routes() -> Routes {
+    Routes::new().routes(routes!(node_for_admin))
+}
+
+/// The state of this node, for administrators
+///
+/// The same as `/v1/node`, so that a client without the right `read` can check which cluster it changes or backs up.
+#[utoipa::path(get, path = "/v1/admin/node", responses((status = 200, description = "The report", body = wire::NodeReport)))]
+async fn node_for_admin(attached: Node) -> Result<Reply<wire::NodeReport>, Problem> {
+    node(attached).await
+}
+
 /// The state of this node
 ///
 /// The node does not ask the others.
@@ -134,6 +146,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         applied: status.applied.0,
         first: status.log_start.0 + 1,
         last: status.last.index.0,
+        last_term: Some(status.last.term.0),
         snapshot: status.snapshot.0,
         versions: wire::Versions {
             machine: versions.machine,

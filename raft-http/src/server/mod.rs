@@ -26,6 +26,7 @@ mod log;
 mod node;
 mod pacing;
 mod platform;
+mod prediction;
 mod request;
 mod response;
 mod routes;

@@ -58,6 +58,7 @@ pub(super) fn router(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         (Right::Read, Group::Clients, log::routes()),
         (Right::Read, Group::Operators, cluster::routes()),
         (Right::Read, Group::Metrics, health::metrics_routes()),
+        (Right::Admin, Group::Operators, cluster::admin_routes()),
         (Right::Admin, Group::Operators, admin::routes()),
         (Right::Admin, Group::Operators, backup::routes()),
     ] {

@@ -46,8 +46,25 @@ wire_types! {
         /// The voters once the change is complete, including the learners that the leader then promotes. This assumes
         /// that no node fails or recovers meanwhile, and that an added node catches up.
         pub after: VoterCounts,
-        /// One sentence for people.
+        /// The members that the request names, and those whose role changes as a consequence, under the same assumptions.
+        #[serde(default)]
+        pub members: Vec<ChangedMember>,
+        /// The result as text for people.
         pub summary: String,
+    }
+
+    /// A member that a change concerns.
+    pub struct ChangedMember {
+        /// The id of the member, or `null` for the new node in a dry run.
+        pub id: Option<String>,
+        /// The address at which other nodes reach the member.
+        pub address: String,
+        /// `voter` or `learner` before the change, or `null` for a new node.
+        pub before: Option<String>,
+        /// `voter` or `learner` once the change is complete, or `null` if the member is removed.
+        pub after: Option<String>,
+        /// The leadership priority after the change.
+        pub priority: u32,
     }
 
     /// How many voters a cluster has, and how many of them it can lose.
@@ -77,7 +94,16 @@ wire_types! {
         pub previous: String,
         /// The id of the new leader. In a dry run without `to`, it is the voter that is most suitable at the moment.
         pub leader: String,
-        /// One sentence for people.
+        /// The address at which other nodes reach `previous`.
+        #[serde(default)]
+        pub previous_address: String,
+        /// The address at which other nodes reach `leader`.
+        #[serde(default)]
+        pub leader_address: String,
+        /// The id of a voter with a higher priority than `leader`. It takes the leadership as soon as it is ready.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub preferred: Option<String>,
+        /// The result as text for people.
         pub summary: String,
     }
 

@@ -30,6 +30,8 @@ wire_types! {
         pub first: u64,
         /// The index of the last entry in the node's log.
         pub last: u64,
+        /// The term of that entry. Earlier releases do not report it.
+        pub last_term: Option<u64>,
         /// The index of the last entry that the node's snapshot covers, or 0 if it has none.
         pub snapshot: u64,
         /// The versions that the cluster uses, and those that the node supports.

@@ -1,11 +1,16 @@
 //! The routes that change the members and the leader, and take snapshots.
 
+use std::time::Duration;
+
 use raft_actor::{
-    ChangeMembership, Config, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft,
-    testing::TestCluster,
+    ChangeMembership, Config, Invite, MembershipError, MemoryDisk, NodeFailure, NodeId, Raft,
+    RaftActor, testing::TestCluster,
 };
 use raft_http::Api;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 
 use crate::support::{Answer, Counters, Http, Served, eventually, patient, within};
 
@@ -96,6 +101,8 @@ async fn add_spare(served: &Served, asked: u64, counts: Counts) -> Raft {
     };
     let added = change(&served.raft(asked), [counts; 2], add).await;
     assert_eq!(added["added"], id.to_string());
+    let member = json!({"id": id.to_string(), "address": address, "before": null, "after": "learner", "priority": 0});
+    assert_eq!(added["members"], json!([member]));
     within(joining).await.unwrap().unwrap()
 }
 
@@ -108,7 +115,12 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
     let body = json!({"demote": [id], "priority": {&id: 7}});
     let last = served.raft(leader).status().await.unwrap().last;
     let dry = patch(&http, "?dry_run=true", body.clone()).await.ok();
-    let summary = "Dry run: the cluster would go from 3 voters (3 healthy, 1 can fail) to 2 voters (2 healthy, 0 can fail).";
+    let at = |id| served.nodes.address(NodeId(id));
+    let summary = format!(
+        "Dry run: the cluster would go from 3 voters (3 healthy, 1 can fail) to 2 voters (2 healthy, 0 can fail). \
+         Node {id} at {} would become a learner, with the priority 7.",
+        at(other)
+    );
     assert_eq!(dry["summary"], summary);
     assert_eq!(served.raft(leader).status().await.unwrap().last, last);
     let done = change(&raft, [[3, 3, 1], [2, 2, 0]], async |query| {
@@ -133,10 +145,23 @@ async fn a_follower_changes_the_members_as_the_dry_run_predicts() {
         http.send("DELETE", &format!("/v1/members/{id}{query}"), "")
             .await
     };
-    change(&raft, [[3, 3, 1], [3, 3, 1]], async |query| {
+    let dry = remove(leader, "?dry_run=true").await.ok();
+    let done = change(&raft, [[3, 3, 1], [3, 3, 1]], async |query| {
         remove(leader, query).await
     })
     .await;
+    let members = json!([
+        {"id": leader.to_string(), "address": at(leader), "before": "voter", "after": null, "priority": 0},
+        {"id": "4", "address": at(4), "before": "learner", "after": "voter", "priority": 0},
+    ]);
+    assert_eq!([&dry["members"], &done["members"]], [&members; 2]);
+    let summary = format!(
+        "Done: the cluster still has 3 voters (3 healthy, 1 can fail). Node {leader} at {} is removed permanently. \
+         Node 4 at {} becomes a voter.",
+        at(leader),
+        at(4)
+    );
+    assert_eq!(done["summary"], summary);
     eventually(async || {
         raft.status()
             .await
@@ -250,7 +275,7 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
         forced["summary"]
             .as_str()
             .unwrap()
-            .ends_with("(1 healthy, too few to commit anything).")
+            .contains("(1 healthy, too few to commit anything).")
     );
     assert_eq!(served.raft(leader).status().await.unwrap().last, last);
     for query in ["", "?dry_run=true"] {
@@ -280,6 +305,126 @@ async fn a_dry_run_has_the_refusals_of_the_leader() {
     };
     let (answer, ()) = tokio::join!(patch(&http, "?force=true", demote), stop);
     answer.problem(504, "outcome_unknown", "unknown");
+}
+
+#[tokio::test]
+async fn a_node_that_replaces_a_lost_member_is_named_with_it() {
+    let (mut served, [_, asked, lost]) = three().await;
+    served.nodes.kill(NodeId(lost)).await.unwrap();
+    reaches(&served.raft(asked), [3, 2, 0]).await;
+    let (http, address) = (served.http(asked), served.nodes.address(NodeId(lost)));
+    let body = json!({"address": address});
+    let dry = http.post("/v1/members?dry_run=true", body).await.ok();
+    let summary = format!(
+        "can fail). Node {lost} at {address} would be removed permanently. The new node at {address} would become a voter."
+    );
+    assert!(
+        dry["summary"].as_str().unwrap().ends_with(&summary),
+        "{dry}"
+    );
+    assert_eq!(dry["members"][1]["id"], Value::Null);
+}
+
+#[tokio::test]
+async fn an_invitation_without_an_answer_has_an_unknown_effect() {
+    let served = Served::counters_with(1, patient).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (http, address) = (served.http(1), listener.local_addr().unwrap().to_string());
+    reaches(&served.raft(1), [1, 1, 0]).await;
+    for (sent, status, code, effect) in [
+        ("", 504, "outcome_unknown", "unknown"),
+        ("HTTP/1.1 400 Bad Request\r\n\r\n", 409, "conflict", "none"),
+    ] {
+        let respond = async {
+            let mut stream = listener.accept().await.unwrap().0;
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            stream.write_all(sent.as_bytes()).await.unwrap();
+        };
+        let add = http.post("/v1/members", json!({"address": address}));
+        tokio::join!(add, respond).0.problem(status, code, effect);
+    }
+    // The system accepts the connection, as it does for a paused process.
+    let invite = Invite::new(address).timeout(Duration::from_millis(200));
+    let error = served.raft(1).invite(invite).await.unwrap_err();
+    assert!(matches!(error, MembershipError::TimedOut { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn a_transfer_to_a_paused_node_has_an_unknown_effect() {
+    let names = TestCluster::new(3).unwrap();
+    let config = |id| patient(names.config(NodeId(id)));
+    let (first, second) = (Raft::start(config(1)), Raft::start(config(2)));
+    let (first, second) = (first.await.unwrap(), second.await.unwrap());
+    let (config, (started, third)) = (config(3).current_thread(), oneshot::channel());
+    std::thread::spawn(move || {
+        let system = actix::System::new();
+        let node = system.block_on(async { RaftActor::spawn(config).unwrap() });
+        started.send((node, actix::System::current())).unwrap();
+        system.run().unwrap();
+    });
+    let (third, system) = third.await.unwrap();
+    let server = raft_http::serve("127.0.0.1:0", &first, Api::new());
+    let server = server.await.unwrap();
+    eventually(async || first.transfer_leadership(NodeId(1)).await.ok()).await;
+    reaches(&first, [3, 3, 1]).await;
+
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let (pause, paused) = oneshot::channel();
+    system.arbiter().spawn_fn(move || {
+        let _ = (pause.send(()), resumed.recv());
+    });
+    paused.await.unwrap();
+    let http = Http::new(server.addresses()[0]);
+    let answer = http.post("/v1/leader", json!({"to": "3"})).await;
+    drop(resume);
+    answer.problem(504, "outcome_unknown", "unknown");
+    for raft in [first, second, Raft::from_addr(third).await.unwrap()] {
+        raft.shutdown().await.unwrap();
+    }
+    system.stop();
+}
+
+#[tokio::test]
+async fn a_transfer_names_the_voter_that_takes_the_leadership_back() {
+    let (served, [leader, to, equal]) = three().await;
+    let (http, raft) = (served.http(equal), served.raft(leader));
+    let priorities = ChangeMembership::new().priority(NodeId(leader), 5);
+    raft.change(priorities.priority(NodeId(equal), 5))
+        .await
+        .unwrap();
+    let transfer = async |query: &str, to: u64| {
+        let (path, body) = (format!("/v1/leader{query}"), json!({"to": to.to_string()}));
+        http.post(&path, body).await.ok()
+    };
+    let name = |id| format!("{id} at {}", served.nodes.address(NodeId(id)));
+    let lasting = transfer("?dry_run=true", equal).await;
+    let summary = format!(
+        "Node {} would lead instead of node {}.",
+        name(equal),
+        name(leader)
+    );
+    assert_eq!(
+        (&lasting["summary"], lasting.get("preferred")),
+        (&json!(summary), None)
+    );
+
+    raft.set_priority(NodeId(equal), 4).await.unwrap();
+    for (query, leads, takes) in [
+        ("?dry_run=true", "would lead", "would take"),
+        ("", "leads", "will take"),
+    ] {
+        let result = transfer(query, to).await;
+        let summary = format!(
+            "Node {} {leads} instead of node {}. This does not last: node {} has a higher priority, and {takes} the \
+             leadership as soon as it is ready. To prevent that, give node {to} the priority 5.",
+            name(to),
+            name(leader),
+            name(leader),
+        );
+        assert_eq!(result["summary"], summary);
+        assert_eq!(result["preferred"], leader.to_string());
+        assert_eq!(result["leader_address"], served.nodes.address(NodeId(to)));
+    }
 }
 
 #[tokio::test]

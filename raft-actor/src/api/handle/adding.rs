@@ -55,7 +55,7 @@ impl Raft {
     /// # Errors
     /// The same errors as [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the
     /// log within a minute. You can repeat the call. It then returns [`MembershipError::NotAMember`] if `old` has
-    /// already been replaced.
+    /// already been replaced. After an error, the new node may be a member although `old` still is one.
     pub async fn replace(
         &self,
         old: NodeId,
@@ -82,6 +82,22 @@ impl Raft {
         let invite = Invite::new(address);
         let timeout = invite.timeout;
         let new = self.invite(invite).await?;
+        let finished = self.finish_replacement(old, new, since, timeout).await;
+        finished.map_err(|error| match error {
+            // This error promises that nothing was changed, but the new node has joined.
+            MembershipError::NoLeader { waited } => MembershipError::TimedOut { waited },
+            error => error,
+        })
+    }
+
+    /// Removes `old` when the member `new` has received the log.
+    async fn finish_replacement(
+        &self,
+        old: NodeId,
+        new: NodeId,
+        since: Instant,
+        timeout: Duration,
+    ) -> Result<NodeId, MembershipError> {
         loop {
             let members = self.members().await?.members;
             let found = members.iter().find(|member| member.id == new);

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raft_core::{Incarnation, NodeId};
+use raft_net::{DialError, DisconnectReason, InquiryError};
 
 use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::group::Group;
@@ -41,6 +42,24 @@ impl Invitation {
             reply,
         }
     }
+
+    /// Whether a node may have received an invitation that has failed with `error`. A paused node reads it when it
+    /// resumes, even if the connection was closed meanwhile.
+    pub(crate) fn may_have_arrived(error: &InquiryError) -> bool {
+        let InquiryError::Unreachable(DialError::Handshake { source, .. }) = error else {
+            return false;
+        };
+        !matches!(
+            source,
+            DisconnectReason::Malformed(_) | DisconnectReason::NotTls
+        )
+    }
+
+    /// Tells the caller that the node is not a member yet, but may still join.
+    pub(crate) fn time_out(self, now: Instant) {
+        let waited = now.saturating_duration_since(self.invited_at);
+        self.reply.send(Err(MembershipError::TimedOut { waited }));
+    }
 }
 
 impl<P: Ports> Group<P> {
@@ -75,7 +94,7 @@ impl<P: Ports> Group<P> {
 }
 
 impl Invitations {
-    /// Handles the invited node's answer, or the failure to reach it.
+    /// Handles the invited node's answer, or the reason why no node can have received the invitation.
     pub(crate) fn on_answer(
         &mut self,
         address: String,
@@ -109,9 +128,7 @@ impl Invitations {
             if let Some(id) = committed.and_then(|members| super::member_with(folder, members)) {
                 invitation.reply.send(Ok(id));
             } else if now >= invitation.deadline {
-                let waited = now - invitation.invited_at;
-                let error = MembershipError::TimedOut { waited };
-                invitation.reply.send(Err(error));
+                invitation.time_out(now);
             } else {
                 self.0.push(invitation);
             }
