@@ -408,7 +408,10 @@ pub enum NodeFailure {
     Violation(#[from] Violation),
     /// A majority of the other nodes refuses this node permanently, and this node has not known a leader since it was
     /// started. It probably has the wrong data folder, id or list of peers.
-    #[error("node {peer} and a majority of the cluster refuse this node: {refusal}")]
+    ///
+    /// A single member is enough if it reports that this node runs on a copy of a running node's data folder
+    /// ([`Refusal::CopyOfRunningNode`]). Commands that the copy has acknowledged are not in the original cluster.
+    #[error("node {peer} refuses this node: {refusal}")]
     Refused {
         /// One of the peers that refuse this node.
         peer: NodeId,

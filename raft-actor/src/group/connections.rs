@@ -50,7 +50,7 @@ impl<P: Ports> Group<P> {
                 self.step(raft_core::Input::PeerUnreachable(peer));
                 self.update_exit_evidence(peer, |departure| departure.on_connection_lost(reset));
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.fail_if_disk_lost_data(peer, &refusal);
+                    self.fail_if_refusal_is_proof(peer, &refusal);
                 }
             }
             PeerEvent::Unreachable {
@@ -65,7 +65,7 @@ impl<P: Ports> Group<P> {
             PeerEvent::Refused { peer, reason } => {
                 self.update_exit_evidence(peer, PeerExitDetector::on_connected);
                 self.mark_disconnected(peer, format!("it refuses this node: {reason}"));
-                self.fail_if_disk_lost_data(peer, &reason);
+                self.fail_if_refusal_is_proof(peer, &reason);
                 self.disk_loss_check.stop_waiting_for(peer);
                 self.handle_refusal(peer, reason);
             }
@@ -83,7 +83,7 @@ impl<P: Ports> Group<P> {
                 self.update_exit_evidence(peer, PeerExitDetector::on_inbound_closed);
                 // The peer connected to this node and then refused it.
                 if let DisconnectReason::Refused(refusal) = reason {
-                    self.fail_if_disk_lost_data(peer, &refusal);
+                    self.fail_if_refusal_is_proof(peer, &refusal);
                 }
                 self.remove_provisional_peer(peer);
             }
@@ -120,6 +120,23 @@ impl<P: Ports> Group<P> {
                 tracing::info!(peer = %id, "waiting for node {id} at {tried}: {trouble}");
             }
             peer.disconnect_reason = Some(trouble);
+        }
+    }
+
+    /// Fails this node if the refusal of a single peer proves that it must not use its data folder.
+    fn fail_if_refusal_is_proof(&mut self, peer: NodeId, refusal: &Refusal) {
+        // Only a member's refusal may stop this node, because any host that knows the cluster id can connect as a
+        // provisional peer (one that is not in this node's log).
+        if self.view.peers.get(&peer).is_none_or(|p| p.is_provisional) {
+            return;
+        }
+        self.fail_if_disk_lost_data(peer, refusal);
+        // Copies can accept each other and elect a leader before they reach an original. But a node that was accepted
+        // at its recorded address is the original, and neither a copy nor a faulty member may stop it.
+        let may_be_copy = self.refusals.has_moved || !self.disk_loss_check.is_verified_by(peer);
+        if may_be_copy && *refusal == (Refusal::CopyOfRunningNode { node: self.view.id }) {
+            let refusal = Box::new(refusal.clone());
+            self.fail(NodeFailure::Refused { peer, refusal });
         }
     }
 
@@ -160,6 +177,9 @@ impl<P: Ports> Group<P> {
 
     /// Starts to connect: to the configured nodes while the cluster forms, and then to the members.
     pub(crate) fn start_connecting(&mut self) {
+        let members = self.view.raft().map(Raft::configuration);
+        let recorded = members.and_then(|members| members.about.get(&self.view.id));
+        self.refusals.has_moved = recorded.is_some_and(|own| own.address != self.view.own_address);
         match &self.view.life {
             Lifecycle::Forming { forming, .. } => {
                 for id in forming.missing_peers().collect::<Vec<_>>() {

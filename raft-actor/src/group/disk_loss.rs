@@ -57,6 +57,11 @@ impl DiskLossCheck {
         self.stop_waiting_for(peer);
     }
 
+    /// Whether `peer` has accepted this process.
+    pub(crate) fn is_verified_by(&self, peer: NodeId) -> bool {
+        self.verified_by.contains(&peer)
+    }
+
     /// Stops waiting for `peer` to check this node's disk, because the peer has found no data loss or is unreachable.
     pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
         self.pending_peers.remove(&peer);
@@ -105,26 +110,18 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Stops this node if `peer` refuses it because this node's disk has lost acknowledged entries.
+    /// Stops this node if the member `peer` refuses it because this node's disk has lost acknowledged entries.
     pub(crate) fn fail_if_disk_lost_data(&mut self, peer: NodeId, refusal: &Refusal) {
         let disk = self.ports.local().disk_state();
-        // Only a member's refusal may stop this node, because any host that knows the cluster id can connect as a
-        // provisional peer (one that is not in this node's log).
-        let is_member = self
-            .view
-            .peers
-            .get(&peer)
-            .is_some_and(|p| !p.is_provisional);
         if let Refusal::LostAcknowledged {
             node,
             found_term,
             found,
             ..
         } = refusal
-            && is_member
             && (*node, *found_term, *found) == (self.view.id, disk.term, disk.last)
         {
-            if self.disk_loss_check.verified_by.contains(&peer) {
+            if self.disk_loss_check.is_verified_by(peer) {
                 // This peer has already checked the disk and found no loss. If its refusal counted now, one member
                 // could stop every other node at any time.
                 return self

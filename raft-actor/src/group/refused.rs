@@ -19,6 +19,8 @@ pub(crate) struct RefusalTracker {
     metrics: Registry,
     counters: BTreeMap<(&'static str, &'static str), Counter>,
     log_limiter: LogRateLimiter,
+    /// Whether this process has started at another address than the one in its log, as a copy of a node does.
+    pub(super) has_moved: bool,
 }
 
 impl RefusalTracker {
@@ -27,6 +29,7 @@ impl RefusalTracker {
             metrics: metrics.clone(),
             counters: BTreeMap::new(),
             log_limiter: LogRateLimiter::default(),
+            has_moved: false,
         };
         for reason in InvalidMessage::ALL {
             refused.counter("message", reason.name());

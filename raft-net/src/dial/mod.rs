@@ -18,7 +18,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use tokio::time::timeout;
 
-use crate::handshake::{HandshakeError, read_welcome, send_confirm, write_frame};
+use crate::handshake::{HandshakeError, read_welcome, send_confirm, while_connected, write_frame};
 use crate::local::{Purpose, Registration, Side};
 use crate::transport::close::CloseHandle;
 use crate::transport::in_process::{self, is_within_process};
@@ -130,8 +130,11 @@ pub(crate) async fn connect_peer(
         write_frame(&mut stream, hello).await?;
         let theirs = read_welcome(&mut stream, &mut decoder).await?;
         send_confirm(&mut stream, theirs.extra.nonce, limits).await?;
+        let side = Side::Dialled(peer);
+        let check = local.refuse_copy(side, &theirs, limits);
+        let checked = while_connected(&mut stream, &mut decoder, check).await?;
         let certificate = stream.peer_certificate();
-        match local.register(Side::Dialled(peer), purpose, &theirs, certificate, closer) {
+        match checked.and_then(|()| local.register(side, purpose, &theirs, certificate, closer)) {
             Ok(registration) => Ok(Connection {
                 stream,
                 decoder,

@@ -103,6 +103,24 @@ pub(crate) async fn read_welcome(
     }
 }
 
+/// Waits for the result of `check`, but fails if the other side gives up first. Otherwise, a process that has exited
+/// meanwhile could be recorded as the peer's newest one.
+pub(crate) async fn while_connected<T>(
+    stream: &mut (impl AsyncRead + Unpin),
+    decoder: &mut FrameDecoder,
+    check: impl Future<Output = T>,
+) -> Result<T, HandshakeError> {
+    let frame = tokio::select! {
+        biased;
+        result = check => return Ok(result),
+        frame = read_frame(stream, decoder) => frame?,
+    };
+    match frame.kind {
+        FrameKind::Refuse => Err(HandshakeError::Refused(Refusal::decode(&frame)?)),
+        kind => Err(DecodeError::OutOfPlace { kind }.into()),
+    }
+}
+
 /// Echoes the nonce of a `Welcome`.
 pub(crate) async fn send_confirm(
     stream: &mut (impl AsyncWrite + Unpin),

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::accept::{ConnectionHandler, FirstFrame, read_first_frame, timeout_error};
 use super::acceptor::Acceptor;
 use super::limiter::ConnectionPermit;
-use crate::handshake::{HandshakeError, HandshakeInfo, read_confirm, write_frame};
+use crate::handshake::{HandshakeError, HandshakeInfo, read_confirm, while_connected, write_frame};
 use crate::inquiry::Response;
 use crate::local::{Purpose, Registration, Side};
 use crate::snapshot::IncomingSnapshot;
@@ -110,6 +110,9 @@ impl Connection<'_> {
             error,
         };
         let refused = |refusal| failure(HandshakeError::Refused(refusal));
+        let check = local.refuse_copy(Side::Accepted, &theirs, limits);
+        let checked = while_connected(stream, decoder, check).await;
+        checked.map_err(failure)?.map_err(refused)?;
         let validated = local.validate(Side::Accepted, &theirs, stream.peer_certificate());
         validated.map_err(refused)?;
         let mut ours = local.handshake_info(theirs.from);
@@ -195,7 +198,8 @@ impl Connection<'_> {
                 let accepted = PeerEvent::Accepted { peer, hello };
                 let _ = acceptor.events.send(accepted).await;
             }
-            self.receive_frames(&mut stream, &mut decoder, theirs).await
+            self.receive_frames(&mut stream, &mut decoder, theirs, &registration)
+                .await
         };
         let ended = self.closer.run(frames).await.flatten();
         let reason = ended.err().unwrap_or(DisconnectReason::Stopped);

@@ -16,6 +16,7 @@ use super::connection::Connection;
 use crate::frame::field::decode_array;
 use crate::frame::outgoing::{InProcessFrame, InProcessReceiver};
 use crate::handshake::HandshakeInfo;
+use crate::local::Registration;
 use crate::transport::socket::write_two_buffers;
 use crate::transport::stream::Stream;
 use crate::{
@@ -44,6 +45,7 @@ impl Connection<'_> {
         stream: &mut Stream,
         decoder: &mut FrameDecoder,
         theirs: &HandshakeInfo,
+        registration: &Registration,
     ) -> Result<(), DisconnectReason> {
         let limits = &self.acceptor.limits;
         let mut encoder = FrameEncoder::new(limits);
@@ -55,7 +57,7 @@ impl Connection<'_> {
         // The timer is not reset for each read. When it fires, the time since the last received data is checked.
         let mut idle = pin!(sleep(limits.idle_timeout));
         loop {
-            self.deliver_decoded(stream, decoder, &mut encoder, theirs)
+            self.deliver_decoded(stream, decoder, &mut encoder, theirs, registration)
                 .await?;
             let buffer = decoder.buffer_mut();
             if buffer.capacity() - buffer.len() < MIN_FREE_LEN {
@@ -98,12 +100,16 @@ impl Connection<'_> {
         decoder: &mut FrameDecoder,
         encoder: &mut FrameEncoder,
         theirs: &HandshakeInfo,
+        registration: &Registration,
     ) -> Result<(), DisconnectReason> {
         loop {
             let mut batch = Batch::default();
             let decoded = self.decode_batch(decoder, &mut batch);
             let answered = match batch.last_ping {
-                Some(ping) => self.answer_ping(stream, encoder, ping).await,
+                Some(ping) => {
+                    registration.record_ping();
+                    self.answer_ping(stream, encoder, ping).await
+                }
                 None => Ok(()),
             };
             // The frames decoded so far are valid, so they are delivered even if the next frame is invalid or the pong

@@ -8,6 +8,7 @@ use raft_core::NodeId;
 use rustls::pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
+use super::copies::PingTimes;
 use super::{LocalNode, State};
 use crate::handshake::HandshakeInfo;
 use crate::transport::close::{CloseHandle, CloseReason};
@@ -24,6 +25,7 @@ pub(super) struct Connection {
     pub(super) certificate: Option<CertificateDer<'static>>,
     /// The members that the peer knows.
     pub(super) members: Vec<NodeId>,
+    pub(super) pings: PingTimes,
     pub(super) closer: CloseHandle,
     pub(super) ended_token: CancellationToken,
 }

@@ -6,6 +6,7 @@
 //! | `validate` | which connections are accepted |
 //! | `connections` | the established connections, and which of them must be closed |
 //! | `claims` | whether a restarted peer still has what it has acknowledged |
+//! | `copies` | whether a peer has restarted, or a copy of its folder runs next to it |
 //!
 //! Invariants:
 //! - A connection is validated and registered under the same lock. If two connections claim the same id at the same
@@ -21,6 +22,7 @@
 
 mod claims;
 mod connections;
+mod copies;
 mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,6 +99,8 @@ struct Peer {
     incarnation: Incarnation,
     start_count: u64,
     process_nonce: u64,
+    /// The nonce of the last process that was refused as a copy. It stays refused when the original stops.
+    copy_nonce: Option<u64>,
     /// Whether a newer process of the peer has connected, even if that process was refused.
     is_superseded: bool,
     /// What the peer has acknowledged to this node, and must therefore still have in this data folder.

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::claims::AcknowledgedState;
 use super::connections::{Connection, Registration};
+use super::copies::PingTimes;
 use super::{LocalNode, Peer, Purpose, Side, State};
 use crate::frame::header::{MAX_VERSION, MIN_VERSION};
 use crate::handshake::HandshakeInfo;
@@ -72,6 +73,7 @@ impl LocalNode {
             hello: theirs.to_peer_hello(),
             certificate: certificate.cloned(),
             members: theirs.members.clone(),
+            pings: PingTimes::default(),
             closer: closer.clone(),
             ended_token: ended_token.clone(),
         };
@@ -119,7 +121,12 @@ impl LocalNode {
     }
 
     /// Checks the protocol versions, the cluster and the ids of both nodes.
-    fn check_ids(&self, state: &State, side: Side, theirs: &HandshakeInfo) -> Result<(), Refusal> {
+    pub(super) fn check_ids(
+        &self,
+        state: &State,
+        side: Side,
+        theirs: &HandshakeInfo,
+    ) -> Result<(), Refusal> {
         let (node, from) = (self.0.node_id, theirs.from);
         if theirs.version_max.min(MAX_VERSION) < theirs.version_min.max(MIN_VERSION) {
             return Err(Refusal::Version {
@@ -315,6 +322,7 @@ impl State {
             incarnation: theirs.incarnation,
             start_count: theirs.start_count,
             process_nonce: theirs.process_nonce,
+            copy_nonce: None,
             is_superseded: false,
             acknowledged: AcknowledgedState::default(),
             address: String::new(),

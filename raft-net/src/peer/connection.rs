@@ -22,7 +22,7 @@ use super::queue::{OpenQueueGuard, PingAction, Queue};
 use crate::dial::{Connection, ConnectionError, connect_peer};
 use crate::frame::field::decode_array;
 use crate::handshake::read_frame;
-use crate::local::Purpose;
+use crate::local::{Purpose, Registration};
 use crate::transport::close::CloseHandle;
 use crate::transport::socket::write_two_buffers;
 use crate::util::random_u64;
@@ -71,7 +71,7 @@ impl Link {
         tokio::select! {
             // Reading has priority: if the process was paused, a pong may have arrived before the timeout.
             biased;
-            reason = self.read_pongs(&mut read, &mut connection.decoder) => reason,
+            reason = self.read_pongs(&mut read, &mut connection.decoder, &connection.registration) => reason,
             reason = self.write_frames(&mut write) => reason,
         }
     }
@@ -81,6 +81,7 @@ impl Link {
         &self,
         read: &mut (impl AsyncRead + Unpin),
         decoder: &mut FrameDecoder,
+        registration: &Registration,
     ) -> DisconnectReason {
         loop {
             let frame = match read_frame(read, decoder).await {
@@ -90,7 +91,10 @@ impl Link {
             let kind = frame.kind;
             match kind {
                 FrameKind::Pong => match decode_array(kind, &frame.body) {
-                    Ok((number,)) if self.queue.handle_pong(number) => continue,
+                    Ok((number,)) if self.queue.handle_pong(number) => {
+                        registration.record_ping();
+                        continue;
+                    }
                     Ok(_) => {}
                     Err(error) => return DisconnectReason::Malformed(error),
                 },

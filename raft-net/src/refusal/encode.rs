@@ -103,6 +103,7 @@ reasons! {
     28 "tls_name" TlsName { name }
     29 "alive" Alive { node }
     30 "too_many_members" TooManyMembers {}
+    32 "copy_of_running_node" CopyOfRunningNode { node }
     Certificate {
         16 "certificate_expired" Expired { not_after }
         17 "certificate_not_yet_valid" NotYetValid { not_before }

@@ -247,6 +247,16 @@ pub enum Refusal {
     /// The cluster has 256 members, which is the limit.
     #[error("the cluster has {MEMBERS_MAX} members, which is the limit: remove one first")]
     TooManyMembers,
+    /// A process has started on a copy of a node's data folder, and the node's earlier process still answers. A report
+    /// from a single other node is enough to cause this refusal.
+    #[error(
+        "node {node} is already running, and a second process uses a copy of its data folder: do not start that copy again. \
+         To copy a cluster, use `raftctl backup` and `raftctl restore`. To move a node, stop it before you move its folder"
+    )]
+    CopyOfRunningNode {
+        /// The node whose data folder was copied.
+        node: NodeId,
+    },
     /// A reason that has no variant of its own. Usually, the other node runs a newer version, and this version does not
     /// know the reason.
     #[error("{text}")]

@@ -1,5 +1,6 @@
 //! Tests that provoke every refusal in a real handshake, and check it on both sides.
 
+mod copies;
 mod handshakes;
 mod restarts;
 

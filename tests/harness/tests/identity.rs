@@ -239,13 +239,9 @@ fn a_copy_of_a_running_nodes_folder_is_refused() {
     spec.data_folder = copied;
     use_other_listen_port(&mut spec);
     let second = start_node(&cluster, &spec, "second");
-    let reasons = ["another process runs as node 3", "old copy"];
-    let is_named = |line: &&String| reasons.iter().any(|reason| line.contains(reason));
-    second
-        .wait(TIMEOUT, "the reason", |printed| {
-            printed.log_lines.iter().find(is_named).cloned()
-        })
-        .unwrap();
+    let reason = second.wait_log(&["node 3 is already running"], TIMEOUT);
+    reason.unwrap();
+    assert_eq!(second.wait_exit(TIMEOUT).unwrap().code(), Some(2));
     // The original node and the cluster are unaffected.
     assert_all_deliver(&cluster, "after");
 }

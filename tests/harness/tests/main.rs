@@ -4,6 +4,7 @@
 //! - [`plain`] the input and output of `demo-chat --plain`, on which scripts rely
 //! - [`starting`] the exit codes and messages of failed starts
 //! - [`identity`] nodes with a wrong id or data folder
+//! - [`copies`] copies of running nodes, and nodes that move
 //! - [`wire`] invalid input on a node's port
 //! - [`membership`] founding, joining and leaving a cluster with `demo-chat`
 //! - [`recovery`] `raftctl recover` after the loss of a majority, and backups of a running node
@@ -15,6 +16,7 @@
 )]
 
 mod clusters;
+mod copies;
 mod guard;
 mod identity;
 mod membership;

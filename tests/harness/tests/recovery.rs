@@ -9,7 +9,7 @@ use harness::chat::cluster::Cluster;
 use crate::{TIMEOUT, assert_all_deliver, delivered_texts, demo_chat_path, start_cluster};
 
 /// Runs the `raftctl` binary that is next to the `demo-chat` binary. Returns its exit code and its combined output.
-fn run_raftctl(args: &[&str]) -> (Option<i32>, String) {
+pub(crate) fn run_raftctl(args: &[&str]) -> (Option<i32>, String) {
     let program = demo_chat_path().with_file_name("raftctl");
     let output = Command::new(&program).args(args).output();
     let output = output.unwrap_or_else(|error| panic!("{}: {error}", program.display()));

@@ -1,6 +1,7 @@
 //! Nodes that restart with another data folder, with a copy of it, or without acknowledged entries.
 
 use super::*;
+use crate::tests::hostile::connect_as;
 
 #[actix_rt::test]
 async fn a_connecting_node_with_a_wiped_disk_is_refused() {
@@ -155,11 +156,11 @@ async fn an_old_copy_of_a_folder_is_refused() {
 }
 
 #[actix_rt::test]
-async fn a_copy_of_a_folder_that_is_used_at_the_same_time_is_refused() {
+async fn a_copy_with_the_start_count_of_a_silent_peer_is_refused() {
     let mut two = Node::new(local_node(NODE_2));
-    let mut one = Node::new(local_node(NODE_1));
-    let to_two = one.dial(NODE_2, two.address);
-    one.wait_until_connected(NODE_2).await;
+    let _silent = connect_as(&two, &local_node(NODE_1), FrameKind::Hello).await;
+    two.wait_for_event(|event| matches!(event, PeerEvent::Accepted { .. }).then_some(()))
+        .await;
     let mut copy = Node::new(local_node(NODE_1));
     let _sender = copy.dial(NODE_2, two.address);
     let expected = Refusal::DuplicateNode { node: NODE_1 };
@@ -168,7 +169,7 @@ async fn a_copy_of_a_folder_that_is_used_at_the_same_time_is_refused() {
         two.next_refused_connection().await,
         (Some(NODE_1), expected)
     );
-    assert!(to_two.is_connected());
+    assert!(two.local.witness(NODE_1, 1, None));
 }
 
 /// A node started on the copy has the same start count as the last process that ran on the original folder.
@@ -374,6 +375,8 @@ async fn messages_from_before_a_restart_are_ignored() {
 #[actix_rt::test]
 async fn messages_from_before_a_refused_restart_are_ignored() {
     let (two, mut one, to_two) = nodes_with_acknowledged_entries().await;
+    to_two.stop();
+    to_two.stopped().await;
     let mut back = Node::new(restarted_node(2, 3, (3, 9)));
     let sender = back.dial(NODE_2, two.address);
     assert_eq!(back.next_refusal().await, lost_data_refusal(10, 3, (3, 9)));
@@ -381,7 +384,8 @@ async fn messages_from_before_a_refused_restart_are_ignored() {
     assert!(two.local.take_lost().is_empty());
     // The refused process ran on a copy of the folder. The original process reconnects, and its messages are accepted.
     sender.stop();
+    sender.stopped().await;
+    let _again = one.dial(NODE_2, two.address);
     one.wait_until_connected(NODE_2).await;
-    assert!(to_two.is_connected());
     assert!(two.local.witness(NODE_1, 1, claim(3, 12)));
 }
