@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use raft_core::NodeId;
 
+use crate::member_arg::MemberArg;
 use crate::remote::{ClusterCommand, NodeArgs};
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 success; 1 the folder has a problem, or the operation was refused or failed; 2 wrong arguments, \
 --yes is missing, or `log verify` could not read the folder: nothing was changed. `status` exits with 3 if a member is \
-not healthy, and with 4 if there is no leader or no healthy majority.
+not healthy, and with 4 if there is no leader or no healthy majority, or the URLs belong to different clusters.
 
 Start with `raftctl --node URL status` for a running cluster, or with `raftctl log status DIR` for the data folder of \
 each node. Without --yes, no command for a data folder changes it.";
@@ -59,6 +60,11 @@ pub(crate) enum Command {
         override_usage = "raftctl --node <URL,…> backup [--stale] <FILE>\n       raftctl backup <DIR or FILE> <TO>"
     )]
     Backup(BackupArgs),
+    /// Check and unpack a backup, and make it the only voter of a new cluster.
+    ///
+    /// Use this when all nodes are lost, or to make a copy of a cluster. Run it for one node only, on any machine. The
+    /// other nodes join that one with empty folders.
+    Restore(RestoreArgs),
     /// Convert the data folder of a stopped node to the other store: from RocksDB to segments, or back.
     ///
     /// Everything is checked and copied to the folder TO, with which the node then continues as the same member. DIR is
@@ -223,6 +229,14 @@ pub(crate) struct BackupArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// The backup: a file or a folder that `raftctl backup` has written. It is not changed.
+    pub(crate) file: PathBuf,
+    /// The new data folder. It must be empty or not exist, and can be a mount point.
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct ConvertArgs {
     /// The data folder.
     pub(crate) dir: PathBuf,
@@ -237,9 +251,10 @@ pub(crate) struct ConvertArgs {
 pub(crate) struct RecoverArgs {
     /// The data folder of a remaining node.
     pub(crate) dir: PathBuf,
-    /// The ids of the remaining nodes, which will be the only voters, for example 1,2. Use the same list on each of them.
-    #[arg(long, value_name = "ID,…", value_delimiter = ',', required = true, value_parser = node)]
-    pub(crate) voters: Vec<NodeId>,
+    /// The ids or addresses of the remaining nodes, which will be the only voters, for example 1,2. Use the same list on
+    /// each of them.
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', required = true)]
+    pub(crate) voters: Vec<MemberArg>,
     /// Recover the folder. Without this flag, nothing is changed.
     #[arg(long)]
     pub(crate) yes: bool,

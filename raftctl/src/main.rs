@@ -15,10 +15,12 @@ mod command;
 mod convert;
 mod entries;
 mod log;
+mod member_arg;
 mod members;
 mod out;
 mod recover;
 mod remote;
+mod restore;
 mod snapshot;
 mod text;
 
@@ -95,6 +97,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Backup(BackupArgs {
             path, to: Some(to), ..
         }) => backup::backup(&path, &to, out),
+        Command::Restore(args) => restore::restore(&args, out),
         Command::Convert(args) => convert::convert(&args, out),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(&args, out),
         Command::Cert(CertCommand::Node(args)) => cert::node(&args, out),
@@ -117,7 +120,10 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     if let Some(failure) = error.downcast_ref::<Failure>() {
         return failure.exit;
     }
-    if error.is::<cert::Exists>() || error.is::<TlsNameError>() || error.is::<entries::EmptyRange>()
+    if error.is::<cert::Exists>()
+        || error.is::<member_arg::UnknownAddress>()
+        || error.is::<TlsNameError>()
+        || error.is::<entries::EmptyRange>()
     {
         return Exit::NotDone;
     }

@@ -6,13 +6,14 @@
 //!
 //! Invariants:
 //! - The backup contains everything that was acknowledged before the call.
-//! - A backup is written under a temporary name, and is renamed once it is complete and durable.
+//! - A backup is written under a temporary name, and is moved to its place once it is complete and durable. No node
+//!   starts on a part of it.
 //! - The number of starts is 0, because the backup was never started. So peers that remember the node refuse the backup
 //!   if somebody starts it instead of the original folder. They only remember this while they are running, so never
 //!   rely on it.
 
 use std::{
-    fs::{self, File},
+    fs::{self, DirEntry, File},
     io::ErrorKind,
     path::{Path, PathBuf},
 };
@@ -21,7 +22,7 @@ use bytes::Bytes;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 
 use super::{
-    OfflineError,
+    OfflineError, Recovery,
     backup_file::{is_backup_file, unpack},
     consistent::{FolderWithSnapshot, read_folder_with_snapshot},
     export::{ExportFormat, write},
@@ -50,6 +51,8 @@ use crate::{
 
 /// The size of each write to the backup.
 const BATCH_BYTES: usize = 4 << 20;
+/// The start of the name of a temporary folder inside the target.
+const UNFINISHED_COPY: &str = "unfinished-copy-";
 
 /// A summary of the data in a backup, or in a folder that was converted to the other kind of store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +97,28 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     let source = read_folder_with_snapshot(dir)?;
     let mark = source.view.mark;
     copy_folder(&source, to, mark, |_| 0)
+}
+
+/// Creates the data folder `to` from a backup, as [`backup`] does, and makes its node the only voter of a new cluster.
+/// The summary has the id of that cluster.
+///
+/// # Errors
+/// Those of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
+pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
+    check_backup_target(from, to)?;
+    // Until it is recovered, the folder would start as a member of the old cluster.
+    let temporary = TemporaryFolder::create(to)?;
+    let copy = if from.is_dir() { backup } else { unpack };
+    let mut summary = copy(from, &temporary.dir)?;
+    let (Some(node), Some(_)) = (summary.node, summary.cluster) else {
+        let dir = from.to_owned();
+        return Err(OfflineError::NoCluster { dir });
+    };
+    let recovery = Recovery::plan(&temporary.dir, &[node].into())?;
+    recovery.carry_out()?;
+    summary.cluster = Some(recovery.cluster);
+    temporary.rename_to(to)?;
+    Ok(summary)
 }
 
 /// Copies a data folder to `to`, and checks the copy. `mark` is the template for the copy's mark file, and determines
@@ -144,7 +169,11 @@ pub(super) fn create_folder(
 }
 
 pub(super) fn check_backup_target(dir: &Path, to: &Path) -> Result<(), OfflineError> {
-    if !list_folder(to)?.is_empty() {
+    let is_ignored = |file: &DirEntry| {
+        let name = file.file_name();
+        is_unfinished_copy(file) || platform::SYSTEM_FILES.iter().any(|it| name == *it)
+    };
+    if !list_folder(to)?.iter().all(is_ignored) {
         let path = to.to_owned();
         return Err(OfflineError::NotEmpty { path });
     }
@@ -223,46 +252,66 @@ pub(super) fn create_snapshot_file(
     sync_folder(&folder)
 }
 
-/// A folder with a temporary name. Dropping this value deletes the folder, unless it was renamed to its final name.
+fn is_unfinished_copy(file: &DirEntry) -> bool {
+    let name = file.file_name();
+    name.to_string_lossy().starts_with(UNFINISHED_COPY)
+}
+
+/// A folder with a temporary name. Dropping this value deletes whatever has not been moved to the target.
 struct TemporaryFolder {
     dir: PathBuf,
-    kept: bool,
+    /// Whether the folder is inside the target. An existing target may be a mount point, which cannot be replaced.
+    is_inside: bool,
 }
 
 impl TemporaryFolder {
     fn create(target: &Path) -> Result<Self, StorageError> {
+        let (process, is_inside) = (std::process::id(), target.is_dir());
         let mut name = target.file_name().unwrap_or_default().to_owned();
-        name.push(format!(".temporary-{}", std::process::id()));
-        let dir = target.with_file_name(name);
-        if dir.exists() {
-            // The folder was left behind by a killed process that had the same process id.
-            fs::remove_dir_all(&dir).map_err(StorageError::io("remove", &dir))?;
+        name.push(format!(".temporary-{process}"));
+        let dir = match is_inside {
+            true => target.join(format!("{UNFINISHED_COPY}{process}")),
+            false => target.with_file_name(name),
+        };
+        // Remove what killed processes have left behind.
+        let unfinished = list_folder(target)?.into_iter().filter(is_unfinished_copy);
+        for old in unfinished.map(|it| it.path()).chain([dir.clone()]) {
+            if old.exists() {
+                fs::remove_dir_all(&old).map_err(StorageError::io("remove", &old))?;
+            }
         }
         let created = platform::create_private_folder(&dir);
         created.map_err(StorageError::io("create", &dir))?;
-        Ok(Self { dir, kept: false })
+        Ok(Self { dir, is_inside })
     }
 
-    fn rename_to(mut self, target: &Path) -> Result<(), OfflineError> {
-        // A rename can only replace an empty folder, so it never overwrites existing files at the target.
-        match platform::rename_folder(&self.dir, target) {
-            Ok(()) => self.kept = true,
+    fn rename_to(self, target: &Path) -> Result<(), OfflineError> {
+        // A rename can only replace an empty folder, so it never overwrites an existing database.
+        let rename = |from: &Path, to: &Path| match platform::rename_folder(from, to) {
+            Ok(()) => Ok(sync_folder(parent(to).unwrap_or(Path::new("/")))?),
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
                 let path = target.to_owned();
-                return Err(OfflineError::NotEmpty { path });
+                Err(OfflineError::NotEmpty { path })
             }
-            Err(error) => return Err(StorageError::io("rename", &self.dir)(error).into()),
+            Err(error) => Err(StorageError::io("rename", from)(error).into()),
+        };
+        if !self.is_inside {
+            return rename(&self.dir, target);
         }
-        sync_folder(parent(target).unwrap_or(Path::new("/")))?;
+        Folder::unlocked(target).make_private()?;
+        // A node refuses a database without a mark file, so that file comes last.
+        for name in [DATABASE, SNAPSHOTS, mark::FILE] {
+            if self.dir.join(name).exists() {
+                rename(&self.dir.join(name), &target.join(name))?;
+            }
+        }
         Ok(())
     }
 }
 
 impl Drop for TemporaryFolder {
     fn drop(&mut self) {
-        if !self.kept {
-            // If the deletion fails, the temporary name still shows that the folder is incomplete.
-            let _ = fs::remove_dir_all(&self.dir);
-        }
+        // If the deletion fails, the temporary name still shows that the folder is incomplete.
+        let _ = fs::remove_dir_all(&self.dir);
     }
 }

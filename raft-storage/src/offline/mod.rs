@@ -5,7 +5,7 @@
 //! | call | can the node be running | changes the folder |
 //! |---|---|---|
 //! | [`status`], [`entries`], [`verify`], [`export`], [`BackupStream`] | yes | no |
-//! | [`backup`] | yes | no; it creates another one |
+//! | [`backup`], [`restore`] | yes | no; it creates another one |
 //! | [`Import::plan`], [`Recovery::plan`] | yes | no |
 //! | [`Import::carry_out`], [`Recovery::carry_out`] | no | in a single synced write, or not at all |
 //! | [`convert`] | no | disables it, and creates another one |
@@ -32,7 +32,7 @@ mod status;
 mod verify;
 
 pub use crate::folder::{FolderUse, folder_use, limits::raise_files_limit};
-pub use backup::{BackupSummary, backup};
+pub use backup::{BackupSummary, backup, restore};
 pub use backup_file::{BackupStream, check_backup_file};
 pub use consistent::{EntryRange, entries};
 pub use convert::convert;

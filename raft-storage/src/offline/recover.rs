@@ -9,6 +9,8 @@
 //! - a new cluster id, which is computed from the old one and the voters. Nodes that were recovered with the same list
 //!   have the same id. A node that was not recovered, or that returns later, belongs to another cluster. A single
 //!   voter draws a random id instead, so that two restores of one backup are different clusters.
+//! - a much higher term. The lost nodes may have reached higher terms than this one, and programs use terms as fencing
+//!   tokens.
 //! - if the folder is a backup, its first start, so that the folder is no longer treated as a backup.
 //!
 //! A recovery cannot see the other nodes' folders. If only some of the remaining nodes have a membership change in
@@ -21,7 +23,9 @@ use std::{
     sync::Arc,
 };
 
-use raft_core::{ClusterId, LogId, LogIndex, NodeId, membership::Configuration};
+use raft_core::{
+    ClusterId, HardState, LogId, LogIndex, NodeId, TERM_LEAP_MAX, Term, membership::Configuration,
+};
 
 use super::{OfflineError, consistent::read_stopped};
 use crate::{
@@ -38,6 +42,11 @@ use crate::{
     format::records::ForcedConfiguration,
     snapshot::random_id,
 };
+
+/// How much a recovery raises the term.
+const TERM_STEP: u64 = 1_000_000;
+/// A recovery raises no term beyond this, because a new node must be able to follow from term 0.
+const MAX_RAISED_TERM: u64 = TERM_LEAP_MAX / 2;
 
 /// A checked plan for forcing a new set of voters on a data folder. Creating the plan does not change the folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,12 +216,19 @@ impl Recovery {
             state::put(&mut change, "snapshot", &pointer);
         }
         state::put(&mut change, "forced", &forced);
+        let term = Term(found.hard_state().term.0 + TERM_STEP);
+        if term.0 <= MAX_RAISED_TERM {
+            let voted_for = None;
+            state.hard_state = HardState { term, voted_for };
+            state::put(&mut change, "hard_state", &state.hard_state);
+        }
         state.count_change(&mut change);
         let written = db.write(&mut change)?;
         if let Some(mut mark) = Mark::open(folder.path())? {
             mark.set_frame(written.frame);
             let mut claim = mark.record().required;
             (claim.starts, claim.records) = (owner.start_count, state.revision);
+            claim.hard_state = state.hard_state;
             mark.write_synced(claim)?;
         }
         // The database has to be closed before the folder is unlocked.

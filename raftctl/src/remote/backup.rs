@@ -14,7 +14,8 @@ use raft_storage::offline::{self, BackupSummary};
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
-use super::{Failure, SNAPSHOT_TIMEOUT, nodes};
+use super::nodes::Candidates;
+use super::{Failure, SNAPSHOT_TIMEOUT};
 use crate::out::{Exit, Out};
 use crate::text;
 
@@ -57,7 +58,7 @@ pub(super) async fn backup(
             .unwrap_or_else(|error| Failure::new(Exit::Bad, format_args!("{error:#}")));
         let outcome = match failure.code {
             Some(Code::NoLeader | Code::ReadTimeout) => {
-                "No file was written. Add --stale to get what this node has."
+                "No file was written. Add --stale to get what the nodes have."
             }
             _ => "No file was written.",
         };
@@ -68,7 +69,7 @@ pub(super) async fn backup(
     let synced = raft_storage::platform::sync_folder(folder);
     synced.with_context(|| format!("{name} is complete, but its folder cannot be synced"))?;
     let purpose = format!(
-        "To read or restore it, first unpack it into a new folder: raftctl backup {name} DIR"
+        "To restore it: raftctl restore {name} DIR. To only read it, unpack it: raftctl backup {name} DIR"
     );
     crate::backup::print_summary(file, &summary, &purpose, out)
 }
@@ -78,7 +79,11 @@ async fn download(
     stale: bool,
     partial: &NamedTempFile,
 ) -> anyhow::Result<BackupSummary> {
-    let node = nodes::choose(nodes).await?;
+    let candidates = Candidates::find(nodes).await?;
+    let node = match stale {
+        true => candidates.newest()?,
+        false => candidates.ready(),
+    };
     // The node reads its whole log before it answers.
     show_progress("Waiting for the node to prepare the backup");
     let (node, path) = (
@@ -90,9 +95,10 @@ async fn download(
 
     show_progress("Checking the backup");
     let (file, path) = (partial.as_file().try_clone()?, partial.path().to_owned());
+    let unusable = format!("the backup from {} cannot be used", node.url());
     let check = move || {
         file.sync_all().context("cannot sync the file")?;
-        Ok(offline::check_backup_file(&path)?)
+        offline::check_backup_file(&path).context(unusable)
     };
     tokio::task::spawn_blocking(check).await?
 }

@@ -241,8 +241,12 @@ fn restores_a_backup_file() {
     let folder = folder.path();
     raftctl_json(folder, &["backup", "backup", "node1"]);
     raftctl_json(folder, &["recover", "node1", "--voters=1", "--yes"]);
-    let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
-    check_nodes(&[start(folder, 1, "", Some((at, None)))], &messages(folder));
+    raftctl_json(folder, &["restore", "backup", "node2"]);
+    for number in [1, 2] {
+        let at = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let node = start(folder, number, "", Some((at, None)));
+        check_nodes(&[node], &messages(folder));
+    }
 }
 
 /// Two replicas of a state machine. The log starts after a snapshot, which the second node received from the first.

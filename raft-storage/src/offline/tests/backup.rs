@@ -183,3 +183,42 @@ fn write_until_stopped(dir: &Path, stop: &AtomicBool, acknowledged: &Mutex<LogId
     }
     store.close().unwrap();
 }
+
+/// The root of a volume cannot be replaced by a rename, and contains files of the system.
+#[test]
+fn backups_and_restores_fill_an_existing_folder_in_place() {
+    for _ in each_store_kind() {
+        for copy in [backup, restore] {
+            let (dir, volume) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+            let to = volume.path();
+            fs::create_dir(to.join("lost+found")).unwrap();
+            // An interrupted copy has left this folder, on which no node may start.
+            fs::create_dir_all(to.join("unfinished-copy-1/db")).unwrap();
+            let error = test_stores::open(to, None).unwrap_err();
+            assert!(matches!(error, OpenError::NotEmpty { .. }), "{error}");
+
+            copy(dir.path(), to).unwrap();
+            let names = fs::read_dir(to).unwrap().map(|it| it.unwrap().file_name());
+            let mut names: Vec<_> = names.filter(|name| name != "lock").collect();
+            names.sort();
+            assert_eq!(names, ["db", "lost+found", "mark", "snapshots"]);
+            assert_eq!(all_entries(to).unwrap(), all_entries(dir.path()).unwrap());
+            assert_eq!(verify(to).unwrap().problems, []);
+        }
+    }
+}
+
+#[test]
+fn a_restored_folder_is_the_only_voter_of_a_new_cluster_with_a_higher_term() {
+    for _ in each_store_kind() {
+        let (dir, temp) = (folder_with_snapshot(), tempfile::tempdir().unwrap());
+        let to = temp.path().join("restored");
+        let cluster = restore(dir.path(), &to).unwrap().cluster;
+        let opened = open_store(&to);
+        assert!(opened.identity.cluster == cluster && cluster != Some(CLUSTER));
+        assert_eq!(opened.identity.known.unwrap().members(), [NODE].into());
+        let state = opened.recovered.hard_state;
+        assert_eq!((state.term, state.voted_for), (Term(1_000_004), None));
+        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
+    }
+}
