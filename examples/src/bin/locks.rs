@@ -3,6 +3,7 @@
 //! A lock is released when its lease ends, so a crashed holder cannot keep it for longer than that. A holder that was
 //! paused may not know that it has lost the lock. So each holder receives a fencing token, which is higher than all
 //! earlier ones. The resource that the lock protects must refuse a lower token than the highest that it has seen.
+//! Tokens contain the term, which a restore from a backup raises. So they also stay above those of a lost cluster.
 //!
 //! Leases count in log time, which stands still while there is no leader. So a lease can end late, but never early.
 
@@ -44,6 +45,18 @@ struct Locks {
     leases: BTreeMap<String, Lease>,
     /// The end of each lease and the name of its lock, with the earliest first.
     ends: BTreeSet<(u64, String)>,
+    /// The version that the cluster uses. The node sets it again at each start.
+    #[serde(skip)]
+    version: u32,
+}
+
+impl Locks {
+    fn new_token(&self, at: EntryContext) -> u64 {
+        match self.version {
+            0 => at.index.0,
+            _ => (at.term.0 << 32) + at.index.0,
+        }
+    }
 }
 
 impl SimpleStateMachine for Locks {
@@ -61,8 +74,7 @@ impl SimpleStateMachine for Locks {
         let held = self.leases.get(&name).copied();
         let is_holder = |token| held.is_some_and(|lease| lease.token == token);
         let (token, seconds) = match action {
-            // Log indexes only increase, so they can serve as fencing tokens.
-            Action::Acquire { seconds } if held.is_none() => (at.index.0, seconds),
+            Action::Acquire { seconds } if held.is_none() => (self.new_token(at), seconds),
             Action::Acquire { .. } => return Err(ApplyError::new("the lock is held")),
             Action::Renew { token, seconds } if is_holder(token) => (token, seconds),
             Action::Release { token } if is_holder(token) => (token, 0),
@@ -77,6 +89,14 @@ impl SimpleStateMachine for Locks {
             self.leases.insert(name, Lease { token, end_ms });
         }
         Ok(token)
+    }
+
+    fn supported_version(&self) -> u32 {
+        1
+    }
+
+    fn version_changed(&mut self, _from: u32, to: u32) {
+        self.version = to;
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -175,6 +195,24 @@ mod tests {
         run(&raft, &format!("release door {token}")).await?;
         assert!(acquire(&raft, 600).await? > token);
         Ok(())
+    }
+
+    #[test]
+    fn tokens_contain_the_term_only_after_the_switch() {
+        let token = |version, term, index| {
+            let mut locks = Locks::default();
+            locks.version_changed(0, version);
+            let at = EntryContext {
+                index: raft_actor::LogIndex(index),
+                term: raft_actor::Term(term),
+                log_time_ms: 0,
+            };
+            locks.apply(at, ("door".into(), Action::Acquire { seconds: 1 }))
+        };
+        assert_eq!(token(0, 3, 25), Ok(25));
+        assert_eq!(token(1, 3, 25), Ok(12_884_901_913));
+        // A restore lowers the index, and raises the term.
+        assert_eq!(token(1, 1_000_002, 7), Ok(4_294_975_885_934_599));
     }
 
     #[tokio::test]

@@ -5,7 +5,8 @@
 //!
 //! With the cursor, the worker receives each order at least once: the cursor moves on only when the worker asks for
 //! more orders, so after a restart the worker can receive its last orders again. To mail each order exactly once, it
-//! stores the log index of the order together with the mail, and skips orders that it has already mailed.
+//! stores the term and the index of the order together with the mail, and skips orders that it has already mailed. The
+//! index alone would not do: a cluster that is restored from a backup uses indexes again, but in higher terms.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -13,7 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
-use raft_actor::{Config, Event, Events, LogIndex, NodeId, Position, Raft};
+use raft_actor::{Config, Event, Events, NodeId, Position, Raft};
 
 /// Three nodes with a worker that follows the log and, after a restart, continues where it stopped.
 #[derive(Parser)]
@@ -26,10 +27,10 @@ const ORDERS_BEFORE_STOP: usize = 8;
 
 struct Worker {
     events: Events,
-    /// One line for each mail: the log index of the order, and its text.
+    /// One line for each mail: the term, the index and the text of the order.
     outbox: File,
-    /// The log index of the last order that was mailed, or 0.
-    last_mailed: LogIndex,
+    /// The term and the index of the last order that was mailed.
+    last_mailed: (u64, u64),
 }
 
 impl Worker {
@@ -38,13 +39,17 @@ impl Worker {
         println!("the worker starts at entry {}", events.first());
         let file = File::options().create(true).append(true).open(outbox)?;
         let last_mailed = match fs::read_to_string(outbox)?.lines().last() {
-            Some(mail) => mail.split(' ').next().context("no log index")?.parse()?,
-            None => 0,
+            Some(mail) => {
+                let mut numbers = mail.split(' ').map_while(|word| word.parse().ok());
+                let key = numbers.next().zip(numbers.next());
+                key.context("a mail lacks its term and index")?
+            }
+            None => (0, 0),
         };
         Ok(Self {
             events,
             outbox: file,
-            last_mailed: LogIndex(last_mailed),
+            last_mailed,
         })
     }
 
@@ -56,16 +61,17 @@ impl Worker {
                 // The node has neither a state machine nor `Config::retention`, so it keeps its whole log.
                 Event::Snapshot(_) | Event::Gap { .. } => bail!("orders were removed from the log"),
             };
-            let (index, text) = (order.index, String::from_utf8_lossy(&order.command));
-            if index <= self.last_mailed {
+            let (term, index) = (order.term.0, order.index.0);
+            let text = String::from_utf8_lossy(&order.command);
+            if (term, index) <= self.last_mailed {
                 println!("skipped {text}, which was already mailed");
                 continue;
             }
             // A single write, so that a crash of the process cannot leave the index without the mail.
-            let mail = format!("{index} {text}\n");
+            let mail = format!("{term} {index} {text}\n");
             self.outbox.write_all(mail.as_bytes())?;
             self.outbox.sync_data()?;
-            self.last_mailed = index;
+            self.last_mailed = (term, index);
             println!("mailed: {text}, entry {index}");
             return Ok(());
         }
