@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: The replicas of {{ $labels.job }} differ. See "Replicas that differ" in docs/operations.md.
 
+      # If this follows each restart, the data folder is not on the volume, and a restart of all nodes loses everything.
+      - alert: RaftMemberReplaced
+        expr: max by (job) (increase(raft_members_replaced_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A node of {{ $labels.job }} has lost its data folder. Check that the folder is on a lasting volume.
+
       # A rolling restart of three nodes causes up to three changes.
       - alert: RaftFrequentElections
         expr: max by (job) (increase(raft_leader_changes_total[15m])) > 5

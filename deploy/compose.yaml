@@ -1,5 +1,5 @@
 # Three nodes of `kv` on one machine, to try them out: they survive the loss of a container, but not of the machine.
-# docs/deploy.md explains how to create the file secrets/tokens.
+# docs/deploy.md explains how to create the files .env and secrets/tokens.
 #
 # This recipe trusts the network of the containers, which on Linux includes the programs of this machine: nothing is
 # encrypted, and port 7001 has no authentication. Only the HTTP ports are published, and only on loopback.
@@ -12,6 +12,7 @@ x-node: &node
     # The same command founds the cluster, restarts a node, and replaces a node that has lost its volume. Each node
     # finds its own address in RAFT_AT.
     - --cluster=kv-1:7001,kv-2:7001,kv-3:7001
+    - --cluster-name=${RAFT_CLUSTER_NAME:?choose a name for this cluster in deploy/.env}
     - --listen=0.0.0.0:7001
     - --data=/data/node
     - --http=0.0.0.0:8001

@@ -1,4 +1,5 @@
-# Three nodes of `kv` in any namespace. docs/deploy.md explains how to create the image and the secret `kv-tokens`.
+# Three nodes of `kv` in any namespace. docs/deploy.md explains how to create the image, the config map `kv` and the
+# secret `kv-tokens`.
 #
 # This recipe trusts the network: nothing is encrypted, and only the network policy protects the port of the nodes. If
 # your network plugin ignores policies, every pod can join the cluster, and read and change its data.
@@ -32,7 +33,7 @@ metadata:
   name: kv
 spec:
   serviceName: kv-peers
-  # One pod for each address in --cluster. Scaling down removes no member: use `raftctl remove` for that.
+  # One pod for each address in --cluster. Before you change this, read docs/deploy.md.
   replicas: 3
   # By default, the second pod starts when the first is ready, which needs the second. Updates still replace one pod at
   # a time, and wait until it is ready.
@@ -89,6 +90,10 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
+            # Keeps a new node from joining another cluster.
+            - name: RAFT_CLUSTER_NAME
+              valueFrom:
+                configMapKeyRef: { name: kv, key: RAFT_CLUSTER_NAME }
           ports:
             - { name: raft, containerPort: 7001 }
             - { name: http, containerPort: 8001 }

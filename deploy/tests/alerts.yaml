@@ -13,6 +13,7 @@ tests:
       - { series: 'raft_failure_tolerance_possible{job="kv", node="1"}', values: "1x9 NaN 1x19" }
       - { series: 'raft_member_healthy{job="kv", node="1", peer="2"}', values: "1x9 NaN 0 0 1x17" }
       - { series: 'raft_replicas_differ{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "1x9 2 3 4x18" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="0.25"}', values: "0+999x30" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="0.5"}', values: "0+1000x30" }
@@ -206,3 +207,15 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: The certificate of node 1 is valid for less than 14 days. Renew it.
+
+  - name: node 3 returns with an empty folder
+    interval: 1m
+    input_series:
+      - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x9 1x20" }
+    alert_rule_test:
+      - alertname: RaftMemberReplaced
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, severity: warning }
+            exp_annotations:
+              summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.

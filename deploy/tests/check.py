@@ -6,12 +6,15 @@ and the empty folder. No node outlives this program.
 
 import contextlib
 import json
+import os
 import re
 import shlex
+import shutil
 import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
 from pathlib import Path
@@ -52,7 +55,8 @@ def compose_commands():
     services = read_yaml("compose.yaml")["services"]
     for host, service in services.items():
         require(all(port.startswith("127.0.0.1:") for port in service["ports"]), f"{host} is published beyond loopback")
-    return {host: [*node["command"], f"--at={node['environment']['RAFT_AT']}"] for host, node in services.items()}
+    commands = {host: [*node["command"], f"--at={node['environment']['RAFT_AT']}"] for host, node in services.items()}
+    return {host: [re.sub(r"\$\{RAFT_CLUSTER_NAME:\?.*\}", "test", word) for word in words] for host, words in commands.items()}
 
 
 def request(url, body=None, token=TOKEN):
@@ -67,55 +71,147 @@ def request(url, body=None, token=TOKEN):
         return getattr(error, "code", 0), str(error)
 
 
-def run_cluster(recipe, commands, scheme):
-    """Starts the nodes, writes to them, stops them with SIGTERM, and returns their metrics."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2 * len(commands))]
-        addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
-    raft, http = dict(zip(commands, addresses[::2])), dict(zip(commands, addresses[1::2]))
-    urls, nodes = [f"{scheme}://{address}" for address in http.values()], {}
+class Cluster:
+    """The nodes of a recipe. Each has a folder that stands for the root of its machine."""
 
-    def command_line(host):
-        changes = {f"{peer}:7001": address for peer, address in raft.items()}
-        changes |= {"0.0.0.0:7001": raft[host], "0.0.0.0:8001": http[host]}
-        changes |= {"/etc/kv": WORK, "/run/secrets": WORK, "/var/lib/kv": WORK / host, "/data/node": WORK / host}
-        pattern = "|".join(map(re.escape, changes))
-        words = [re.sub(pattern, lambda found: str(changes[found[0]]), word) for word in commands[host]]
+    def __init__(self, recipe, commands, scheme, store):
+        with contextlib.ExitStack() as stack:
+            sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2 * len(commands))]
+            addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
+        self.recipe, self.commands, self.hosts, self.nodes = recipe, commands, list(commands), {}
+        self.raft, self.http = dict(zip(commands, addresses[::2])), dict(zip(commands, addresses[1::2]))
+        self.urls = [f"{scheme}://{address}" for address in self.http.values()]
+        self.folder = Path(tempfile.mkdtemp(dir=WORK))
+        # With these settings, a few writes compact the log.
+        settings = {"CLUSTER_NAME": "test", "STORE": store, "SNAPSHOT_EVERY_ENTRIES": "10", "SNAPSHOT_MARGIN_ENTRIES": "1"}
+        self.environment = {f"RAFT_{name}": value for name, value in settings.items()}
+        self.environment["PATH"] = f"{os.environ['PATH']}:{PROGRAMS}"
+        self.lose_volumes()
+
+    def lose_volumes(self):
+        """Leaves each node an empty volume, as a new file system is."""
+        for host in self.hosts:
+            shutil.rmtree(self.folder / host, ignore_errors=True)
+            for volume in ["var/lib/kv", "data"]:
+                (self.folder / host / volume / "lost+found").mkdir(parents=True)
+
+    def localise(self, host, text):
+        changes = {f"{peer}:7001": address for peer, address in self.raft.items()}
+        changes |= {"0.0.0.0:7001": self.raft[host], "0.0.0.0:8001": self.http[host]}
+        changes |= {"/etc/kv": WORK, "/run/secrets": WORK}
+        changes |= {path: f"{self.folder / host}{path}" for path in ["/var/lib/kv", "/data/"]}
+        return re.sub("|".join(map(re.escape, changes)), lambda found: str(changes[found[0]]), text)
+
+    def command_line(self, host):
+        words = [self.localise(host, word) for word in self.commands[host]]
         addresses = re.findall(r"[\w.-]+(?=:\d)", " ".join(words))
-        require(set(addresses) == {"127.0.0.1"}, f"{recipe}: {host} has an unknown address: {words}")
+        require(set(addresses) == {"127.0.0.1"}, f"{self.recipe}: {host} has an unknown address: {words}")
         return [PROGRAMS / "kv", *words]
 
-    def wait_for(url, body=None):
+    def start(self, hosts):
+        for host in hosts:
+            with open(self.folder / f"{host}.log", "a") as log:
+                self.nodes[host] = subprocess.Popen(self.command_line(host), stdout=log, stderr=log, env=self.environment)
+
+    def stop(self, hosts):
+        for host in set(hosts) & set(self.nodes):
+            self.nodes[host].terminate()
+            code = self.nodes[host].wait(TIMEOUT_SECONDS)
+            require(code == 0, f"{self.recipe}: {host} exits with {code} after SIGTERM")
+            del self.nodes[host]
+
+    def kill(self):
+        while self.nodes:
+            _, node = self.nodes.popitem()
+            node.kill()
+            node.wait()
+
+    def wait_for(self, url, body=None, is_expected=lambda text: True):
         deadline = time.monotonic() + TIMEOUT_SECONDS
-        while (response := request(url, body))[0] != 200:
-            if time.monotonic() > deadline or any(node.poll() is not None for node in nodes.values()):
-                logs = "".join((WORK / f"{host}.log").read_text() for host in nodes)
-                require(False, f"{recipe}: {url}: {response[1]}\n{logs}")
+        while (response := request(url, body))[0] != 200 or not is_expected(response[1]):
+            if time.monotonic() > deadline or any(node.poll() is not None for node in self.nodes.values()):
+                logs = "".join((self.folder / f"{host}.log").read_text() for host in self.nodes)
+                require(False, f"{self.recipe}: {url}: {response[1]}\n{logs}")
             time.sleep(0.1)
         return response[1]
 
-    try:
-        for host, url in zip(commands, urls):
-            with open(WORK / f"{host}.log", "w") as log:
-                nodes[host] = subprocess.Popen(command_line(host), stdout=log, stderr=log)
-            wait_for(f"{url}/livez")
-        for url in urls:
-            wait_for(f"{url}/readyz")
-            wait_for(f"{url}/v1/commands", b'{"Put": {"key": "a", "value": "1"}}')
-            require(request(f"{url}/kv/a", token=None)[0] == 401, f"{recipe}: a client needs no token")
-        metrics = "".join(wait_for(f"{url}/metrics") for url in urls)
-        # A second process cannot start on the same addresses and folder.
-        code = subprocess.run(command_line(host), capture_output=True, timeout=TIMEOUT_SECONDS).returncode
-        require(str(code) in unit_setting("RestartPreventExitStatus").split(), f"exit code {code} is a restart loop")
-        for host, node in nodes.items():
-            node.terminate()
-            require(node.wait(TIMEOUT_SECONDS) == 0, f"{recipe}: {host} exits with {node.returncode} after SIGTERM")
-    finally:
-        for node in nodes.values():
-            node.kill()
-            node.wait()
-    print(f"{recipe}: {len(nodes)} nodes formed a cluster, required a token and stopped")
-    return metrics
+    def put(self, url, key):
+        self.wait_for(f"{url}/v1/commands", json.dumps({"Put": {"key": key, "value": key}}).encode())
+
+    def shell(self, host, line):
+        command = ["bash", "-ec", self.localise(host, line)]
+        options = {"cwd": self.folder, "env": self.environment, "capture_output": True, "text": True}
+        ended = subprocess.run(command, timeout=TIMEOUT_SECONDS, **options)
+        require(ended.returncode == 0, f"{self.recipe}: {line}: {ended.stdout}{ended.stderr}")
+        return ended.stdout
+
+    def run_restore_steps(self):
+        """Runs the steps of the manual. It imitates the commands of the supervisors, and fails on unknown ones."""
+        section = (DEPLOY.parent / "docs/deploy.md").read_text().split(f"\n## {self.recipe}\n")[1]
+        steps = next(block for block in section.split("```") if "raftctl restore" in block)
+        hosts, first = self.hosts, self.hosts[0]
+        for line in steps.replace("\\\n", "").splitlines()[1:]:
+            if line.startswith("#"):
+                hosts = self.hosts if "every machine" in line else [first]
+            elif re.fullmatch(r"systemctl stop kv|kubectl scale .* --replicas=0", line):
+                self.stop(hosts)
+            elif re.fullmatch(r"docker compose .* down --volumes|kubectl delete pvc -l app=kv", line):
+                self.stop(hosts)
+                self.lose_volumes()
+            elif re.fullmatch(r"systemctl start kv|docker compose .* up -d|kubectl apply .*", line):
+                self.start(hosts)
+            elif found := re.fullmatch(r"(?:docker compose .* --entrypoint sh kv-1|kubectl exec -i kv-0 -- sh)( .*)", line):
+                self.shell(first, "sh" + found[1])
+            elif not re.match(r"chown |kubectl (patch|rollout status|wait) ", line):
+                require(not re.match("systemctl|docker|kubectl", line), f"the test cannot imitate {line}")
+                for host in hosts:
+                    self.shell(host, line)
+
+
+def check_start(cluster):
+    """Starts the nodes, writes to them, and returns their metrics."""
+    for host, url in zip(cluster.hosts, cluster.urls):
+        cluster.start([host])
+        cluster.wait_for(f"{url}/livez")
+    for url in cluster.urls:
+        cluster.wait_for(f"{url}/readyz")
+        cluster.put(url, "a")
+        require(request(f"{url}/kv/a", token=None)[0] == 401, f"{cluster.recipe}: a client needs no token")
+    # A second process cannot start on the same addresses and folder.
+    options = {"env": cluster.environment, "capture_output": True, "timeout": TIMEOUT_SECONDS}
+    code = subprocess.run(cluster.command_line(host), **options).returncode
+    require(str(code) in unit_setting("RestartPreventExitStatus").split(), f"exit code {code} is a restart loop")
+    return "".join(cluster.wait_for(f"{url}/metrics") for url in cluster.urls)
+
+
+def check_restore(cluster, only_joins):
+    """Backs up the last node, loses all volumes, lets the nodes restart, and restores the backup on the first one."""
+    keys, last = [f"key-{number}" for number in range(35)], cluster.urls[-1]
+    for key in keys:
+        cluster.put(last, key)
+    cluster.wait_for(f"{last}/metrics", None, lambda text: re.search(r"raft_log_start_index\S* \d\d", text))
+    raftctl = f"RAFTCTL_TOKEN={TOKEN} raftctl --cacert {WORK}/ca.pem --node"
+    cluster.shell(cluster.hosts[-1], f"{raftctl} {last} backup monday.backup")
+    cluster.kill()
+    cluster.lose_volumes()
+    if only_joins:
+        for words in cluster.commands.values():
+            words[:] = [word.replace("--cluster=", "--cluster=join=") for word in words]
+        command = [*cluster.command_line(cluster.hosts[0]), "--join-timeout=1s"]
+        code = subprocess.run(command, env=cluster.environment, capture_output=True, timeout=TIMEOUT_SECONDS).returncode
+        require(code == 2, f"{cluster.recipe}: a node that only joins exits with {code} without a cluster")
+    else:
+        cluster.start(cluster.hosts)
+        cluster.put(last, "in-the-empty-cluster")
+
+    cluster.run_restore_steps()
+    for url in cluster.urls:
+        cluster.wait_for(f"{url}/members", None, lambda text: len(re.findall(r": (voter|leader)$", text, re.M)) == 3)
+        cluster.wait_for(f"{url}/readyz")
+        values = [cluster.wait_for(f"{url}/kv/{key}?stale").strip() for key in keys]
+        require(values == keys, f"{cluster.recipe}: {url} has {values}")
+        require(request(f"{url}/kv/in-the-empty-cluster")[0] == 404, f"{cluster.recipe}: {url} is not restored")
+    cluster.stop(cluster.hosts)
 
 
 def check_names(query, caption, metrics):
@@ -159,13 +255,25 @@ def main():
     rules = [{"record": f"query_{number}", "expr": query} for number, (query, _) in enumerate(queries)]
     (WORK / "grafana.yaml").write_text(yaml.safe_dump({"groups": [{"name": "grafana", "rules": rules}]}))
 
-    (WORK / "tokens").write_text(f"read,write {TOKEN}\n")
-    # Only nodes with TLS have all metrics.
-    metrics = run_cluster("kv.service", unit_commands(), "https")
+    (WORK / "tokens").write_text(f"read,write,admin {TOKEN}\n")
+    unit, metrics = unit_commands(), ""
+    # `make kubernetes` runs the command line of the StatefulSet. Its restore steps use the same paths as those of Compose.
+    for recipe, commands, scheme, store, only_joins in [
+        ("systemd", unit, "https", "rocksdb", False),
+        ("systemd", unit, "https", "segments", False),
+        ("Compose", compose_commands(), "http", "segments", True),
+        ("Kubernetes", compose_commands(), "http", "segments", False),
+    ]:
+        cluster = Cluster(recipe, commands, scheme, store)
+        try:
+            metrics += check_start(cluster)
+            check_restore(cluster, only_joins)
+        finally:
+            cluster.kill()
+        print(f"{recipe}, {store}: three nodes formed a cluster, required a token, were restored and stopped")
     for query, caption in queries + [(alert["expr"], alert["annotations"]["summary"]) for alert in alerts]:
         check_names(query, caption, metrics)
     print(f"the metrics and labels of {len(alerts)} alerts and {len(queries)} queries of the dashboard exist")
-    run_cluster("compose.yaml", compose_commands(), "http")
 
 
 main()

@@ -152,6 +152,7 @@ impl Manifest {
                 Some("status.podIP") => ip.to_owned(),
                 Some(other) => bail!("the test does not implement the field `{other}`"),
                 None if source["secretKeyRef"].is_hash() => TOKEN.to_owned(),
+                None if source["configMapKeyRef"].is_hash() => "test".to_owned(),
                 None => expand(&text(variable, "value")?, &environment),
             };
             environment.push((text(variable, "name")?, value));
