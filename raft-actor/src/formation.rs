@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, EntryKind, Incarnation, LogIndex, NodeId, Raft, Recovered};
+use raft_net::Abilities;
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::ports::{AfterMetadataWrite, Ports, Task};
-use crate::view::Lifecycle;
 use crate::view::members::initial_configuration;
+use crate::view::{Lifecycle, Link};
 
 /// The version of the encoding of [`ClusterFormation`].
 const ENCODING_VERSION: u8 = 1;
@@ -122,12 +123,28 @@ impl FormationState {
 }
 
 impl<P: Ports> Group<P> {
-    /// Writes the list of members to disk once every configured peer has answered. After that, the node starts Raft.
+    /// Writes the list of members to disk once every configured peer has answered with this node's cluster name. After
+    /// that, the node starts Raft.
     pub(crate) fn form_cluster(&mut self) {
         let Lifecycle::Forming { forming, .. } = &mut self.view.life else {
             return;
         };
-        let Some(members) = forming.folder_ids().filter(|_| !forming.is_saving) else {
+        if forming.is_saving {
+            return;
+        }
+        let mut own = Abilities::default();
+        own.set_cluster_name(&self.view.config.cluster_name);
+        for (id, peer) in &mut self.view.peers {
+            if peer.abilities.cluster_name_hash != own.cluster_name_hash
+                && forming.data_folder_ids.remove(id).is_some()
+            {
+                let why =
+                    "its `cluster_name` differs from this node's: correct the address or the name";
+                tracing::info!(peer = %id, "waiting for node {id} at {}: {why}", peer.link.address());
+                peer.disconnect_reason = Some(why.to_owned());
+            }
+        }
+        let Some(members) = forming.folder_ids() else {
             return;
         };
         forming.is_saving = true;

@@ -60,7 +60,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 ///
 /// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
 /// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
-/// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`].
+/// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
+/// `--cluster-name` of your own needs no change: that setting then comes from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:
@@ -501,41 +502,70 @@ fn read_config_file(
     Ok(values)
 }
 
-/// Adds a flag for every setting to the clap `command`. Each flag begins with `prefix`.
+/// Adds a flag for every setting except [`YIELDING_SETTING`] to the clap `command`. Each flag begins with `prefix`.
 fn add_flags(command: Command, prefix: &str) -> Command {
-    let id = |name: &str| format!("{prefix}{name}");
     let help = "A TOML file with these settings. Flags and environment variables override it";
-    let file = Arg::new(id(FILE_SETTING))
+    let file = Arg::new(flag_id(prefix, FILE_SETTING))
         .long(prefixed_flag(prefix, FILE_SETTING))
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
         .help(format!("{help} [env: {}]", variable_name(FILE_SETTING)));
-    let settings = SETTINGS.iter().flat_map(|setting| {
-        setting.names().map(move |name| {
-            let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
-            if !setting.default_text.is_empty() {
-                help += &format!(" [default: {}]", setting.default_text);
-            }
-            let arg = Arg::new(id(name))
-                .long(prefixed_flag(prefix, name))
-                .value_name(setting.value_name)
-                .hide(name != setting.name)
-                .hide_short_help(!setting.default_text.is_empty())
-                .help(help);
-            if setting.value_name != ON_OFF_PLACEHOLDER {
-                return arg;
-            }
-            arg.num_args(0..=1).default_missing_value("on")
-        })
+    let settings = SETTINGS.iter().filter(|it| it.name != YIELDING_SETTING);
+    let flags = settings.flat_map(|it| it.names().map(move |name| new_flag(it, name, prefix)));
+    command.args(flags).arg(file.help_heading("Node"))
+}
+
+/// The setting that has a flag only if the application has no flag of the same name, which clap would reject.
+const YIELDING_SETTING: &str = "cluster_name";
+
+/// Adds the flag of [`YIELDING_SETTING`] if its name is free. Call it after the application has added its own flags.
+fn add_yielding_flag(command: Command, prefix: &str) -> Command {
+    let long = prefixed_flag(prefix, YIELDING_SETTING);
+    let is_taken = command.get_arguments().any(|arg| {
+        let mut names = arg
+            .get_all_aliases()
+            .into_iter()
+            .flatten()
+            .chain(arg.get_long());
+        names.any(|name| name == long)
     });
-    settings.chain([file]).fold(command, |command, arg| {
-        command.arg(arg.help_heading("Node"))
-    })
+    let setting = SETTINGS
+        .iter()
+        .find(|it| it.name == YIELDING_SETTING && !is_taken);
+    command.args(setting.map(|setting| new_flag(setting, setting.name, prefix)))
+}
+
+/// Returns clap's id for the flag of the setting `name`.
+fn flag_id(prefix: &str, name: &str) -> String {
+    match name {
+        // No field of the application can have this id.
+        YIELDING_SETTING => format!("raft.{name}"),
+        _ => format!("{prefix}{name}"),
+    }
+}
+
+/// Creates the flag for the current or the old name of `setting`.
+fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
+    let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
+    if !setting.default_text.is_empty() {
+        help += &format!(" [default: {}]", setting.default_text);
+    }
+    let arg = Arg::new(flag_id(prefix, name))
+        .long(prefixed_flag(prefix, name))
+        .value_name(setting.value_name)
+        .hide(name != setting.name)
+        .hide_short_help(!setting.default_text.is_empty())
+        .help_heading("Node")
+        .help(help);
+    if setting.value_name != ON_OFF_PLACEHOLDER {
+        return arg;
+    }
+    arg.num_args(0..=1).default_missing_value("on")
 }
 
 impl clap::Args for ConfigArgs {
     fn augment_args(command: Command) -> Command {
-        add_flags(command, "")
+        add_flags(command, "").defer(|command| add_yielding_flag(command, ""))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -552,9 +582,9 @@ impl clap::FromArgMatches for ConfigArgs {
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for name in SETTINGS.iter().flat_map(Setting::names) {
-            let id = format!("{}{name}", self.flag_prefix);
-            if matches.value_source(&id) == Some(ValueSource::CommandLine)
-                && let Some(value) = matches.get_one::<String>(&id)
+            let id = flag_id(self.flag_prefix, name);
+            if let Ok(Some(value)) = matches.try_get_one::<String>(&id)
+                && matches.value_source(&id) == Some(ValueSource::CommandLine)
             {
                 self.flag_values.insert(name, value.clone());
             }
@@ -570,7 +600,7 @@ impl clap::FromArgMatches for ConfigArgs {
 
 impl clap::Args for PrefixedConfigArgs {
     fn augment_args(command: Command) -> Command {
-        add_flags(command, FLAG_PREFIX)
+        add_flags(command, FLAG_PREFIX).defer(|command| add_yielding_flag(command, FLAG_PREFIX))
     }
 
     fn augment_args_for_update(command: Command) -> Command {

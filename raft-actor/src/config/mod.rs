@@ -158,11 +158,13 @@ impl Config {
     /// - A node with data continues.
     /// - A node without data joins if a listed node belongs to a cluster. It gets a new id, and replaces the silent
     ///   member with its address. A node that is not listed can only join.
-    /// - If all listed nodes are running, have no data and have the same list, they found a cluster.
+    /// - If all listed nodes are running, have no data, and have the same list and [name](Self::cluster_name), they
+    ///   found a cluster. Each of them first listens for 1.5 s, and founds none once a member of an existing cluster has
+    ///   dialled it.
     /// - Otherwise, the node waits.
     ///
     /// So there is no second cluster while one listed node keeps its folder. **If all listed nodes lose their folders,
-    /// they found a new, empty cluster**, even if nodes that are not listed still have the data.
+    /// they found a new, empty cluster**, unless a member that is not listed is running and reaches one of them.
     ///
     /// With TLS, each listed node needs an [`own_tls_name`](Self::own_tls_name), by which the cluster recognises it
     /// after the loss of its folder. `lead` and `join` ignore this list.

@@ -164,6 +164,22 @@ settings! {
                cluster. Needs --at. Instead of a list, lead creates a cluster, and join=HOST:PORT,… joins one";
     }
 
+    cluster_name: String = String::new() => {
+        flag: "NAME", text::parse_string;
+        help: "A name that is the same on all nodes of this cluster, and differs from that of your other clusters. A \
+               node with an empty data folder founds or joins a cluster only with nodes that have its name";
+        /// Sets the name of the cluster, so that a wrong address cannot make a new node part of another cluster. The
+        /// default is the empty string, which means no name.
+        ///
+        /// A node with an empty data folder founds a cluster only with nodes that have the same name, and joins only
+        /// through a member that has it. Otherwise it keeps trying, and logs both names. The name is not stored, and
+        /// nodes with data ignore each other's names, so a rolling restart can set or change it.
+        ///
+        /// If only one of the two nodes has a name, the new node still joins a cluster that invites it or dials a
+        /// member at its address. So a node can lose its folder during the restart that introduces the name.
+        pub fn cluster_name(name: impl Into<String>) => name.into();
+    }
+
     store as "data": Store = Store::NotConfigured => {
         flag: "DIR", |dir| text::parse_path(dir).map(Store::Folder);
         help: "The data folder of this node. It is created if it does not exist. No other node may use it";

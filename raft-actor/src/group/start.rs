@@ -19,6 +19,7 @@ use crate::group::clock::TickClock;
 use crate::group::disk_loss::DiskLossCheck;
 use crate::group::lifecycle::StopWaiters;
 use crate::group::observer::{PublishedState, StatusPublisher};
+use crate::group::only_voter::describe_only_member;
 use crate::group::ports::Ports;
 use crate::group::refused::RefusalTracker;
 use crate::group::{Group, PendingOutput};
@@ -56,6 +57,8 @@ pub(crate) struct RecoveredGroup<L> {
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_machine: bool,
+    /// Whether the snapshot was taken before the cluster was recovered under a new id.
+    is_snapshot_outdated: bool,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -78,12 +81,41 @@ pub(crate) type RecoveredNode<L> = (
     BTreeMap<String, LogIndex>,
 );
 
+/// Recovers the replicated state from the snapshot or from the state machine's own storage. A node does this before it
+/// founds or joins a cluster, so that a node that cannot start replaces no member.
+///
+/// # Errors
+/// The state cannot be restored, or does not match the log.
+pub(crate) fn recover_replica(
+    machine: Option<Box<dyn Machine>>,
+    opened: &OpenedStore,
+) -> Result<Replica, StartError> {
+    let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
+    let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
+    replica
+        .recover(opened.store.snapshots().as_ref(), snapshot)
+        .map_err(|error| match error {
+            RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
+            RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
+        })?;
+    let applied = replica.last_applied();
+    if term_at(recovered, applied.index) == Some(applied.term) {
+        return Ok(replica);
+    }
+    let log = match recovered.last {
+        LogId::ZERO => "the data folder has no log".to_owned(),
+        last => format!("the log, which ends at entry {last}, does not"),
+    };
+    Err(StartError::OwnDisk(format!(
+        "it includes entry {applied}, but {log}. Check that this is the right data folder, and that its volume is \
+         mounted. If so, delete the state machine's own database or files, and the node rebuilds them from the \
+         cluster's data. Keep a copy unless another node has that data"
+    )))
+}
+
 impl<L: Link> RecoveredGroup<L> {
-    /// Recovers the replica and the protocol from the disk. `addresses` are the configured peers. `cluster` is a random
-    /// id, which the cluster gets if it is new and this node becomes its first leader.
-    ///
-    /// # Errors
-    /// The state cannot be restored, or the configuration contradicts the disk.
+    /// Recovers the replica and the group in one step; see [`with_replica`](Self::with_replica).
+    #[cfg(feature = "simulation")]
     pub(crate) fn recover(
         config: Config,
         addresses: BTreeMap<NodeId, String>,
@@ -92,33 +124,37 @@ impl<L: Link> RecoveredGroup<L> {
         cluster: ClusterId,
         now: Now,
     ) -> Result<RecoveredNode<L>, StartError> {
+        let replica = recover_replica(machine, &opened)?;
+        Self::with_replica(config, addresses, replica, opened, cluster, now)
+    }
+
+    /// Recovers the protocol from the disk. `addresses` are the configured peers. `cluster` is a random id, which the
+    /// cluster gets if it is new and this node becomes its first leader.
+    ///
+    /// # Errors
+    /// The configuration contradicts the disk.
+    pub(crate) fn with_replica(
+        config: Config,
+        addresses: BTreeMap<NodeId, String>,
+        mut replica: Replica,
+        opened: OpenedStore,
+        cluster: ClusterId,
+        now: Now,
+    ) -> Result<RecoveredNode<L>, StartError> {
         let id = opened.identity.node.unwrap_or_default();
         let mut core_config = config.to_core_config(id, []);
-        if machine.is_none() {
+        if !replica.has_machine() {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
         }
         let OpenedStore {
             store,
             mut recovered,
-            identity,
+            mut identity,
             cursors,
         } = opened;
-        let mut replica = Replica::new(machine);
+        describe_only_member(id, &config, identity.known.as_mut(), &mut recovered);
         let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
-        replica
-            .recover(store.snapshots().as_ref(), snapshot)
-            .map_err(|error| match error {
-                RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
-                RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
-            })?;
-        let applied = replica.last_applied();
-        if term_at(&recovered, applied.index) != Some(applied.term) {
-            let last = recovered.last;
-            return Err(StartError::OwnDisk(format!(
-                "it includes entry {applied}, but the log ends at entry {last}"
-            )));
-        }
-        recovered.applied = applied.index;
+        recovered.applied = replica.last_applied().index;
         replica.set_log_start(recovered.log_start.index.next());
         // Each process uses a different seed for election timeouts, so that nodes do not repeatedly campaign at the
         // same time.
@@ -171,7 +207,10 @@ impl<L: Link> RecoveredGroup<L> {
             is_reading_first_entry: false,
             config,
         };
+        let snapshot_file = snapshot.and_then(|last| store.snapshots().open(last).ok());
         let start = Self {
+            is_snapshot_outdated: snapshot_file
+                .is_some_and(|it| it.info().cluster != identity.cluster),
             view,
             disk_state,
             first_index,
@@ -209,6 +248,7 @@ impl<L: Link> RecoveredGroup<L> {
     pub(crate) fn abilities(&self) -> Abilities {
         let mut abilities = Abilities::default();
         abilities.max_command_bytes = self.view.config.max_command_bytes as u64;
+        abilities.set_cluster_name(&self.view.config.cluster_name);
         let supported = self.view.serving.progress.supported;
         supported.add_to_abilities(&mut abilities);
         abilities
@@ -276,6 +316,7 @@ impl<L: Link> RecoveredGroup<L> {
                 &config.snapshots,
                 retention.map(Retention::new),
                 self.snapshot_last.index,
+                self.is_snapshot_outdated,
             ),
             pending_reads: PendingReads::default(),
             leader_requests: PendingRequests::new(starts),

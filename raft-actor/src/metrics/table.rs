@@ -190,6 +190,8 @@ metrics! {
     "raft_tls_certificate_expiry_timestamp_seconds": Gauge, Seconds, [],
         "Unix time at which the node's certificate or an intermediate certificate expires, whichever comes first; \
          absent without TLS";
+    "raft_members_replaced_total": Counter, Count, [] => node.members_replaced,
+        "other members that were replaced by a node with an empty data folder and the same address or TLS name";
 }
 
 #[cfg(test)]

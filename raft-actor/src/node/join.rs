@@ -26,8 +26,8 @@ use crate::membership::joining::message::{
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
-/// How long a restarted member waits for a DNS lookup, or for another node to report the members' addresses.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node waits for a DNS lookup, and a restarted member for another node to report the members' addresses.
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RaftActor {
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
@@ -102,13 +102,18 @@ impl RaftActor {
 
 /// Resolves host names. A name can resolve to several nodes, including this one. Names that cannot be resolved are
 /// kept, so that dialling them reports the error.
-async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
-    let mut all: Vec<String> = Vec::new();
+pub(super) async fn resolve_addresses(addresses: &[String]) -> Vec<String> {
+    let mut lookups = Vec::new();
     for address in addresses.iter().take(MAX_ADDRESSES) {
-        let found = match is_within_process(address) {
-            true => None,
-            false => raft_net::look_up(address, LOOKUP_TIMEOUT).await.ok(),
-        };
+        lookups.push(async move {
+            match is_within_process(address) {
+                true => None,
+                false => raft_net::look_up(address, LOOKUP_TIMEOUT).await.ok(),
+            }
+        });
+    }
+    let mut all: Vec<String> = Vec::new();
+    for (address, found) in addresses.iter().zip(join_all(lookups).await) {
         let found: Vec<_> = found.map_or_else(
             || vec![address.clone()],
             |all| all.iter().map(ToString::to_string).collect(),

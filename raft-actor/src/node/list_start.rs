@@ -5,26 +5,32 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use actix::Addr;
-use futures_util::future::join_all;
-use raft_core::NodeId;
-use raft_net::{AddressProblem, InquiryError, Limits, Tls, inquire};
+use futures_util::future::{FutureExt, join_all};
+use raft_core::{ClusterId, NodeId};
+use raft_net::{AddressProblem, ConnectionAttempt, InquiryError, Limits, Tls, inquire};
 use tokio::time::{Instant, sleep};
 
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
 use super::join::{prepare_node, record_admission};
 use super::spawn::PreparedNode;
+use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
 use crate::membership::joining::list_start::{ListStart, StartDecision};
-use crate::membership::joining::message::{InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::membership::joining::message::{
+    InquiryAnswer, InquiryRequest, MAX_ADDRESSES, check_cluster_name,
+};
 use crate::{Config, JoinError, RaftActor, StartError};
 
 /// How often a node repeats in its log for which nodes it waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 /// The reply to a join request while this node starts.
 const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no cluster yet";
+/// Why a node founds no cluster during [`CLUSTER_DETECTION_WAIT`].
+const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
 
 pub(super) async fn start_from_list(
     config: Config,
@@ -35,7 +41,7 @@ pub(super) async fn start_from_list(
     let (mut prepared, node) = prepare_node(config, machine)?;
     let own = prepared.config.advertised_address().unwrap_or_default();
     prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
-    let Some(start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
+    let Some(mut start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
         // The running node asks the listed nodes if it cannot reach a member.
         return prepared.start(node.unwrap_or_default());
     };
@@ -48,40 +54,68 @@ pub(super) async fn start_from_list(
     } else if node.is_none() {
         check_tls_name(&prepared, own)?;
     }
-    let (start, incarnation) = (RefCell::new(start), prepared.store.identity.incarnation);
+    start.founding_obstacle = Some(OBSTACLE_LISTENING.to_owned());
+    let (start, config) = (RefCell::new(start), prepared.config.clone());
+    let incarnation = prepared.store.identity.incarnation;
     let mut listening = JoinListener::open(&mut prepared)?;
+    let joining = JoinAttempt::new(&prepared, Vec::new());
+    let expected_by = joining.expected_by.clone();
     let answer_others = async {
-        while let Some(inquiry) = listening.inquiries.recv().await {
-            if let Some(InquiryRequest::Survey(asker)) = InquiryRequest::decode(&inquiry.data) {
-                let answer = start.borrow_mut().answer(&asker);
-                // Sending fails only if the other node has stopped waiting.
-                let _ = inquiry.reply.send(Ok(answer.encode()));
-            } else {
-                answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING);
+        let mut detection_wait = pin!(sleep(CLUSTER_DETECTION_WAIT).fuse());
+        loop {
+            tokio::select! {
+                biased;
+                Some(attempt) = listening.connection_attempts.recv() => {
+                    // The obstacle stays, because the members may stop dialling only to restart.
+                    if let Some(cluster) = attempt.cluster && expected_by.send_replace(Some(cluster)).is_none() {
+                        start.borrow_mut().founding_obstacle = Some(describe_attempt(&attempt, cluster));
+                    }
+                }
+                () = &mut detection_wait => if expected_by.borrow().is_none() {
+                    start.borrow_mut().founding_obstacle = None;
+                },
+                Some(inquiry) = listening.inquiries.recv() => match InquiryRequest::decode(&inquiry.data) {
+                    Some(InquiryRequest::Survey(asker)) => {
+                        let answer = start.borrow_mut().answer(&asker);
+                        // Sending fails only if the other node has stopped waiting.
+                        let _ = inquiry.reply.send(Ok(answer.encode_with_name(&config.cluster_name)));
+                    }
+                    _ => drop(answer_inquiry(inquiry, incarnation, false, ANSWER_STARTING)),
+                },
             }
         }
-        std::future::pending().await
     };
     let id = tokio::select! {
-        id = become_member(&start, &mut prepared) => id,
+        id = become_member(&start, joining, &mut prepared) => id,
         never = answer_others => never,
     };
     prepared.listener = Some(listening.listener.stop().await);
     prepared.start(id?)
 }
 
+/// Explains why a node that a member of `cluster` has dialled founds no cluster.
+fn describe_attempt(attempt: &ConnectionAttempt, cluster: ClusterId) -> String {
+    let (from, host, to) = (attempt.from, attempt.remote.ip(), attempt.to);
+    format!(
+        "it founds no new cluster, because node {from} (on {host}) of cluster {cluster} expects node {to} at this \
+         address: to join that cluster, list the addresses of its members. If that cluster no longer runs, restart the \
+         node at this address"
+    )
+}
+
 /// Runs rounds until this node may start Raft. Returns its id, which is recorded in its folder.
 async fn become_member(
     start: &RefCell<ListStart>,
+    mut joining: JoinAttempt,
     prepared: &mut PreparedNode,
 ) -> Result<NodeId, StartError> {
     let (question, addresses) = (start.borrow().question(), start.borrow().other_addresses());
-    let mut joining = JoinAttempt::new(prepared, Vec::new());
+    let own = prepared.config.advertised_address().unwrap_or_default();
     joining.waits_until_reachable = true;
     let (mut logged, mut logged_at) = (BTreeMap::new(), Instant::now());
     loop {
-        let tls = prepared.tls.as_ref();
-        let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls))).await;
+        let (tls, name) = (prepared.tls.as_ref(), &prepared.config.cluster_name);
+        let answers = join_all(addresses.iter().map(|at| ask(at, &question, tls, name))).await;
         let answers = addresses.iter().cloned().zip(answers).collect();
         let decision = start.borrow_mut().decide(&answers);
         match decision {
@@ -103,8 +137,12 @@ async fn become_member(
                     (logged, logged_at) = (BTreeMap::new(), Instant::now());
                 }
                 for (address, why) in &awaited {
-                    if logged.get(address) != Some(why) {
-                        tracing::info!("waiting for {address}: {why}");
+                    if logged.get(address) == Some(why) || why == OBSTACLE_LISTENING {
+                        continue;
+                    }
+                    match *address == own {
+                        true => tracing::warn!("this node waits at {address}: {why}"),
+                        false => tracing::info!("waiting for {address}: {why}"),
                     }
                 }
                 logged = awaited;
@@ -118,9 +156,17 @@ async fn ask(
     address: &str,
     question: &InquiryRequest,
     tls: Option<&Tls>,
+    cluster_name: &str,
 ) -> Result<InquiryAnswer, String> {
     match inquire(address, question.encode(), tls, &Limits::default()).await {
-        Ok(bytes) => InquiryAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".into()),
+        Ok(bytes) => match InquiryAnswer::decode_with_name(&bytes) {
+            Some((answer @ InquiryAnswer::Starting(_), name)) => {
+                check_cluster_name(&name, cluster_name).map(|()| answer)
+            }
+            // The name of a running node is compared before the request to join.
+            Some((answer, _)) => Ok(answer),
+            None => Err("its answer is invalid".to_owned()),
+        },
         // An older release cannot start from a list, so its node belongs to a cluster or is about to.
         Err(InquiryError::NotUnderstood { .. }) => {
             Ok(InquiryAnswer::InCluster { knows_asker: true })

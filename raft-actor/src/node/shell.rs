@@ -26,7 +26,7 @@ use crate::membership::joining::{
     InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
 use crate::node::Node;
-use crate::node::join::ask_for_nodes;
+use crate::node::join::{LOOKUP_TIMEOUT, ask_for_nodes, resolve_addresses};
 use crate::node::parts::Components;
 use crate::node::write_report::WriteReport;
 use crate::proposals::OwnSessionReply;
@@ -34,7 +34,7 @@ use crate::snapshots::file::{CapturedState, OutgoingSnapshot};
 use crate::view::link::send_frame;
 use crate::view::{SendFailure, Urgency};
 
-/// How long a leader tries to reach a node that wants to join.
+/// How long a leader tries to reach a node that wants to join, after the lookup of its name.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer with the addresses of the cluster's nodes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -265,27 +265,40 @@ impl Shell {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         let incarnation: Incarnation = request.incarnation();
         self.spawn_inquiry(async move {
-            let limits = Limits {
-                connect_timeout: REACHABILITY_TIMEOUT,
-                ..Limits::default()
-            };
-            let ask = async |question: InquiryRequest| {
-                let asked = inquire(&request.address, question.encode(), tls.as_ref(), &limits);
-                let confirmation = Some(InquiryAnswer::confirm(incarnation));
-                match timeout(REACHABILITY_TIMEOUT, asked).await {
-                    Ok(Ok(bytes)) if InquiryAnswer::decode(&bytes) == confirmation => {
-                        Reachability::Reached
+            // The lookup has its own timeout. If it takes longer, the addresses from the previous one are used.
+            let began = Instant::now();
+            let mut addresses = resolve_addresses(std::slice::from_ref(&request.address)).await;
+            let is_lookup_slow = began.elapsed() >= LOOKUP_TIMEOUT;
+            // `inquire` would wait again for a name that is not resolved yet.
+            addresses.retain(|address| !is_lookup_slow || *address != request.address);
+            let (limits, confirmation) = (Limits::default(), InquiryAnswer::confirm(incarnation));
+            let ask_each = async |question: InquiryRequest| {
+                for address in &addresses {
+                    match inquire(address, question.encode(), tls.as_ref(), &limits).await {
+                        Ok(bytes)
+                            if InquiryAnswer::decode(&bytes).as_ref() == Some(&confirmation) =>
+                        {
+                            return Reachability::Reached;
+                        }
+                        // Only this answer shows an old release. After silence, the name may just not be up to date.
+                        Err(InquiryError::NotUnderstood { .. }) => {
+                            return Reachability::ReleaseTooOld;
+                        }
+                        _ => {}
                     }
-                    // Only this answer shows an old release. After silence, the name may just not be up to date.
-                    Ok(Err(InquiryError::NotUnderstood { .. })) => Reachability::ReleaseTooOld,
-                    _ => Reachability::Unreachable,
                 }
+                Reachability::Unreachable
+            };
+            let ask = async |question| {
+                let asked = timeout(REACHABILITY_TIMEOUT, ask_each(question)).await;
+                asked.unwrap_or(Reachability::Unreachable)
             };
             let reachability = match ask(InquiryRequest::reach(incarnation)).await {
                 Reachability::Reached if has_switched => {
                     ask(InquiryRequest::reach_upgraded(incarnation)).await
                 }
                 Reachability::Reached => Reachability::Reached,
+                _ if is_lookup_slow => Reachability::SlowLookup,
                 _ => Reachability::Unreachable,
             };
             node.do_send(Event::ReachabilityChecked {
@@ -299,10 +312,18 @@ impl Shell {
     fn find_nodes(&self, address: String, cluster: ClusterId) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         self.spawn_inquiry(async move {
-            for (_, answer) in ask_for_nodes(&[address], cluster, tls.as_ref(), FIND_TIMEOUT).await
+            for (_, answer) in ask_for_nodes(
+                std::slice::from_ref(&address),
+                cluster,
+                tls.as_ref(),
+                FIND_TIMEOUT,
+            )
+            .await
             {
-                if let InquiryAnswer::Nodes(nodes) = answer {
-                    node.do_send(Event::NodesFound(nodes));
+                match answer {
+                    InquiryAnswer::Nodes(nodes) => node.do_send(Event::NodesFound(nodes)),
+                    InquiryAnswer::Other => node.do_send(Event::OtherClusterFound(address.clone())),
+                    _ => {}
                 }
             }
         });
@@ -311,14 +332,23 @@ impl Shell {
     fn send_invitation(&self, address: String, question: bytes::Bytes, invitation: Invitation) {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         self.spawn_inquiry(async move {
+            // An invitation is sent only once, so wait for a slow lookup first. `inquire` then uses its result, or
+            // reports its error.
+            if !raft_net::is_within_process(&address) {
+                let left = invitation.deadline.saturating_duration_since(Instant::now());
+                let _ = raft_net::look_up(&address, left / 2).await;
+            }
             let limits = Limits::default();
             let asked = inquire(&address, question, tls.as_ref(), &limits);
             let answer = match timeout_at(invitation.deadline.into(), asked).await {
                 Ok(Ok(bytes)) => {
                     InquiryAnswer::decode(&bytes).ok_or_else(|| "its answer is invalid".to_owned())
                 }
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err("no answer".to_owned()),
+                Ok(Err(error)) if !Invitation::may_have_arrived(&error) => Err(error.to_string()),
+                _ => {
+                    tracing::warn!("{address} has not answered an invitation: if a node waits there, it may still join");
+                    return invitation.time_out(Instant::now());
+                }
             };
             node.do_send(Event::InvitationAnswered {
                 address,

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::config::{StartMode, Store};
-use crate::delivery::{Delivery, DeliveryArgs, Thread};
-use crate::group::start::{RecoveredGroup, RecoveredNode};
+use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
+use crate::group::start::{RecoveredGroup, RecoveredNode, recover_replica};
 use crate::machine::{BytesStateMachine, Machine};
 use crate::node::Node;
 use crate::node::join::{join_cluster, start_as_first_node};
@@ -130,10 +130,10 @@ fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftA
     }
 }
 
-/// A node that does not run yet. Its data folder is open, and its address is bound.
+/// A node that does not run yet. Its data folder is open, its address is bound, and its state is restored.
 pub(crate) struct PreparedNode {
     pub(crate) config: Config,
-    machine: Option<Box<dyn Machine>>,
+    replica: Replica,
     pub(crate) addresses: BTreeMap<NodeId, String>,
     /// The addresses of nodes, as other nodes have reported them.
     pub(crate) found: BTreeMap<NodeId, String>,
@@ -193,7 +193,7 @@ impl PreparedNode {
         }
         Ok(Self {
             config,
-            machine,
+            replica: recover_replica(machine, &store)?,
             addresses,
             found: BTreeMap::new(),
             tls,
@@ -261,10 +261,10 @@ impl PreparedNode {
         getrandom::fill(&mut random).map_err(failed)?;
         let (cluster, now) = (ClusterId(u128::from_be_bytes(random)), Now::read());
         let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
-        let mut recovery = RecoveredGroup::recover(
+        let mut recovery = RecoveredGroup::with_replica(
             config,
             self.addresses,
-            self.machine,
+            self.replica,
             self.store,
             cluster,
             now,

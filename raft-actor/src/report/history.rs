@@ -263,6 +263,7 @@ impl<P: Ports> Group<P> {
         if !old.contains(self.view.id) {
             return;
         }
+        self.report_replacements(&old, &new);
         for id in &old.members() | &new.members() {
             let priority = new.priority(id);
             let change = match (old.votes(id), new.votes(id)) {

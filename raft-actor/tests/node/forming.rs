@@ -87,3 +87,26 @@ async fn lead_refuses_a_list_of_peers_and_leaves_the_folder_usable() {
     let node = RaftActor::spawn(config).unwrap();
     node.stop().await;
 }
+
+#[actix::test]
+async fn peers_with_different_cluster_names_form_no_cluster() {
+    let mut cluster = Cluster::plain(2).configure(|config| config.cluster_name("one"));
+    cluster.reconfigure(2, |config| config.cluster_name("two"));
+    let mut cluster = cluster.start();
+    let names_setting = |seen: &NodeStatus| match &seen.phase {
+        Phase::Forming { waiting_for } => {
+            waiting_for.iter().any(|it| it.1.contains("cluster_name"))
+        }
+        phase => panic!("{phase:?}"),
+    };
+    for node in cluster.nodes() {
+        node.wait_for("the reason", names_setting).await;
+    }
+    cluster.reconfigure(2, |config| config.cluster_name("one"));
+    cluster.restart(2).await;
+    cluster[1].commit("formed").await;
+
+    cluster.reconfigure(2, |config| config.cluster_name("two"));
+    cluster.restart(2).await;
+    cluster[2].commit("members ignore the names").await;
+}

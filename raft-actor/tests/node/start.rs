@@ -5,7 +5,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_actor::{ClusterId, Config, ConfigError, NodeId, Raft, RaftActor, StartError};
+use raft_actor::{
+    ChangeMembership, ClusterId, Config, ConfigError, GetMetrics, Invite, NodeId, Raft, RaftActor,
+    StartError,
+};
 use tokio::task::JoinHandle;
 
 use crate::support::{
@@ -52,6 +55,16 @@ async fn wait_for_line(logs: &CapturedLogs, parts: &[&str]) {
     let matches = |line: &String| parts.iter().all(|part| line.contains(part));
     let find = async || logs.lines().into_iter().find(matches);
     wait_for(&format!("a log line with {parts:?}"), find).await;
+}
+
+/// Waits for a log line with `parts`, and fails if one of `starts` ends before that.
+async fn wait_while_starting(logs: &CapturedLogs, parts: &[&str], starts: &[JoinHandle<Node>]) {
+    let matches = |line: &String| parts.iter().all(|part| line.contains(part));
+    wait_for(&format!("a log line with {parts:?}"), async || {
+        assert!(!starts.iter().any(JoinHandle::is_finished), "a node runs");
+        logs.lines().into_iter().find(matches)
+    })
+    .await;
 }
 
 /// Waits until the nodes have the ids `ids`, and are the only members and all voters. Returns their cluster.
@@ -324,4 +337,175 @@ async fn invalid_settings_are_reported() {
         error,
         Err(StartError::Config(ConfigError::IdGiven { .. }))
     ));
+}
+
+/// Grows a cluster from `listed_count` listed nodes, and empties all of them. The others are a majority.
+async fn empty_all_listed_nodes(listed_count: usize) {
+    let mut hosts = sorted_hosts::<5>();
+    let list = hosts[..listed_count].to_vec();
+    let mut nodes = start_listed(&list).await;
+    for host in &hosts[listed_count..] {
+        nodes.push(finish(begin(listed(host, &list))).await);
+    }
+    let cluster = wait_for_cluster(&nodes, &[1, 2, 3, 4, 5]).await;
+    stop_all(nodes.drain(..listed_count).collect()).await;
+    for host in &mut hosts[..listed_count] {
+        *host = host.with_empty_disk();
+    }
+
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=warn");
+    let emptied = &hosts[..listed_count];
+    let starts = Vec::from_iter(emptied.iter().map(|host| begin(listed(host, &list))));
+    for (host, id) in emptied.iter().zip(1..) {
+        let parts = [&host.address, &format!("{cluster} expects node {id}")];
+        wait_while_starting(&logs, &parts.map(String::as_str), &starts).await;
+    }
+    // Follow the advice of the log line.
+    for (start, host) in starts.into_iter().zip(emptied) {
+        interrupt(start, &host.address).await;
+        let node = finish(begin(listed(host, &hosts))).await;
+        assert_eq!(node.status().await.cluster, Some(cluster));
+        nodes.push(node);
+    }
+}
+
+#[actix::test]
+async fn emptied_nodes_found_no_second_cluster_while_unlisted_members_dial_them() {
+    empty_all_listed_nodes(1).await;
+    empty_all_listed_nodes(2).await;
+}
+
+#[actix::test]
+async fn a_wrong_address_in_the_list_does_not_lead_into_a_cluster_with_another_name() {
+    for (theirs, ours, expected) in [
+        ("old", "new", r#"is "old", but this node's is "new""#),
+        ("", "new", r#"is not set, but this node's is "new""#),
+        ("old", "", r#"is "old", but this node's is not set"#),
+    ] {
+        let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+        let hosts = sorted_hosts::<3>();
+        let other = finish(begin(listed(&hosts[0], &hosts[..1]).cluster_name(theirs))).await;
+        other.commit("x").await;
+        let join = RaftActor::join(hosts[2].config().cluster_name(ours), [&hosts[0].address]);
+        let start = [begin(listed(&hosts[1], &hosts).cluster_name(ours))];
+        let mismatches = async || {
+            assert!(!start[0].is_finished(), "the listed node has joined");
+            let mut lines = logs.lines();
+            lines.retain(|line| line.contains(&hosts[0].address) && line.contains(expected));
+            (lines.len() >= 2).then_some(())
+        };
+        tokio::select! {
+            joined = join => panic!("{joined:?}"),
+            () = wait_for("a log line from each new node", mismatches) => {}
+        }
+        assert_eq!(other.status().await.configuration.members().len(), 1);
+        start[0].abort();
+    }
+}
+
+#[actix::test]
+async fn only_listed_nodes_with_the_same_name_found_a_cluster() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=info");
+    let hosts = sorted_hosts::<2>();
+    let named = |n: usize, name: &str| begin(listed(&hosts[n], &hosts).cluster_name(name));
+    let starts = [named(0, "one"), named(1, "two")];
+    wait_while_starting(&logs, &[&hosts[1].address, r#"is "two", but"#], &starts).await;
+    let [a, b] = starts;
+    interrupt(b, &hosts[1].address).await;
+    wait_for_cluster(&join_all([a, named(1, "one")].map(finish)).await, &[1, 2]).await;
+}
+
+#[actix::test]
+async fn a_rolling_restart_names_a_cluster_although_nodes_lose_their_folders() {
+    let mut hosts = sorted_hosts::<3>();
+    let mut nodes = start_listed(&hosts).await;
+    let mut ids = [1, 2, 3];
+    let cluster = wait_for_cluster(&nodes, &ids).await;
+    // The first node with the name is empty, and so is the last one without it.
+    for (n, name, id) in [(0, "shop", 4), (1, "shop", 2), (2, "", 5), (2, "shop", 5)] {
+        nodes[n].stop().await;
+        if std::mem::replace(&mut ids[n], id) != id {
+            hosts[n] = hosts[n].with_empty_disk();
+        }
+        nodes[n] = finish(begin(listed(&hosts[n], &hosts).cluster_name(name))).await;
+        assert_eq!(wait_for_cluster(&nodes, &ids).await, cluster);
+    }
+    let added = finish(begin(listed(&Host::new(), &hosts).cluster_name("shop"))).await;
+    assert_eq!(added.status().await.cluster, Some(cluster));
+
+    let unnamed = Host::new();
+    let invite = nodes[0].ask_ok(Invite::new(&unnamed.address));
+    let (invited, id) = tokio::join!(unnamed.join(&[]), invite);
+    assert_eq!(invited.id, id);
+}
+
+#[actix::test]
+async fn a_replacement_is_logged_and_counted_and_keeps_the_priority() {
+    let (logs, _guard) = CapturedLogs::capture("raft_actor=warn");
+    let mut hosts = sorted_hosts::<3>();
+    let list = hosts.clone();
+    let config = |host: &Host| listed(host, &list).current_thread();
+    let mut nodes = start_all(hosts.iter().map(config)).await;
+    wait_for_cluster(&nodes, &[1, 2, 3]).await;
+    let priority = ChangeMembership::new().priority(NodeId(3), 7);
+    nodes[0].ask_ok(priority).await;
+    let counts = async |nodes: &[Node]| {
+        let texts = join_all(nodes.iter().map(|node| node.ask(GetMetrics))).await;
+        let series = texts.iter().flat_map(|text| text.lines());
+        let series = series.filter(|line| line.starts_with("raft_members_replaced_total{"));
+        Vec::from_iter(series.map(|line| line.rsplit_once(' ').unwrap().1.to_owned()))
+    };
+
+    nodes[2].stop().await;
+    hosts[2] = hosts[2].with_empty_disk();
+    nodes[2] = finish(begin(config(&hosts[2]))).await;
+    wait_for_cluster(&nodes, &[1, 2, 4]).await;
+    let priorities = nodes[0].status().await.configuration.priorities;
+    assert_eq!(priorities, [(NodeId(4), 7)].into());
+    assert_eq!(counts(&nodes).await, ["1", "1", "0"]);
+    let mut warnings = logs.lines();
+    warnings.retain(|line| line.contains("node 4 has replaced node 3") && line.contains("volume"));
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+
+    // A restarted node does not count the replacement in its log again.
+    nodes[0].stop().await;
+    nodes[0] = finish(begin(config(&hosts[0]))).await;
+    wait_for_cluster(&nodes, &[1, 2, 4]).await;
+    assert_eq!(counts(&nodes).await, ["0", "1", "0"]);
+}
+
+#[actix::test]
+async fn an_empty_node_with_a_stored_state_neither_joins_nor_founds() {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = |n: usize| Adder {
+        state_file: Some(dir.path().join(n.to_string())),
+        ..Adder::default()
+    };
+    let start = async |config, n| {
+        let actor = in_time(RaftActor::start_with(config, machine(n))).await?;
+        Ok::<_, StartError>(Node::new(actor).await)
+    };
+    let hosts = sorted_hosts::<3>();
+    let nodes = join_all([0, 1, 2].map(|n| start(listed(&hosts[n], &hosts), n))).await;
+    let mut nodes = Vec::from_iter(nodes.into_iter().map(Result::unwrap));
+    nodes[2].add(5).await;
+    nodes[2].sum_and_count().await;
+    nodes[2].stop().await;
+
+    let emptied = hosts[2].with_empty_disk();
+    let config = listed(&emptied, &hosts);
+    let alone = config.clone().cluster([&emptied.address]);
+    for config in [config.clone(), config.clone().lead(), alone] {
+        let error = start(config, 2).await.map(drop).unwrap_err();
+        assert_eq!(emptied.disk.open(None).unwrap().identity.node, None);
+        assert!(matches!(error, StartError::OwnDisk(_)), "{error}");
+        let advice = "delete the state machine's own database or files";
+        assert!(error.to_string().contains(advice), "{error}");
+    }
+    assert!(nodes[0].status().await.configuration.votes(NodeId(3)));
+
+    std::fs::remove_file(dir.path().join("2")).unwrap();
+    nodes[2] = start(config, 2).await.unwrap();
+    assert_eq!(nodes[2].id, NodeId(4));
+    assert_eq!(nodes[2].sum_and_count().await, (5, 1));
 }

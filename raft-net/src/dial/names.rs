@@ -129,7 +129,7 @@ impl Resolver {
     /// Returns the resolver of this process, which asks the operating system.
     pub(crate) fn system() -> Self {
         static SYSTEM_RESOLVER: LazyLock<Resolver> =
-            LazyLock::new(|| Resolver::new(|name| Ok(name.to_socket_addrs()?.collect())));
+            LazyLock::new(|| Resolver::new(look_up_in_system));
         #[cfg(test)]
         if let Some(names) = TEST_RESOLVER.with_borrow(Clone::clone) {
             return names;
@@ -250,6 +250,22 @@ impl Resolver {
     fn lock_names(&self) -> MutexGuard<'_, BTreeMap<String, NameState>> {
         lock(&self.names)
     }
+}
+
+/// The names from [`set_slow_name`].
+static SLOW_NAMES: Mutex<BTreeMap<String, (SocketAddr, Duration)>> = Mutex::new(BTreeMap::new());
+
+/// For tests of this library: makes each lookup of `name` (`host:port`) in this process return `address` after `delay`.
+pub fn set_slow_name(name: &str, address: SocketAddr, delay: Duration) {
+    lock(&SLOW_NAMES).insert(name.to_owned(), (address, delay));
+}
+
+fn look_up_in_system(name: &str) -> io::Result<Vec<SocketAddr>> {
+    let Some((address, delay)) = lock(&SLOW_NAMES).get(name).copied() else {
+        return Ok(name.to_socket_addrs()?.collect());
+    };
+    thread::sleep(delay);
+    Ok(vec![address])
 }
 
 #[cfg(test)]

@@ -333,6 +333,7 @@ fn handshake_info(choices: &mut FuzzInput<'_>) -> Option<HandshakeInfo> {
                 machine_version: listed.into(),
                 max_command_bytes: run & 0xff_ffff,
                 library_version: flags.into(),
+                cluster_name_hash: listed.into(),
             },
         },
         address: Address(match flags & 128 {

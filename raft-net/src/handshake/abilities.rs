@@ -23,6 +23,8 @@ pub struct Abilities {
     /// The highest version of the library's rules for replicated data that the node supports, or 0 if the node did not
     /// send a version.
     pub library_version: u32,
+    /// The CRC-32C of the name that the node is configured to give its cluster. 0 if it has none.
+    pub cluster_name_hash: u32,
 }
 
 impl Abilities {
@@ -44,13 +46,22 @@ impl Abilities {
         self.features & features == features
     }
 
+    /// Sets [`cluster_name_hash`](Self::cluster_name_hash). An empty name means none.
+    #[doc(hidden)]
+    pub fn set_cluster_name(&mut self, name: &str) {
+        self.cluster_name_hash = crc32c::crc32c(name.as_bytes());
+    }
+
     /// Appends the encoded abilities to `extra`, the extensible last field of a handshake.
     pub(crate) fn encode(&self, extra: &mut Vec<u8>) {
         extra.put_u64(self.features);
         extra.put_u32(self.machine_version);
         extra.put_u64(self.max_command_bytes);
-        if self.library_version > 0 {
+        if self.library_version > 0 || self.cluster_name_hash > 0 {
             extra.put_u32(self.library_version);
+        }
+        if self.cluster_name_hash > 0 {
+            extra.put_u32(self.cluster_name_hash);
         }
     }
 
@@ -62,6 +73,7 @@ impl Abilities {
             abilities.machine_version = extra.try_get_u32()?;
             abilities.max_command_bytes = extra.try_get_u64()?;
             abilities.library_version = extra.try_get_u32()?;
+            abilities.cluster_name_hash = extra.try_get_u32()?;
             Ok::<_, bytes::TryGetError>(())
         };
         // Reading stops early if the sender runs an older version with fewer fields.
@@ -81,10 +93,11 @@ mod tests {
             machine_version: 0x090a_0b0c,
             max_command_bytes: 0x0d0e_0f10_1112_1314,
             library_version: 0x1516_1718,
+            cluster_name_hash: 0x191a_1b1c,
         };
         let mut extra = Vec::new();
         all.encode(&mut extra);
-        assert_eq!(extra, (1..=0x18).collect::<Vec<u8>>());
+        assert_eq!(extra, (1..=0x1c).collect::<Vec<u8>>());
         assert_eq!(Abilities::decode(&extra), all);
         extra.extend(*b"of a later version");
         assert_eq!(Abilities::decode(&extra), all);

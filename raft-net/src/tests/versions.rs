@@ -17,6 +17,7 @@ const TEST_ABILITIES: Abilities = Abilities {
     machine_version: 7,
     max_command_bytes: 4 << 20,
     library_version: 2,
+    cluster_name_hash: 9,
 };
 
 /// The handshake fields as the first release encodes them.

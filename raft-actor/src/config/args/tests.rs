@@ -173,6 +173,26 @@ fn an_application_keeps_its_own_flags_for_starting() {
 }
 
 #[test]
+fn the_cluster_name_has_a_flag_unless_the_application_has_that_flag() {
+    let config = read_config(&["--cluster-name=shop"], &[], None).unwrap();
+    assert_eq!(config.cluster_name, "shop");
+
+    let own = Arg::new("cluster_name").long("cluster-name");
+    let new = || Command::new("program").no_binary_name(true);
+    for command in [
+        ConfigArgs::augment_args(new().arg(&own)),
+        ConfigArgs::augment_args(new()).arg(&own),
+    ] {
+        let matches = command.get_matches_from(["--at=a:1", "--data=d", "--cluster-name=own"]);
+        assert_eq!(matches.get_one::<String>("cluster_name").unwrap(), "own");
+        let args = ConfigArgs::from_arg_matches(&matches).unwrap();
+        let variables = |name: &str| (name == "RAFT_CLUSTER_NAME").then(|| "shop".into());
+        let config = args.read_sources(Config::without_id(), variables).unwrap();
+        assert_eq!(config.cluster_name, "shop");
+    }
+}
+
+#[test]
 fn off_overrides_a_value_from_a_lower_priority_source() {
     let file = temp_config_file("retention_entries = 100");
     let path = Some(file.path());

@@ -89,6 +89,8 @@ impl Admissions {
 /// Whether a node that wants to join was reached at its address.
 pub(crate) enum Reachability {
     Unreachable,
+    /// The node was not reached, but the lookup of its name has not finished. The next check can use its result.
+    SlowLookup,
     Reached,
     /// The node was reached, but it runs the library's first release, and the cluster has switched to a later version.
     ReleaseTooOld,
@@ -125,7 +127,9 @@ impl<P: Ports> Group<P> {
             InquiryRequest::Survey(asker) => self.answer_survey(asker.incarnation()),
             InquiryRequest::Join(request) => return self.handle_join_request(request, inquiry),
         };
-        send_answer(inquiry.reply, Ok(answer));
+        let answer = answer.encode_with_name(&self.view.config.cluster_name);
+        // Sending fails only if the other node has stopped waiting.
+        let _ = inquiry.reply.send(Ok(answer));
     }
 
     /// Answers a node with the data folder `folder` that starts from a list of addresses.
@@ -225,6 +229,14 @@ impl<P: Ports> Group<P> {
                     &self.view,
                 );
             }
+            Reachability::SlowLookup => {
+                let why = format!(
+                    "the leader has not reached {address} yet, and is slow to look up that name: if this continues, \
+                     check the name servers of the leader's host, and this node's address"
+                );
+                let answer = Ok(InquiryAnswer::retry_after(200, why));
+                return self.admissions.answer_joining_node(folder, answer);
+            }
             Reachability::Unreachable => (
                 "it does not answer at this address",
                 Refusal::Unreachable { address },
@@ -267,6 +279,8 @@ impl Admissions {
             MemberChange::Join(id)
         };
         let mut steps = vec![join, MemberChange::Describe(id, request.member())];
+        let priority = replaces.map_or(0, |old| configuration.priority(old));
+        steps.extend((priority > 0).then_some(MemberChange::SetPriority(id, priority)));
         // Also record the addresses that the configuration lacks, so that the new node can find those members.
         let members = configuration.members().into_iter();
         for id in members.filter(|id| Some(*id) != replaces) {

@@ -11,6 +11,7 @@
 //! - A folder records founders at most once, and only if it is one of them. Until then it has no id, and can join.
 //! - No founder starts Raft before every other founder has the same record or has lost its folder. So a listed node
 //!   that keeps its folder has recorded every cluster that is founded, and there is only one.
+//! - No cluster is founded while a listed node has a [`founding_obstacle`](ListStart::founding_obstacle).
 //! - A node that has replaced a founder's folder is not a founder. It joins when the others have started Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,8 @@ pub(crate) struct ListStart {
     founders: Option<Configuration>,
     /// The folder with which the first listed node has asked this node since the last decision.
     first_node_folder: Option<Incarnation>,
+    /// Why this node must not become a founder: members that are not listed may still run a cluster. It can join.
+    pub(crate) founding_obstacle: Option<String>,
 }
 
 impl ListStart {
@@ -59,6 +62,7 @@ impl ListStart {
             own: JoinRequest::from_config(config, identity.incarnation),
             founders: identity.known.clone(),
             first_node_folder: None,
+            founding_obstacle: None,
         })
     }
 
@@ -82,6 +86,9 @@ impl ListStart {
             self.first_node_folder = Some(asker.incarnation());
         }
         let founders = self.founders.as_ref();
+        if let (None, Some(why)) = (founders, &self.founding_obstacle) {
+            return InquiryAnswer::retry_after(200, why);
+        }
         InquiryAnswer::Starting(StartReport {
             node: self.own.clone(),
             list: self.list.clone(),
@@ -154,6 +161,10 @@ impl ListStart {
         reports: &BTreeMap<String, &StartReport>,
         mut awaited: BTreeMap<String, String>,
     ) -> StartDecision {
+        if let Some(why) = &self.founding_obstacle {
+            awaited.insert(self.own.address.clone(), why.clone());
+            return StartDecision::Wait(awaited);
+        }
         let mut tls_names = BTreeSet::from([&self.own.tls_name]);
         for (address, report) in reports {
             let name = &report.node.tls_name;

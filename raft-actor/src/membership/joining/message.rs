@@ -2,6 +2,8 @@
 //!
 //! Each message consists of a version and a body. A node refuses versions and message kinds that it does not know, so a
 //! joining node must run the same release as its cluster.
+//!
+//! An answer can be followed by the sender's [cluster name](Config::cluster_name), which older releases ignore.
 
 use std::collections::BTreeSet;
 
@@ -235,6 +237,37 @@ impl InquiryAnswer {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         decode(bytes)
     }
+
+    /// Encodes the answer, followed by the cluster name unless that is empty.
+    pub(crate) fn encode_with_name(&self, cluster_name: &str) -> Bytes {
+        if cluster_name.is_empty() {
+            return self.encode();
+        }
+        let name = rmp_serde::to_vec(cluster_name).unwrap_or_default();
+        [&self.encode()[..], &name].concat().into()
+    }
+
+    /// Decodes an answer and the cluster name, which is empty if the sender has none.
+    pub(crate) fn decode_with_name(mut bytes: &[u8]) -> Option<(Self, String)> {
+        let (version, answer): (u8, Self) = rmp_serde::from_read(&mut bytes).ok()?;
+        let name = rmp_serde::from_slice(bytes).unwrap_or_default();
+        (version == ENCODING_VERSION).then_some((answer, name))
+    }
+}
+
+/// Checks that another node has this node's cluster name. The error is the text for the log.
+pub(crate) fn check_cluster_name(theirs: &str, ours: &str) -> Result<(), String> {
+    if theirs == ours {
+        return Ok(());
+    }
+    let [theirs, ours] = [theirs, ours].map(|name| match name {
+        "" => "not set".to_owned(),
+        name => format!("{name:?}"),
+    });
+    Err(format!(
+        "its `cluster_name` is {theirs}, but this node's is {ours}: correct the address or, if both nodes belong in \
+         the same cluster, this node's setting"
+    ))
 }
 
 pub(crate) fn decode_incarnation(number: &EncodedId) -> Incarnation {
@@ -328,7 +361,12 @@ mod tests {
             InquiryAnswer::Nodes(vec![(1, "a:1".to_owned())]),
         ];
         for answer in answers {
-            assert_eq!(InquiryAnswer::decode(&answer.encode()), Some(answer));
+            for name in ["", "shop"] {
+                let bytes = answer.encode_with_name(name);
+                assert_eq!(InquiryAnswer::decode(&bytes).as_ref(), Some(&answer));
+                let named = Some((answer.clone(), name.to_owned()));
+                assert_eq!(InquiryAnswer::decode_with_name(&bytes), named);
+            }
         }
     }
 

@@ -17,6 +17,7 @@ mod invite;
 pub(crate) mod list_start;
 mod maintenance;
 pub(crate) mod message;
+mod replacements;
 mod rules;
 mod search;
 

@@ -3,19 +3,20 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use raft_core::Incarnation;
+use bytes::Bytes;
+use raft_core::{ClusterId, Incarnation};
 use raft_net::{
     BoundListener, ConnectionAttempt, Inquiry, InquiryError, JoiningListener, Limits, Refusal, Tls,
     inquire,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::resolve_addresses;
 use crate::config::step::{Step, StepHook};
 use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
 use crate::membership::joining::message::{
-    InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
+    self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome, check_cluster_name,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };
 use crate::node::spawn::PreparedNode;
@@ -48,12 +49,13 @@ pub(crate) fn answer_inquiry(
             (Ok(InquiryAnswer::confirm(incarnation)), None)
         }
         Some(InquiryRequest::Invite {
-            cluster: _,
+            cluster,
             addresses,
             learner,
             replacing,
         }) if waits => {
             let invited = ReceivedInvitation {
+                cluster: message::cluster(&cluster),
                 addresses,
                 stays_learner: learner,
                 replaced_member_id: replacing,
@@ -78,6 +80,7 @@ pub(crate) fn answer_inquiry(
 /// The content of an invitation from a member.
 #[derive(Debug)]
 pub(crate) struct ReceivedInvitation {
+    cluster: ClusterId,
     addresses: Vec<String>,
     stays_learner: bool,
     /// The id of the member that this node replaces, or 0 for none.
@@ -112,6 +115,9 @@ impl JoinListener {
 pub(crate) struct JoinAttempt {
     request: JoinRequest,
     seed_addresses: Vec<String>,
+    cluster_name: String,
+    /// The cluster that has invited this node, or has dialled one of its members at this node's address.
+    pub(crate) expected_by: watch::Sender<Option<ClusterId>>,
     tls: Option<Tls>,
     test_hook: StepHook,
     started_at: Instant,
@@ -143,6 +149,8 @@ impl JoinAttempt {
         Self {
             request: JoinRequest::from_config(config, incarnation),
             seed_addresses,
+            cluster_name: config.cluster_name.clone(),
+            expected_by: watch::Sender::new(None),
             tls: prepared.tls.clone(),
             test_hook: config.steps,
             started_at: Instant::now(),
@@ -164,7 +172,7 @@ impl JoinAttempt {
         let until = self.started_at + self.timeout;
         let (incarnation, waits) = (self.request.incarnation(), self.seed_addresses.is_empty());
         let (invitations, mut invited) = mpsc::channel(1);
-        let mut inquiries = listening.inquiries;
+        let (mut inquiries, expected_by) = (listening.inquiries, self.expected_by.clone());
         // The leader admits only nodes that it can reach, so the listener must answer during the request.
         let responder = actix_rt::spawn(async move {
             loop {
@@ -178,8 +186,10 @@ impl JoinAttempt {
                         }
                         None => return,
                     },
-                    connection_attempts = listening.connection_attempts.recv() => if connection_attempts.is_none() {
-                        return;
+                    attempt = listening.connection_attempts.recv() => match attempt {
+                        Some(ConnectionAttempt { cluster: None, .. }) => {}
+                        Some(attempt) => _ = expected_by.send_replace(attempt.cluster),
+                        None => return,
                     },
                 }
             }
@@ -208,6 +218,7 @@ impl JoinAttempt {
                 let Some(invitation) = invited.recv().await else {
                     return Ok(None);
                 };
+                self.expected_by.send_replace(Some(invitation.cluster));
                 self.seed_addresses = invitation.addresses;
                 self.seed_addresses.truncate(MAX_ADDRESSES);
                 self.request.learner = invitation.stays_learner;
@@ -230,20 +241,26 @@ impl JoinAttempt {
 
     /// Sends the join request to `addresses` and follows redirects, until this node is admitted or all have answered.
     pub(crate) async fn ask_each(&mut self, addresses: &[String]) -> Result<NextStep, JoinError> {
-        let mut next: VecDeque<_> = resolve_addresses(addresses).await.into();
+        let seeds = resolve_addresses(addresses).await.into_iter();
+        let mut next: VecDeque<_> = seeds.map(|address| (address, true)).collect();
         // Each address is tried at most once per round. This includes the leader's address, to which all other nodes
         // may redirect.
         let mut asked = BTreeSet::new();
         let mut pause = RETRY_PAUSE;
-        while let Some(address) = next.pop_front() {
-            if !asked.insert(address.clone()) || asked.len() > MAX_ADDRESSES {
+        while let Some((address, is_seed)) = next.pop_front() {
+            // The target of a redirect needs no check, because it belongs to the cluster of a node that has passed it.
+            if asked.contains(&address)
+                || asked.len() >= MAX_ADDRESSES
+                || is_seed && !self.is_intended_cluster(&address).await?
+            {
                 continue;
             }
+            asked.insert(address.clone());
             match self.send_join_request(&address).await? {
                 admitted @ NextStep::Admitted(..) => return Ok(admitted),
                 NextStep::Redirect(addresses) => {
                     for address in addresses.into_iter().take(MAX_ADDRESSES).rev() {
-                        next.push_front(address);
+                        next.push_front((address, false));
                     }
                 }
                 NextStep::Pause(requested) => pause = requested,
@@ -252,24 +269,61 @@ impl JoinAttempt {
         Ok(NextStep::Pause(pause))
     }
 
-    /// Sends the join request to one address.
-    async fn send_join_request(&mut self, address: &str) -> Result<NextStep, JoinError> {
-        self.test_hook.reach(Step::JoinAsked);
-        let question = InquiryRequest::Join(self.request.clone()).encode();
-        let answer = inquire(address, question, self.tls.as_ref(), &Limits::default()).await;
-        let answer = match answer {
-            Ok(bytes) => InquiryAnswer::decode(&bytes),
+    /// Sends a request to one address. If there is no answer, records why.
+    async fn ask(
+        &mut self,
+        address: &str,
+        request: InquiryRequest,
+    ) -> Result<Option<Bytes>, JoinError> {
+        match inquire(
+            address,
+            request.encode(),
+            self.tls.as_ref(),
+            &Limits::default(),
+        )
+        .await
+        {
+            Ok(bytes) => return Ok(Some(bytes)),
             Err(InquiryError::Refused { refusal, .. }) => {
                 self.record_result(address, refusal.to_string());
                 self.check_refusal(address, refusal)?;
-                return Ok(NextStep::Pause(RETRY_PAUSE));
             }
-            Err(error) => {
-                self.record_result(address, error.to_string());
-                return Ok(NextStep::Pause(RETRY_PAUSE));
-            }
+            Err(error) => self.record_result(address, error.to_string()),
+        }
+        Ok(None)
+    }
+
+    /// Whether this node may join through the node at `address`; see [`Config::cluster_name`](crate::Config::cluster_name).
+    /// If not, records why.
+    async fn is_intended_cluster(&mut self, address: &str) -> Result<bool, JoinError> {
+        // All releases understand this request. Only a node of the given cluster answers with `Nodes`.
+        let cluster = self.expected_by.borrow().unwrap_or(ClusterId(0));
+        let Some(bytes) = self
+            .ask(address, InquiryRequest::find_nodes(cluster))
+            .await?
+        else {
+            return Ok(false);
         };
-        match answer {
+        let ours = &self.cluster_name;
+        let checked = match InquiryAnswer::decode_with_name(&bytes) {
+            Some((InquiryAnswer::Wait { why, .. }, _)) => Err(why),
+            Some((InquiryAnswer::Nodes(_), name)) if name.is_empty() || ours.is_empty() => Ok(()),
+            Some((_, name)) => check_cluster_name(&name, ours),
+            None => Err("its answer is invalid".to_owned()),
+        };
+        Ok(checked
+            .map_err(|why| self.record_result(address, why))
+            .is_ok())
+    }
+
+    /// Sends the join request to one address.
+    async fn send_join_request(&mut self, address: &str) -> Result<NextStep, JoinError> {
+        self.test_hook.reach(Step::JoinAsked);
+        let request = InquiryRequest::Join(self.request.clone());
+        let Some(bytes) = self.ask(address, request).await? else {
+            return Ok(NextStep::Pause(RETRY_PAUSE));
+        };
+        match InquiryAnswer::decode(&bytes) {
             Some(InquiryAnswer::Welcome(welcome)) => {
                 Ok(NextStep::Admitted(welcome, address.to_owned()))
             }

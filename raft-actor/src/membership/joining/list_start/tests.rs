@@ -100,3 +100,20 @@ fn different_settings_prevent_the_founding() {
     (b.own.tls_name, c.own.tls_name) = ("same".to_owned(), "same".to_owned());
     assert_waits(round(a, [b, c]), "c:1", "the TLS name same");
 }
+
+#[test]
+fn an_obstacle_on_any_listed_node_prevents_the_founding() {
+    let [a, b, c] = &mut LIST.map(empty_node);
+    c.founding_obstacle = Some("it is expected".to_owned());
+    assert_waits(round(a, [b, c]), "c:1", "it is expected");
+    a.founding_obstacle = c.founding_obstacle.take();
+    assert_waits(round(a, [b, c]), "a:1", "it is expected");
+    b.founding_obstacle = a.founding_obstacle.clone();
+    assert_waits(round(b, [a, c]), "b:1", "it is expected");
+
+    // A founder that restarts has an obstacle at first, but still reports its record.
+    (a.founding_obstacle, b.founding_obstacle) = (None, None);
+    assert_records(round(a, [b, c]), 1);
+    a.founding_obstacle = Some("it has just started".to_owned());
+    assert_records(round(b, [a, c]), 2);
+}
