@@ -46,6 +46,10 @@ const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
 /// While applying, the clock is read after the first, second, fourth and eighth entry, and then after every 16th.
 const ENTRIES_PER_CLOCK_CHECK: usize = 16;
+/// After a time slice of this length, the clock is read after every entry for [`SLOW_COMMAND_MEMORY`]. Otherwise,
+/// several slow commands that follow fast ones would share a slice, and the applier would seem blocked.
+const SLOW_TIME_SLICE: Duration = Duration::from_millis(100);
+const SLOW_COMMAND_MEMORY: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to read from the log at a time.
 const MAX_READ_BYTES: usize = 1 << 20;
 
@@ -95,6 +99,8 @@ pub(crate) struct Applier<P: ApplierPorts> {
     /// Whether entries are being read from the log.
     is_reading_log: bool,
     is_resume_scheduled: bool,
+    /// Until this time, the clock is read after every entry.
+    expects_slow_commands_until: Instant,
     answer_sender: AnswerSender,
     waiting_reads: WaitingReads,
     pub(super) digests: Digests,
@@ -122,6 +128,7 @@ impl<P: ApplierPorts> Applier<P> {
         let published_progress = replica.borrow().progress();
         Self {
             digest_announced_at: ports.now(),
+            expects_slow_commands_until: ports.now(),
             ports,
             replica,
             backlog,
@@ -259,6 +266,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Answers the reads whose read index has been applied.
     fn answer_reads(&mut self) {
+        self.backlog.record_activity();
         if self.has_ended {
             // The state must not be read if applying has failed or the replica has diverged. Dropping the reads
             // answers their callers with `ReadError::NodeEnded`.
@@ -308,6 +316,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Announces this node's digest (a hash of all applied entries), and compares it with the peers' digests. It is
     /// called every 50 ms.
     pub(crate) fn run_periodic_tasks(&mut self) {
+        self.backlog.record_activity();
         // Sending an empty batch of answers still notifies the peers whose earlier answers were dropped.
         self.send_answers(self.new_answers());
         let now = self.ports.now();

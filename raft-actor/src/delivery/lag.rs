@@ -16,6 +16,8 @@ pub(crate) struct BacklogCounters {
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
     applied_bytes: AtomicU64,
+    /// How often the applier has begun a piece of work. If this stops growing, the applier's thread is blocked.
+    activity: AtomicU64,
     pub(crate) log_sizes: LogSizes,
 }
 
@@ -30,6 +32,7 @@ impl BacklogCounters {
             unapplied_bytes: AtomicUsize::new(0),
             max_unapplied_bytes: max_bytes,
             applied_bytes: AtomicU64::new(0),
+            activity: AtomicU64::new(0),
             log_sizes: LogSizes::default(),
         }
     }
@@ -37,6 +40,10 @@ impl BacklogCounters {
     /// Whether the memory limit is reached. If so, further entries must be read from the log when they are applied.
     pub(crate) fn is_full(&self) -> bool {
         self.unapplied_bytes.load(Ordering::Acquire) >= self.max_unapplied_bytes
+    }
+
+    pub(super) fn record_activity(&self) {
+        self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn add_pending(&self, entries: &[Entry]) {
@@ -89,6 +96,11 @@ impl Backlog {
     /// Whether too many committed entries wait to be applied.
     pub(crate) fn is_full(&self, applied: LogIndex) -> bool {
         self.counters.is_full() || self.on_disk_through > applied
+    }
+
+    /// A number that keeps growing while the applier's thread is not blocked, even if there is nothing to apply.
+    pub(crate) fn applier_activity(&self) -> u64 {
+        self.counters.activity.load(Ordering::Relaxed)
     }
 
     pub(crate) fn log_sizes(&self) -> &LogSizes {

@@ -46,9 +46,17 @@ pub enum UnhealthyReason {
     /// - It has not acknowledged them: the number exceeds 10,000, the same entry has been unacknowledged for two election
     ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
     ///   have in common.
-    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). This can also be the leader.
-    #[error("{0} entries not acknowledged or not applied")]
+    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). This can also be the leader. The
+    ///   number can be 0, for example if a read blocks its state machine.
+    #[error("{}", describe_lag(*.0))]
     Behind(u64),
+}
+
+fn describe_lag(entries: u64) -> String {
+    match entries {
+        0 => "not ready, although it has applied all committed entries".to_owned(),
+        _ => format!("{entries} entries not acknowledged or not applied"),
+    }
 }
 
 impl FailureTolerance {

@@ -51,7 +51,8 @@ type ReadFn<S, R> = Box<dyn FnOnce(&S, u64) -> R + Send>;
 impl<S: 'static, R: Send + 'static> Read<S, R> {
     /// Creates a linearizable read that calls `read` with the state machine. `S` is the type of the state machine; if
     /// the node has none of this type, the response is [`ReadError::NoSuchMachine`]. No commands are applied during the
-    /// call, so it should be fast.
+    /// call, so it should be fast: if it takes seconds, the node is not [ready](crate::Health::ready) meanwhile, and
+    /// can lose the leadership.
     #[must_use]
     pub fn new(read: impl FnOnce(&S) -> R + Send + 'static) -> Self {
         Self::with_time(|machine, _| read(machine))

@@ -1,18 +1,20 @@
-//! Keeps the leadership on a node that [can serve](crate::serving) requests, which means that it applies committed
-//! entries in time. Also exchanges the status reports from which nodes learn which peers can serve.
+//! Keeps the leadership on a node that [can serve](crate::serving) requests. Also exchanges the status reports from
+//! which nodes learn which peers can serve.
 //!
 //! Invariants:
 //! - A leader that cannot serve transfers the leadership only to a voter that has been ahead of it for a while. So a
 //!   command that is slow on all nodes causes no election.
+//! - A leader waits longer if other leaders have just stalled too. The cause is then probably work that every leader
+//!   does, such as a slow read in a leader's task, and a transfer would only start that work again.
 //! - The leadership moves only by a transfer, which first ends the leader's lease.
 //! - A voter ignores the pre-votes of a node that cannot serve only while a better candidate can be elected, or
 //!   while the voter has just started and cannot tell yet. It does so for at most [`MAX_IGNORED_ELECTIONS`] election
 //!   timeouts.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
-use raft_core::{Input, NodeId, PreVote, Raft};
+use raft_core::{Input, NodeId, PreVote, Raft, Term};
 use raft_net::Frame;
 
 use crate::config::TICK;
@@ -21,13 +23,54 @@ use crate::group::ports::Ports;
 use crate::ledger::Versions;
 use crate::membership::requests::Op;
 use crate::serving::{REPORT_INTERVAL, StatusReport};
-use crate::view::Lifecycle;
+use crate::view::{GroupView, Lifecycle};
 
 /// After this many maximum election timeouts without a leader, a voter stops ignoring the pre-votes of lagging nodes,
 /// because any leader is better than none.
 const MAX_IGNORED_ELECTIONS: u32 = 4;
 /// The request number for requests that need no answer. No other request uses this number.
 const NO_ANSWER_REQUEST_NUMBER: u64 = 0;
+
+/// Each other leader that has stalled multiplies the wait before a transfer by four, at most this many times.
+const MAX_COUNTED_STALLS: u32 = 3;
+/// Stalls are forgotten when there has been none for this many times [`GroupView::max_lag`].
+const STALL_EXPIRY: u32 = 15;
+
+/// The recent terms in which another node led and could not serve, while this node could.
+#[derive(Default)]
+pub(crate) struct LeaderStalls {
+    pub(crate) count: u32,
+    last_counted: Term,
+    last_seen: Option<Instant>,
+    /// When the current stall began.
+    since: Option<Instant>,
+}
+
+impl LeaderStalls {
+    pub(super) fn update<L>(&mut self, view: &GroupView<L>) {
+        let (now, max_lag) = (view.now.instant, view.max_lag());
+        let leader = view.leader().and_then(|id| view.peers.get(&id)?.report());
+        let is_stalled = leader.is_some_and(|it| it.leads && !it.serves) && view.can_serve(view.id);
+        self.since = is_stalled.then(|| self.since.unwrap_or(now));
+        // A command that is slow on all nodes does not begin and end at exactly the same time on each.
+        if self.since.is_some_and(|since| now >= since + max_lag / 4) {
+            let term = view.raft().map(Raft::term).unwrap_or_default();
+            let is_new = std::mem::replace(&mut self.last_counted, term) != term;
+            self.count = (self.count + u32::from(is_new)).clamp(1, MAX_COUNTED_STALLS);
+            self.last_seen = Some(now);
+        } else if self
+            .last_seen
+            .is_some_and(|at| now >= at + max_lag * STALL_EXPIRY)
+        {
+            *self = Self::default();
+        }
+    }
+
+    /// For how long a successor must be available before a leader that cannot serve transfers the leadership.
+    pub(super) fn transfer_delay(&self, max_lag: Duration) -> Duration {
+        max_lag / 2 * 4_u32.pow(self.count)
+    }
+}
 
 /// The timestamps that decide when this node sends status reports to its peers, and when it transfers the leadership.
 pub(crate) struct HandoverState {
@@ -39,6 +82,7 @@ pub(crate) struct HandoverState {
     stalled_since: Option<(Instant, bool)>,
     /// When another voter first became able to take over from this leader, which cannot serve requests.
     successor_ready_since: Option<Instant>,
+    pub(crate) stalls: LeaderStalls,
 }
 
 impl HandoverState {
@@ -48,6 +92,7 @@ impl HandoverState {
             leader_seen_at: now,
             stalled_since: None,
             successor_ready_since: None,
+            stalls: LeaderStalls::default(),
         }
     }
 }
@@ -57,8 +102,10 @@ impl<P: Ports> Group<P> {
     /// requests. Called on every tick.
     pub(crate) fn report_and_check_leader(&mut self) {
         let now = self.view.now.instant;
-        self.view.serving.progress = self.ports.applied();
+        let (progress, activity) = (self.ports.applied(), self.backlog.applier_activity());
+        self.view.serving.watch_applier(progress, activity, now);
         self.view.update_required_index();
+        self.leader_handover.stalls.update(&self.view);
         if self.view.leader().is_some() {
             self.leader_handover.leader_seen_at = now;
         }
@@ -89,6 +136,7 @@ impl<P: Ports> Group<P> {
             time: view.log_clock.read(view.now.instant),
             library: self.encoding_version().filter(|_| view.leads()),
             last: view.raft().map(Raft::last),
+            best: Some(view.serving.own_best.index),
         }
     }
 
@@ -129,13 +177,17 @@ impl<P: Ports> Group<P> {
             (state.stalled_since, state.successor_ready_since) = (None, None);
             return;
         };
-        let (wait, index) = (view.max_lag() / 2, progress.index.next());
+        // In an idle cluster, no voter can get ahead of a leader that is blocked in a read.
+        let index = match view.is_applier_blocked() {
+            true => progress.index.next().min(raft.commit()),
+            false => progress.index.next(),
+        };
         let (since, is_logged) = state.stalled_since.get_or_insert((now, false));
-        if now >= *since + wait && !std::mem::replace(is_logged, true) {
+        if now >= *since + view.max_lag() / 2 && !std::mem::replace(is_logged, true) {
             tracing::warn!(
                 unapplied = view.unapplied_count(view.id),
-                "this leader cannot serve: it has not applied entry {index} in time. Its state machine is slow, blocked or \
-                 too old. A voter that applies this entry first will take over"
+                "this leader cannot serve: its state machine is slow, too old, or blocked in a command or a read. A \
+                 voter that can serve and has applied entry {index} will take over"
             );
         }
         let is_ahead = |id| {
@@ -152,13 +204,15 @@ impl<P: Ports> Group<P> {
             return;
         };
         let since = *state.successor_ready_since.get_or_insert(now);
+        state.stalls.last_seen = Some(now);
+        let wait = state.stalls.transfer_delay(view.max_lag());
         if progress.is_waiting_for_upgrade || now >= since + wait {
             state.successor_ready_since = None;
             if self
                 .step(Input::TransferLeadership { to: Some(to) })
                 .is_none()
             {
-                tracing::warn!(%to, "transferring the leadership to node {to}, because this node has not applied entry {index}");
+                tracing::warn!(%to, "transferring the leadership to node {to}, because this node cannot serve");
             }
         }
     }

@@ -1,5 +1,8 @@
-//! Whether a node *can serve*: it has applied every entry that was committed [`max_lag`](GroupView::max_lag) ago, and
-//! its software supports the versions that the cluster uses.
+//! Whether a node *can serve*: its state is recent, its applier is not blocked, and its software supports the versions
+//! that the cluster uses.
+//!
+//! The state is recent if it includes every entry that was committed [`max_lag`](GroupView::max_lag) ago. Under a
+//! backlog, no node achieves that. So a node that keeps applying only needs what the best voter had applied by then.
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
@@ -7,7 +10,8 @@
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
-//! - Entries from before this process started are due immediately, because their age is unknown.
+//! - Entries from before this process started are due immediately, because their age is unknown. A backlog does not
+//!   excuse them.
 //! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
 
 pub(crate) mod handover;
@@ -42,7 +46,8 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
 /// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`], a MessagePack array of
-/// all fields but `last`, and then `last`. It is not answered. Later versions can append bytes to the encoding.
+/// the fields up to `library`, and then each further field. It is not answered. Later versions can append bytes to the
+/// encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
     pub(crate) serves: bool,
@@ -56,6 +61,10 @@ pub(crate) struct StatusReport {
     /// The last entry in the sender's log, which decides whose votes it can get. Older releases do not send it.
     #[serde(skip)]
     pub(crate) last: Option<LogId>,
+    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows. Older releases do not
+    /// send it.
+    #[serde(skip)]
+    pub(crate) best: Option<LogIndex>,
 }
 
 impl StatusReport {
@@ -63,6 +72,7 @@ impl StatusReport {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
@@ -70,8 +80,11 @@ impl StatusReport {
     pub(crate) fn decode(data: &[u8]) -> Option<Self> {
         let mut rest = data.strip_prefix(&REPORT_TAG)?;
         let report = rmp_serde::from_read(&mut rest).ok()?;
-        let last = rmp_serde::from_slice(rest).unwrap_or_default();
-        Some(Self { last, ..report })
+        Some(Self {
+            last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            ..report
+        })
     }
 }
 
@@ -100,6 +113,47 @@ pub(crate) enum LeaderState {
     Ended,
 }
 
+/// Follows a growing log index with a delay.
+#[derive(Default)]
+struct DelayedIndex {
+    /// The values that are too recent, each with the time at which this node learned it.
+    recent: VecDeque<(Instant, LogIndex)>,
+    index: LogIndex,
+}
+
+impl DelayedIndex {
+    /// Records the current value, and returns the highest one that was known `delay` ago.
+    fn update(&mut self, current: LogIndex, now: Instant, delay: Duration) -> LogIndex {
+        if self.recent.back().map_or(self.index, |it| it.1) < current {
+            self.recent.push_back((now, current));
+        }
+        while let Some(&(at, index)) = self.recent.front()
+            && at + delay <= now
+        {
+            self.index = index;
+            self.recent.pop_front();
+        }
+        self.index
+    }
+}
+
+/// Measures for how long a counter of the applier has not changed.
+#[derive(Default)]
+struct Standstill {
+    last_check: Option<(u64, Instant)>,
+    duration: Duration,
+}
+
+impl Standstill {
+    fn update(&mut self, count: u64, now: Instant) {
+        self.duration = match self.last_check.replace((count, now)) {
+            // A pause of the whole process does not count.
+            Some((last, at)) if last == count => self.duration + (now - at).min(REPORT_INTERVAL),
+            _ => Duration::ZERO,
+        };
+    }
+}
+
 /// How far this node has applied the log, and how far it should have applied it by now.
 #[derive(Default)]
 pub(crate) struct Serving {
@@ -110,13 +164,21 @@ pub(crate) struct Serving {
     first_report_at: Option<Instant>,
     /// The highest [`PeerReportState::applied_at_start`] of the members. Unlike `due`, it is not required of them.
     missed: LogIndex,
-    /// The commit indexes that are too recent to be required to be applied, each with the time at which this node
-    /// learned it.
-    commits: VecDeque<(Instant, LogIndex)>,
+    /// The first term in which this process knew a leader. All entries of earlier terms are from before its start.
+    pub(crate) first_term: Option<Term>,
+    commits: DelayedIndex,
     /// The index that should be applied by now, according to this node's commit index.
     pub(crate) own_due: LogIndex,
     /// The index that should be applied by now, according to the commit index of any member.
     due: LogIndex,
+    /// What the best voter has applied, according to the reports that this node has received.
+    own_best: DelayedIndex,
+    /// What the best voter had applied [`GroupView::max_lag`] ago, according to any member.
+    best: LogIndex,
+    /// For how long the applier has applied nothing.
+    not_applying: Standstill,
+    /// For how long the applier has done nothing at all, not even its periodic tasks.
+    blocked: Standstill,
 }
 
 impl Serving {
@@ -126,6 +188,13 @@ impl Serving {
             last_at_start,
             ..Self::default()
         }
+    }
+
+    /// Records the applier's progress, and how often it has been active. Called on every tick.
+    fn watch_applier(&mut self, progress: ApplyProgress, activity: u64, now: Instant) {
+        self.progress = progress;
+        self.not_applying.update(progress.index.0, now);
+        self.blocked.update(activity, now);
     }
 
     /// Records that the log was truncated from index `first` on.
@@ -148,8 +217,7 @@ impl<L> Peer<L> {
 }
 
 impl<L> GroupView<L> {
-    /// The longest time that may pass between the commit of an entry and its application, if the node is to count as
-    /// ready.
+    /// How far a node may be behind, and for how long its applier may be blocked, if the node is to count as ready.
     pub(crate) fn max_lag(&self) -> Duration {
         DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
     }
@@ -165,16 +233,9 @@ impl<L> GroupView<L> {
         let (now, max_lag) = (self.now.instant, self.max_lag());
         let Some(raft) = self.life.raft() else { return };
         let (serving, commit) = (&mut self.serving, raft.commit());
-        if serving.commits.back().map_or(serving.own_due, |c| c.1) < commit {
-            serving.commits.push_back((now, commit));
-        }
-        while let Some(&(at, index)) = serving.commits.front()
-            && at + max_lag <= now
-        {
-            serving.own_due = index;
-            serving.commits.pop_front();
-        }
-        serving.own_due = serving.own_due.max(commit.min(serving.last_at_start));
+        serving.first_term = serving.first_term.or(raft.leader().map(|_| raft.term()));
+        let delayed = serving.commits.update(commit, now, max_lag);
+        serving.own_due = delayed.max(commit.min(serving.last_at_start));
         let peers = self.peers.iter();
         let members =
             peers.filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
@@ -185,8 +246,27 @@ impl<L> GroupView<L> {
             .map(|it| it.applied_at_start)
             .max()
             .unwrap_or_default();
-        let reported = members.filter_map(|(_, peer)| Some(peer.report()?.due));
-        serving.due = reported.fold(serving.own_due, Ord::max);
+        let reports = members.clone().filter_map(|(_, peer)| peer.report());
+        let due = reports.clone().map(|report| report.due);
+        serving.due = due.fold(serving.own_due, Ord::max);
+
+        let applied = members.filter_map(|(id, peer)| match peer.report() {
+            Some(report) => Some((*id, report.applied)),
+            None => (peer.connected && !peer.reports()).then_some((*id, commit)),
+        });
+        let best = applied
+            .chain([(self.id, serving.progress.index)])
+            .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
+            .fold(LogIndex::ZERO, |best, (_, index)| best.max(index));
+        let own_best = serving.own_best.update(best, now, max_lag);
+        // A node that was cut off has no history of its own. An older release serves only if it has applied `due`.
+        let reported = reports.filter_map(|it| it.best.or(it.serves.then_some(it.due)));
+        serving.best = reported.fold(own_best, Ord::max);
+    }
+
+    /// Whether the applier's thread is stuck, for example in a command or in the closure of a read.
+    fn is_applier_blocked(&self) -> bool {
+        self.serving.blocked.duration >= self.max_lag()
     }
 
     pub(crate) fn record_report(&mut self, from: NodeId, report: StatusReport) {
@@ -223,15 +303,16 @@ impl<L> GroupView<L> {
         self.update_required_index();
     }
 
-    /// Whether node `id` can serve requests: it applies committed entries in time, and supports the cluster's versions.
+    /// Whether node `id` can serve requests: see the [module](self).
     pub(crate) fn can_serve(&self, id: NodeId) -> bool {
-        let Serving { progress, due, .. } = &self.serving;
+        let (serving, progress) = (&self.serving, &self.serving.progress);
+        let due_under_backlog = serving.due.min(serving.best);
         let Some(raft) = self.raft() else {
             return false;
         };
         if id != self.id {
             return self.peers.get(&id).is_some_and(|peer| match peer.report() {
-                Some(report) => report.serves && report.applied >= *due,
+                Some(report) => report.serves && report.applied >= due_under_backlog,
                 None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
             });
         }
@@ -242,12 +323,16 @@ impl<L> GroupView<L> {
             let at = peer.reported.as_ref().map(|reported| reported.received);
             at.is_some_and(|at| self.now.instant < at + self.max_lag())
         });
-        let required = self
-            .serving
-            .last_at_start
-            .max(self.serving.missed)
-            .max(*due);
-        is_informed && !progress.is_waiting_for_upgrade && progress.index >= required
+        let is_working_off_backlog = serving.not_applying.duration < self.max_lag()
+            && serving.first_term.is_some_and(|term| progress.term >= term);
+        let due = match is_working_off_backlog {
+            true => due_under_backlog,
+            false => serving.due,
+        };
+        is_informed
+            && !progress.is_waiting_for_upgrade
+            && !self.is_applier_blocked()
+            && progress.index >= due.max(serving.last_at_start).max(serving.missed)
     }
 
     /// Returns the state that follows `previous`. A leader that falls behind remains [`LeaderState::Leading`] until it

@@ -40,12 +40,15 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         time: LogTime { term, ms: 4 },
         library: Some(2),
         last: Some(LogId { term, index }),
+        best: Some(LogIndex(7)),
         ..serving()
     };
-    let bytes = [1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11];
+    let bytes = [1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7];
     assert_eq!(report.encode().unwrap(), bytes[..]);
     let longer = [&bytes[..], b"more"].concat();
     assert_eq!(StatusReport::decode(&longer), Some(report));
+    report.best = None;
+    assert_eq!(StatusReport::decode(&bytes[..14]), Some(report));
     report.last = None;
     assert_eq!(StatusReport::decode(&bytes[..11]), Some(report));
     assert_eq!(StatusReport::decode(&bytes[..9]), None);
@@ -96,6 +99,100 @@ fn a_node_serves_only_if_it_has_applied_what_is_due() {
         leader.now.instant += wait * leader.max_lag() / 2;
         leader.update_required_index();
         assert_eq!(leader.can_serve(leader.id), serves);
+    }
+}
+
+/// Lets `ms` milliseconds pass. Every 100 ms, `each` runs, and the applier is active unless `is_blocked`.
+fn pass(view: &mut View, ms: u64, is_blocked: bool, mut each: impl FnMut(&mut View)) {
+    for _ in 0..ms / 100 {
+        view.now.instant += REPORT_INTERVAL;
+        each(view);
+        let serving = &mut view.serving;
+        let activity = serving.blocked.last_check.map_or(0, |it| it.0) + u64::from(!is_blocked);
+        serving.watch_applier(serving.progress, activity, view.now.instant);
+        view.update_required_index();
+    }
+}
+
+#[test]
+fn under_a_backlog_a_node_serves_while_it_keeps_up_with_the_best_voter() {
+    // For 3 s, this node and its leader apply the given numbers of entries every 100 ms. Far more are overdue.
+    let serves = |own: u64, theirs: u64, edit: fn(&mut View, &mut StatusReport)| {
+        let (mut view, leader, _) = follower();
+        view.serving.progress.term = view.raft().unwrap().term();
+        report(&mut view, leader, |_| {});
+        let mut sent = serving();
+        (sent.due, sent.best) = (LogIndex(1_000), Some(LogIndex::ZERO));
+        pass(&mut view, 3_000, false, |view| {
+            view.serving.progress.index.0 += own;
+            sent.applied.0 += theirs;
+            edit(view, &mut sent);
+            view.record_report(leader, sent);
+        });
+        view.can_serve(view.id)
+    };
+    assert!(serves(1, 1, |_, _| {}));
+    assert!(serves(9, 1, |_, _| {}), "it is the best voter");
+    assert!(serves(1, 3, |_, _| {}), "it is 2 s behind");
+    assert!(!serves(1, 4, |_, _| {}), "it is further behind");
+    assert!(!serves(0, 0, |_, _| {}), "no node applies anything");
+    let was_cut_off = |_: &mut View, it: &mut StatusReport| it.best = Some(LogIndex(41));
+    assert!(!serves(1, 1, was_cut_off));
+    // The node has restarted.
+    assert!(!serves(1, 1, |v, _| v.serving.last_at_start = LogIndex(41)));
+    assert!(!serves(1, 1, |v, _| v.serving.progress.term = Term(0)));
+    // The leader runs an older release.
+    assert!(serves(1, 1, |_, it| (it.best, it.serves) = (None, false)));
+    assert!(!serves(1, 1, |_, it| it.best = None));
+}
+
+#[test]
+fn without_reports_a_node_under_a_backlog_serves_while_it_keeps_applying() {
+    let [mut view, ..] = cluster_views();
+    view.serving.progress.term = view.raft().unwrap().term();
+    view.serving.commits.index = LogIndex(1_000);
+    for (entries, ms, serves) in [(1, 5_000, true), (0, 1_900, true), (0, 100, false)] {
+        pass(&mut view, ms, false, |view| {
+            view.serving.progress.index.0 += entries;
+        });
+        assert_eq!(view.can_serve(view.id), serves, "{entries} {ms}");
+    }
+}
+
+#[test]
+fn a_blocked_applier_counts_but_a_pause_of_the_process_does_not() {
+    let (mut view, ..) = follower();
+    pass(&mut view, 100, false, |_| {});
+    view.now.instant += 10 * view.max_lag();
+    pass(&mut view, 1_900, true, |_| {});
+    assert!(view.can_serve(view.id));
+    pass(&mut view, 100, true, |_| {});
+    assert!(!view.can_serve(view.id));
+    pass(&mut view, 100, false, |_| {});
+    assert!(view.can_serve(view.id));
+}
+
+#[test]
+fn a_transfer_is_delayed_for_a_while_after_another_leader_has_stalled_alone() {
+    let (mut view, leader, _) = follower();
+    let mut stalls = handover::LeaderStalls::default();
+    for (leader_serves, serves, ms, seconds) in [
+        (false, false, 3_000, 1),
+        (false, true, 400, 1),
+        (true, true, 100, 1),
+        (false, true, 60_000, 4),
+        (true, true, 29_000, 4),
+        (true, true, 1_000, 1),
+    ] {
+        view.serving.progress.is_waiting_for_upgrade = !serves;
+        pass(&mut view, ms, false, |view| {
+            report(view, leader, |r| {
+                (r.leads, r.serves) = (true, leader_serves)
+            });
+            stalls.update(view);
+        });
+        let delay = stalls.transfer_delay(view.max_lag());
+        assert_eq!(delay.as_secs(), seconds, "{leader_serves} {serves} {ms}");
     }
 }
 

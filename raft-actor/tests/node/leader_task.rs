@@ -7,12 +7,15 @@ use std::time::Duration;
 use actix::prelude::*;
 use anyhow::{Context as _, Result};
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
-use raft_actor::{NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, block_on};
+use raft_actor::{
+    ChangeMembership, NodeFailure, NodeId, Raft, RaftActor, Term, WatchLeadership, block_on,
+};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::support::{Adder, Command, LIMIT, add_command};
+use crate::support::{Adder, Command, LIMIT, add_command, election_timeout, in_time, wait_until};
 
 const ONE: NodeId = NodeId(1);
 
@@ -137,6 +140,84 @@ async fn the_task_starts_only_when_earlier_commands_are_applied() -> Result<()> 
         applied = timeout(LIMIT, applied.recv()) => assert!(applied? > Some(last)),
     }
     Ok(())
+}
+
+/// Starts nodes that count as lagging after four seconds.
+async fn adders(size: u64) -> Result<TestCluster> {
+    let cluster = TestCluster::new(size)?.configure(|config| {
+        election_timeout(Duration::from_secs(1))(config).propose_timeout(LIMIT)
+    });
+    Ok(cluster.start_with(Adder::default).await?)
+}
+
+#[tokio::test]
+async fn a_lasting_backlog_keeps_nodes_ready_and_lets_a_new_leader_start_its_task() -> Result<()> {
+    let cluster = adders(3).await?;
+    let old = cluster.leader().await?;
+    let (raft, new) = (cluster.node(old), NodeId(old.0 % 3 + 1));
+    let (_running, mut steps) = spawn_task(cluster.node(new));
+    // Each command waits for six seconds.
+    let load = join_all((0..60).map(async |_| {
+        loop {
+            raft.apply::<Adder>(&Command::Sleep(100)).await.unwrap();
+        }
+    }));
+    let assert_ready = async || {
+        for id in [1, 2, 3].map(NodeId) {
+            let health = cluster.node(id).health().await.unwrap();
+            assert_eq!(health.why, None, "node {id}");
+        }
+    };
+    let checks = async {
+        let applied = async || raft.status().await.unwrap().applied.0;
+        wait_until("a backlog", async || applied().await > 80).await;
+        assert_ready().await;
+        raft.transfer_leadership(Some(new)).await?;
+        assert!(matches!(next(&mut steps).await?, Step::Started(_)));
+        assert_ready().await;
+        let demote = ChangeMembership::new().demote(old);
+        raft.addr().send(demote).await??;
+        Ok(())
+    };
+    tokio::select! {
+        _ = load => unreachable!(),
+        result = checks => result,
+    }
+}
+
+#[tokio::test]
+async fn a_task_that_begins_with_a_slow_read_does_not_cause_endless_elections() -> Result<()> {
+    let cluster = adders(3).await?;
+    let raft = cluster.node(cluster.leader().await?);
+    let (sender, mut steps) = unbounded_channel();
+    let tasks = join_all([1, 2, 3].map(async |id| {
+        let raft = cluster.node(NodeId(id));
+        let task = async |_| {
+            sender.send("started").unwrap();
+            // The first leader hands over after six seconds.
+            let read = raft.read(|_: &Adder| std::thread::sleep(Duration::from_secs(8)));
+            read.await.unwrap();
+            sender.send("finished").unwrap();
+        };
+        raft.while_leader(task).await
+    }));
+    let load = async {
+        loop {
+            raft.addr().do_send(add_command(1));
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let checks = async {
+        let mut starts = 0;
+        while steps.recv().await == Some("started") {
+            starts += 1;
+            assert!(starts <= 2, "a third leader has started the task");
+        }
+    };
+    tokio::select! {
+        _ = async { tokio::join!(tasks, load) } => unreachable!(),
+        () = in_time(checks) => Ok(()),
+    }
 }
 
 #[tokio::test]

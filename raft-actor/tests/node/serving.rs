@@ -152,6 +152,22 @@ async fn a_leader_with_a_blocked_state_machine_transfers_leadership() {
 }
 
 #[actix::test]
+async fn an_idle_leader_with_a_blocked_read_transfers_leadership() {
+    let (cluster, gates) = start(three_steady_nodes());
+    let leader = apply_everywhere(&cluster).await;
+    let (follower, gate) = (&cluster[leader % 3 + 1], &gates[leader as usize]);
+    gate.set_blocked(true);
+    cluster[leader].do_send(Read::new(|machine: &BlockableMachine| machine.gate.pass()));
+    let is_replaced = |it: &NodeStatus| it.leader.is_some_and(|id| id != NodeId(leader));
+    follower.wait_for("another leader", is_replaced).await;
+    assert_lagging(&cluster[leader]).await;
+    catch_up(follower).await;
+
+    gate.set_blocked(false);
+    apply_everywhere(&cluster).await;
+}
+
+#[actix::test]
 async fn calls_time_out_while_the_state_machine_is_blocked() {
     let (cluster, gates) = start(Cluster::new(1));
     apply_everywhere(&cluster).await;

@@ -6,7 +6,10 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::delivery::applier::{Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES};
+use crate::delivery::applier::{
+    Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
+    SLOW_TIME_SLICE,
+};
 use crate::delivery::message::FromDelivery;
 use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::stack;
@@ -51,6 +54,10 @@ impl<P: ApplierPorts> Applier<P> {
                 self.backlog.record_applied(&run);
             }
         }
+        let ended = self.ports.now();
+        if ended >= began + SLOW_TIME_SLICE {
+            self.expects_slow_commands_until = ended + SLOW_COMMAND_MEMORY;
+        }
         let progress = self.replica.borrow().progress();
         let has_advanced = self.published_progress != progress;
         // A caller on another thread must see the new progress when it receives its answer. On the same thread, no
@@ -84,13 +91,14 @@ impl<P: ApplierPorts> Applier<P> {
         if has_callers {
             settled.reserve(run.len() - start);
         }
+        let is_slow = began < self.expects_slow_commands_until;
         let mut replica = self.replica.borrow_mut();
         for entry in &run[start..] {
             // Reading the clock costs as much as applying a small command, so it is not read after every entry. But
             // it is read often at first, because one large command can exceed the time slice.
             let done = end - start;
             let checks_clock =
-                done.is_power_of_two() || done.is_multiple_of(ENTRIES_PER_CLOCK_CHECK);
+                is_slow || done.is_power_of_two() || done.is_multiple_of(ENTRIES_PER_CLOCK_CHECK);
             if checks_clock && done > 0 && self.is_time_up(began) || replica.check_stall(entry) {
                 break;
             }
