@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A position that a client receives never lies beyond a command that the client has not received.
 //! - A position that is ahead of this node stays as it is, and the request waits for the node.
-//! - A request ends when the node stops, or has had no leader for [`NO_LEADER_TIMEOUT`].
+//! - A request ends when the node stops, or has had no leader or has lagged for [`NOT_READY_TIMEOUT`].
 
 mod memory;
 mod reader;
@@ -20,9 +20,9 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use http::HeaderMap;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE};
-use raft_actor::NodeEnded;
+use raft_actor::{NodeEnded, NotReady};
 use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
 use super::events;
@@ -40,7 +40,9 @@ const MAX_WAIT_SECONDS: u64 = 60;
 /// Less than the idle timeouts of proxies.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// More than an election takes with the default settings.
-const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const NOT_READY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a request that waits checks the health of its node.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(utoipa::OpenApi)]
 #[openapi(components(schemas(Progress)))]
@@ -130,24 +132,31 @@ async fn read_log(
     })
 }
 
-/// Waits until the node will receive no more entries for a while, so that its readers should use another one.
+/// Waits until the node does not receive or apply new entries in time, so that its readers should use another one.
 async fn interrupted(node: Node) -> Problem {
-    let leader_lost = async {
-        let mut views = node.raft.watch().await.ok()?;
+    let not_ready = async {
+        let mut since = None;
         loop {
-            views.wait_for(|view| view.leader.is_none()).await.ok()?;
-            let found = views.wait_for(|view| view.leader.is_some());
-            if timeout(NO_LEADER_TIMEOUT, found).await.is_err() {
-                return Some(());
+            let health = node.raft.health().await.ok()?;
+            let trouble = match health.why {
+                Some(NotReady::Lagging { .. }) => {
+                    Some((Code::NotReady, "has been behind or blocked"))
+                }
+                _ if health.leader.is_none() => Some((Code::NoLeader, "has had no leader")),
+                _ => None,
+            };
+            since = trouble.map(|_| since.unwrap_or_else(Instant::now));
+            if since.is_some_and(|since| since.elapsed() >= NOT_READY_TIMEOUT) {
+                return trouble;
             }
+            sleep(HEALTH_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
         problem = node.stopped() => problem,
-        lost = leader_lost => lost.map_or(NodeEnded.into(), |()| {
-            let detail = format_args!("this node has had no leader for {NO_LEADER_TIMEOUT:?}: use another node");
-            Problem::new(Code::NoLeader, detail)
+        trouble = not_ready => trouble.map_or(NodeEnded.into(), |(code, what)| {
+            Problem::new(code, format_args!("this node {what} for {NOT_READY_TIMEOUT:?}: use another node"))
         }),
     }
 }

@@ -11,7 +11,7 @@ use raft_http::Server;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 
-use crate::support::{Http, PATIENCE, Served, eventually, within};
+use crate::support::{Counters, Http, PATIENCE, Served, eventually, within};
 
 #[derive(Debug, Default)]
 struct Event {
@@ -453,6 +453,32 @@ async fn only_a_node_that_stays_without_a_leader_ends_its_streams() {
 
     served.nodes.disconnect(NodeId(third));
     resumed.expect_end("no_leader").await;
+}
+
+#[tokio::test]
+async fn a_node_with_a_blocked_state_machine_ends_its_streams() {
+    let served = Served::counters(3).await;
+    let leader = served.nodes.leader().await.unwrap().0;
+    let follower = leader % 3 + 1;
+    let mut blocked = Events::open(&served.http(follower), "after=now").await;
+    let start = blocked.expect("progress").await;
+    let (entered, has_entered) = tokio::sync::oneshot::channel();
+    let (_unblock, unblocked) = std::sync::mpsc::channel::<()>();
+    let read = raft_actor::Read::new(move |_: &Counters| {
+        entered.send(()).unwrap();
+        unblocked.recv()
+    });
+    served.raft(follower).addr().do_send(read);
+    within(has_entered).await.unwrap();
+    let (http, command) = (served.http(leader), json!({"key": "a", "by": 7}));
+    http.post("/v1/commands", command.clone()).await.ok();
+
+    blocked.expect_end("not_ready").await;
+    let query = after(&start["position"]);
+    let late = Events::open(&served.http(follower), &query).await;
+    late.expect_end("not_ready").await;
+    let mut resumed = Events::open(&http, &query).await;
+    assert_eq!(resumed.expect("command").await["command"], command);
 }
 
 #[tokio::test(flavor = "multi_thread")]
