@@ -43,6 +43,7 @@ use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::ReadLimiter;
+use crate::serving::LeaderState;
 use crate::view::Lifecycle;
 use crate::view::Now;
 use crate::view::members::add_configured_addresses;
@@ -177,6 +178,8 @@ pub enum Bug {
     EarlyRead,
     /// Reads that rely on a leader lease are answered even after the lease has expired.
     LateRead,
+    /// A node counts as lagging under a backlog, even if it keeps up with the other nodes.
+    BacklogIsLag,
 }
 
 /// A simulated node. See the [module documentation](self).
@@ -272,6 +275,9 @@ impl Node {
         let ports = &mut self.group.ports;
         ports.backlog = Some(self.group.backlog.clone());
         ports.injected_bug = Some(bug);
+        if bug == Bug::BacklogIsLag {
+            self.group.view.serving.first_term = Some(Term(u64::MAX));
+        }
     }
 
     /// The id of the node.
@@ -572,6 +578,21 @@ impl Node {
     #[must_use]
     pub fn can_serve(&self) -> bool {
         self.group.view.can_serve(self.id())
+    }
+
+    /// The term in which the tasks of [`Raft::while_leader`](crate::Raft::while_leader) run on this node, if they do.
+    #[must_use]
+    pub fn leader_task_term(&self) -> Option<Term> {
+        match *self.published_state.leader_state.borrow() {
+            LeaderState::Leading(term) => Some(term),
+            _ => None,
+        }
+    }
+
+    /// Whether the node would hand over later than usual, because other leaders have stalled recently.
+    #[must_use]
+    pub fn delays_handover(&self) -> bool {
+        self.group.leader_handover.stalls.count > 0
     }
 
     /// The versions that the cluster uses, and those that the node supports.

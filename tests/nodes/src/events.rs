@@ -78,5 +78,9 @@ sim::events! {
     TrialSlowCommand = "trial: a command is slow on all nodes",
     TrialIdle = "trial: the leader of an idle cluster ends",
     TrialTimer = "trial: a deadline passes in an idle cluster",
+    TrialBacklog = "trial: all nodes have a lasting backlog",
+    TrialBlockedRead = "trial: a read blocks the leader of an idle cluster",
+    TrialSlowTask = "trial: the task of every leader begins with a slow read",
+    ReadyUnderBacklog = "all nodes were ready, although none had applied what was committed 3 seconds ago",
     FaultyNodeStale = "the node with the fault of a trial could not serve",
 }

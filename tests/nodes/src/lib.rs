@@ -4,10 +4,11 @@
 //! and are retried, how callers are answered, when reads are confirmed, and how a node starts, fails and stops.
 //!
 //! Read the modules in this order: `simulation` and `hosts` (a run and its nodes); `faults`, `members`, `list_start`,
-//! `recovery` and `trials` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order`, `timers` and
-//! `log_time` (what is checked); `connections`, `links` and `queue` (the network and the time); `events` (what must
+//! `recovery`, `trials` and `busy` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order`, `timers`
+//! and `log_time` (what is checked); `connections`, `links` and `queue` (the network and the time); `events` (what must
 //! occur).
 
+mod busy;
 mod callers;
 mod connections;
 mod events;

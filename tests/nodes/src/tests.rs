@@ -34,6 +34,11 @@ fn detects_a_read_answered_after_lease_expiry() {
 }
 
 #[test]
+fn detects_nodes_that_are_not_ready_under_a_backlog() {
+    assert_bug_is_detected(Bug::BacklogIsLag, "stays-ready:");
+}
+
+#[test]
 fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run_seed(seed, &Options::default()));

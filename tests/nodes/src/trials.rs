@@ -26,15 +26,17 @@ use crate::timers::{DeadlineChange, RETRY_MS};
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that lags this far behind in applying committed entries must be considered stale. The value is the library's
 /// limit plus the time to detect the lag.
-const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
+pub(crate) const MAX_APPLY_LAG: Duration = Duration::from_secs(3);
 /// How long a stale node may lead.
 const MAX_STALE_LEADERSHIP: Duration = Duration::from_secs(2);
+/// The time after which nodes have forgotten that leaders have stalled, in milliseconds.
+const STALL_EXPIRY_MS: u64 = 30_100;
 /// How late a timer may fire, in milliseconds: without a fault, and if the leader ends.
 const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
 const PERSISTENT_FAULT_MS: u64 = 8_000;
 
-const PERSISTENT_FAULTS: [Event; 10] = [
+const PERSISTENT_FAULTS: [Event; 14] = [
     Event::TrialBlocked,
     Event::TrialSlow,
     Event::TrialReplay,
@@ -45,12 +47,33 @@ const PERSISTENT_FAULTS: [Event; 10] = [
     Event::TrialSlowCommand,
     Event::TrialIdle,
     Event::TrialTimer,
+    // This trial has several variants.
+    Event::TrialBacklog,
+    Event::TrialBacklog,
+    Event::TrialBlockedRead,
+    Event::TrialSlowTask,
 ];
 
 impl World {
     /// Injects a random persistent fault into one node, and checks that the other nodes keep working. Afterwards, the
     /// cluster must recover again.
     pub(crate) fn run_persistent_fault(&mut self) {
+        // The time limits of the trials apply only if no leader has stalled recently.
+        if !self.delays_handover() {
+            return self.begin_trial();
+        }
+        self.after(STALL_EXPIRY_MS, |world| match world.delays_handover() {
+            true => world.fail("hands-over: a node still counts old stalls".to_owned()),
+            false => world.heal_faults(Self::begin_trial),
+        });
+    }
+
+    fn delays_handover(&self) -> bool {
+        let mut nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+        nodes.any(Node::delays_handover)
+    }
+
+    fn begin_trial(&mut self) {
         let (trial, mut faulty) = (
             self.random.pick(&PERSISTENT_FAULTS),
             self.pick_fault_target(),
@@ -83,6 +106,9 @@ impl World {
             Event::TrialLostEntries => self.lose_acknowledged_entry(faulty),
             Event::TrialSlowCommand => return self.propose_slow_command(faulty),
             Event::TrialTimer => return self.run_idle_timer(faulty),
+            Event::TrialBacklog => return self.run_backlog(faulty, id),
+            Event::TrialBlockedRead => return self.block_idle_leader(),
+            Event::TrialSlowTask => return self.run_slow_leader_tasks(),
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
@@ -97,7 +123,7 @@ impl World {
         self.run_at(until, Self::end_persistent_fault);
     }
 
-    fn end_persistent_fault(&mut self) {
+    pub(crate) fn end_persistent_fault(&mut self) {
         self.heal_faults(Self::finish_run);
     }
 
