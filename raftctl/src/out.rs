@@ -17,7 +17,7 @@ pub(crate) enum Exit {
     NotDone = 2,
     /// `status`: a node leads, but a member is not healthy.
     Degraded = 3,
-    /// `status`: there is no leader, or no healthy majority.
+    /// `status`: there is no leader or no healthy majority, or the URLs belong to different clusters.
     Unavailable = 4,
 }
 

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use raft_storage::offline::{Recovery, RecoveryResult};
+use raft_core::NodeId;
+use raft_storage::offline::{self, Recovery, RecoveryResult};
 use serde_json::json;
 
 use crate::args::RecoverArgs;
+use crate::member_arg::MemberArg;
 use crate::out::{Exit, Out};
 use crate::text::{entry, json_id, list};
 
 pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit> {
-    let voters: BTreeSet<_> = args.voters.iter().copied().collect();
+    let voters = resolve_voters(args)?;
     let recovery = Recovery::plan(&args.dir, &voters)?;
     let costs = if recovery.done {
         Vec::new()
@@ -66,7 +68,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     // A single voter draws its cluster id anew with --yes.
     let is_id_known = args.yes || recovery.done || voters.len() > 1;
     out.json(|| {
-        let ids = |ids: &BTreeSet<raft_core::NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+        let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
         json!({
             "node": recovery.node.0,
             "voters": ids(&recovery.voters),
@@ -83,6 +85,31 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
         })
     })?;
     Ok(exit)
+}
+
+/// Returns the ids for `--voters`. Addresses are those that the folder has recorded.
+fn resolve_voters(args: &RecoverArgs) -> anyhow::Result<BTreeSet<NodeId>> {
+    let mut members = Vec::new();
+    if args
+        .voters
+        .iter()
+        .any(|voter| matches!(voter, MemberArg::Address(_)))
+    {
+        let status = offline::status(&args.dir)?;
+        let Some(latest) = status.content.as_ref().and_then(crate::members::latest) else {
+            let refusal = status.refusal.as_ref().map(crate::members::refusal_line);
+            anyhow::bail!(refusal.unwrap_or_else(|| "the folder has no members".to_owned()));
+        };
+        let address = |id| latest.about.get(&id).map(|member| member.address.clone());
+        members.extend(
+            latest
+                .members()
+                .into_iter()
+                .map(|id| (id, address(id).unwrap_or_default())),
+        );
+    }
+    let voters = args.voters.iter().map(|voter| voter.resolve(&members));
+    Ok(voters.collect::<Result<_, _>>()?)
 }
 
 fn headline(args: &RecoverArgs, recovery: &Recovery) -> String {

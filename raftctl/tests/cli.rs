@@ -728,6 +728,13 @@ fn a_recovery_says_its_price_and_waits_for_a_yes() {
 }
 
 #[test]
+fn a_recovery_takes_addresses_for_ids() {
+    let dir = member();
+    let (_, lines) = json(&["recover", path(dir.path()), "--voters", "2,10.0.0.3:7001"]);
+    assert_eq!(lines[0]["voters"], serde_json::json!([2, 3]));
+}
+
+#[test]
 fn wrong_questions_end_with_2_and_a_sentence() {
     let dir = member();
     let dir = path(dir.path());
@@ -743,6 +750,10 @@ fn wrong_questions_end_with_2_and_a_sentence() {
         (
             vec!["recover", dir, "--voters", "0"],
             "a node id is a number from 1",
+        ),
+        (
+            vec!["recover", dir, "--voters", "2,10.0.0.4:7001"],
+            "no member has the address 10.0.0.4:7001: the members are 1, 2, 3 at 10.0.0.3:7001",
         ),
         (vec!["recover", dir], "--voters"),
         (vec!["log", "status", "/nowhere"], "is not a data folder"),

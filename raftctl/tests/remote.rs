@@ -15,7 +15,7 @@ use common::{run, told};
 use processes::{Capture, Process, wait_for};
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId, Raft};
-use raft_http::wire::{ClusterReport, Code, HistoryEvent, MemberReport, Problem};
+use raft_http::wire::{ClusterReport, Code, HistoryEvent, MemberReport, NodeReport, Problem};
 use raft_http::{Access, Api, HttpConfig, Right, Server};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -164,6 +164,142 @@ fn members_and_the_leader_are_changed() {
 }
 
 #[test]
+fn an_address_stands_for_the_id_of_its_member() {
+    let cluster = Cluster::start();
+    let address = cluster.places.address(NodeId(3));
+    for (args, text) in [
+        (&["transfer", &address][..], ""),
+        (&["priority", &address, "0"], "stays a voter"),
+        (&["demote", &address], ""),
+        (&["promote", &address], ""),
+        (&["remove", &address], "is removed permanently"),
+    ] {
+        cluster.until(args, 0, &format!("Node {LAST} at {address} {text}"));
+    }
+    cluster.until(&["remove", &address], 1, "no member has the address");
+}
+
+#[test]
+fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
+    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
+    let nodes = [1, 2].map(NodeId).map(|id| {
+        runtime.block_on(async {
+            let config = Config::at(places.address(id)).data_dir(places.data_dir(id));
+            let raft = Raft::lead(config).await.unwrap();
+            raft.propose("first").await.unwrap();
+            let cluster = raft.status().await.unwrap().cluster.unwrap().to_string();
+            let access = Access::new().token(TOKEN, [Right::Admin]);
+            let protected = HttpConfig::new("127.0.0.1:0").access(access);
+            let open = raft_http::serve("127.0.0.1:0", &raft, Api::new()).await;
+            let protected = raft_http::serve(protected, &raft, Api::new()).await;
+            (raft, cluster, [open.unwrap(), protected.unwrap()])
+        })
+    });
+    let [open, protected] =
+        [0, 1].map(|kind| format!("{},{}", nodes[0].2[kind].url(), nodes[1].2[kind].url()));
+    let status = until(&open, &["status"], 4, "2 different clusters");
+    assert_eq!(status.matches("Node 1 leads").count(), 2, "{status}");
+    let status: Value = serde_json::from_str(&until(&open, &["status", "--json"], 4, "")).unwrap();
+    for (place, (_, cluster, [server, _])) in nodes.iter().enumerate() {
+        let shown = &status["clusters"][place];
+        assert_eq!(shown["report"]["node"]["cluster"], *cluster);
+        assert_eq!(shown["urls"], json!([server.url()]));
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let [file, token] = ["file", "token"].map(|name| format!("{}/{name}", folder.path().display()));
+    fs::write(&token, TOKEN).unwrap();
+    let refusal = r#""code":"other_cluster""#;
+    until(&open, &["members", "--json"], 1, refusal);
+    for args in [
+        &["backup", &file][..],
+        &["backup", &file, "--stale"],
+        &["priority", "1", "1"],
+        &["transfer", "1"],
+        &["snapshot"],
+        &["upgrade"],
+    ] {
+        // The token of the protected servers lacks the right to read.
+        for urls in [&open, &protected] {
+            let args = [args, &["--json", "--token-file", &token]].concat();
+            until(urls, &args, 1, refusal);
+        }
+    }
+
+    let output = Capture::in_memory().unwrap();
+    let mut watch = processes::command(env!("CARGO_BIN_EXE_raftctl"));
+    watch.args(["watch", "--node", &open]);
+    watch.stdout(output.stdio().unwrap());
+    let _watch = Process::start("watch", watch, None).unwrap();
+    assert!(wait_for(PATIENCE, || output.text().find("2 different clusters")).is_some());
+    for (raft, ..) in &nodes {
+        runtime.block_on(raft.shutdown()).unwrap();
+    }
+}
+
+#[test]
+fn a_stale_backup_comes_from_the_node_with_the_newest_log() {
+    let (cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let file = format!("{}/file", folder.path().display());
+    cluster.stop(0);
+    cluster.stop(1);
+    cluster.until(&["status", "--json"], 4, "\"leader\":null");
+    let starting = cluster
+        .runtime
+        .block_on(async { Server::bind("127.0.0.1:0") });
+    let starting = starting.unwrap();
+    let urls = format!("{0},{0},{1}", starting.url(), cluster.url(2));
+    until(
+        &urls,
+        &["backup", &file, "--stale"],
+        0,
+        &format!("of node {LAST}"),
+    );
+
+    // These servers answer every request with their report, so no download succeeds.
+    let node = |cluster: Option<&str>, last_term: Option<u64>, last: u64| {
+        let mut report = json!(NodeReport::default());
+        (report["cluster"], report["last_term"], report["last"]) =
+            (json!(cluster), json!(last_term), json!(last));
+        fake_node(move || response(200, report.to_string().as_bytes()))
+    };
+    let log = |last_term, last| node(Some("a"), last_term, last);
+    let (empty, file) = (node(None, Some(0), 0), format!("{file}2"));
+    for (older, newest) in [
+        (log(Some(2), 8), log(Some(2), 9)),
+        (log(Some(1), 10), log(Some(2), 9)),
+        // Earlier releases do not report the term of their last entry.
+        (log(Some(2), 8), log(None, 9)),
+    ] {
+        let urls = format!("{empty},{older},{newest},{older}");
+        until(
+            &urls,
+            &["backup", &file, "--stale"],
+            1,
+            &format!("from {newest}"),
+        );
+    }
+    let urls = format!("{empty},{}", starting.url());
+    until(
+        &urls,
+        &["backup", &file, "--stale"],
+        1,
+        "no node that answers has data",
+    );
+}
+
+#[test]
+fn the_status_has_the_warnings_of_all_listed_nodes() {
+    let urls = [("1", "both"), ("2", "both"), ("3", "only one")].map(|(id, warning)| {
+        let mut report = ClusterReport::default();
+        (report.node.id, report.node.warnings) = (id.to_owned(), vec![warning.to_owned()]);
+        fake_node(move || response(200, json!(report).to_string().as_bytes()))
+    });
+    let text = "Warning from nodes 1, 2: both\nWarning from node 3: only one\n";
+    until(&urls.join(","), &["status"], 4, text);
+}
+
+#[test]
 fn a_waiting_node_is_added() {
     let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(2).unwrap());
     let config = |id| Config::at(places.address(NodeId(id))).data_dir(places.data_dir(NodeId(id)));
@@ -263,6 +399,8 @@ fn snapshot_and_upgrade_act_on_each_listed_node() {
     for (raft, _) in &cluster.nodes {
         assert!(cluster.runtime.block_on(raft.status()).unwrap().snapshot.0 > 0);
     }
+    let warning = format!("Warning from nodes 1, 2, {LAST}: the cluster uses old versions");
+    cluster.until(&["status"], 0, &warning);
     cluster.until(&["priority", "2", "1"], 0, "Done");
     until(cluster.url(0), &["upgrade"], 1, "none of these nodes leads");
     assert_eq!(

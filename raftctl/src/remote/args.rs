@@ -7,11 +7,10 @@
 use std::env;
 use std::path::PathBuf;
 
-use raft_core::NodeId;
 use raft_http::{Client, ClientConfig};
 
 use super::Failure;
-use crate::args::node;
+use crate::member_arg::MemberArg;
 
 #[derive(Debug, clap::Args)]
 #[command(about = None, long_about = None, next_help_heading = "Running cluster")]
@@ -97,7 +96,7 @@ pub(crate) enum ClusterCommand {
     /// Show who leads a running cluster, how many voters can fail, the members, and the latest events.
     ///
     /// The exit code is 0 if all members are healthy, 3 if a node leads but a member is not healthy, 4 if there is no
-    /// leader or no healthy majority, and 1 if no node answers within 5 s.
+    /// leader or no healthy majority or the URLs belong to different clusters, and 1 if no node answers within 5 s.
     Status,
     /// Show the status every second, until you press ctrl-c. In a pipe, print it whenever the cluster changes.
     Watch,
@@ -108,39 +107,35 @@ pub(crate) enum ClusterCommand {
         /// Keep it a learner, which receives the log but never votes.
         #[arg(long)]
         learner: bool,
-        /// Only say how many voters could fail afterwards.
+        /// Only say which members would change, and how many voters could fail afterwards.
         #[arg(long)]
         dry_run: bool,
     },
     /// Remove a member permanently. If it is running, it stops.
     Remove {
-        /// The id of the member.
-        #[arg(value_parser = node)]
-        id: NodeId,
+        /// The id or the address (HOST:PORT) of the member.
+        id: MemberArg,
         #[command(flatten)]
         how: ChangeArgs,
     },
     /// Make a learner a voter, as soon as it has caught up.
     Promote {
-        /// The id of the learner.
-        #[arg(value_parser = node)]
-        id: NodeId,
+        /// The id or the address (HOST:PORT) of the learner.
+        id: MemberArg,
         #[command(flatten)]
         how: ChangeArgs,
     },
     /// Make a voter a learner, until you promote it.
     Demote {
-        /// The id of the voter.
-        #[arg(value_parser = node)]
-        id: NodeId,
+        /// The id or the address (HOST:PORT) of the voter.
+        id: MemberArg,
         #[command(flatten)]
         how: ChangeArgs,
     },
     /// Set the priority of a member. The voter with the highest one leads.
     Priority {
-        /// The id of the member.
-        #[arg(value_parser = node)]
-        id: NodeId,
+        /// The id or the address (HOST:PORT) of the member.
+        id: MemberArg,
         /// Its new priority. Members start with 0.
         priority: u32,
         #[command(flatten)]
@@ -148,9 +143,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Transfer the leadership. A voter with a higher priority takes it back.
     Transfer {
-        /// The voter that should lead [default: the most suitable one].
-        #[arg(value_parser = node)]
-        id: Option<NodeId>,
+        /// The id or the address (HOST:PORT) of the voter that should lead [default: the most suitable one].
+        id: Option<MemberArg>,
         /// Only say which node would lead.
         #[arg(long)]
         dry_run: bool,
@@ -164,7 +158,7 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChangeArgs {
-    /// Only say how many voters could fail afterwards.
+    /// Only say which members would change, and how many voters could fail afterwards.
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Make the change even if it leaves no majority of healthy voters, so that the cluster commits nothing.

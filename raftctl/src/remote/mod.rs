@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Text from a server is printed only through [`printable`], or as JSON.
 //! - A change is sent to one node, once. If it fails, the error says whether it had an effect.
+//! - If the URLs belong to different clusters, only `status` and `watch` continue.
 
 mod args;
 mod backup;
@@ -13,12 +14,15 @@ use std::path::PathBuf;
 use std::slice;
 use std::time::Duration;
 
-use raft_http::wire::{Code, Effect, Json};
+use raft_core::NodeId;
+use raft_http::wire::{ClusterReport, Code, Effect, Json, MemberReport};
 use raft_http::{Client, ClientError, Method};
 use serde_json::{Value, json};
 
 pub(crate) use args::{ClusterCommand, NodeArgs};
 
+use self::nodes::Candidates;
+use crate::member_arg::MemberArg;
 use crate::out::{Exit, Out};
 use crate::text;
 
@@ -131,14 +135,22 @@ async fn run_command(
     command: ClusterCommand,
     out: &mut Out,
 ) -> anyhow::Result<Exit> {
-    let update = |how: args::ChangeArgs, body| {
-        (
-            Method::PATCH,
-            format!("/v1/members?dry_run={}&force={}", how.dry_run, how.force),
-            body,
+    let choose = async || {
+        Ok::<_, Failure>(
+            Candidates::find(nodes)
+                .await
+                .map_err(Failure::of_change)?
+                .ready(),
         )
     };
-    let (method, path, body) = match command {
+    let update =
+        async |member: MemberArg, how: args::ChangeArgs, body: &dyn Fn(String) -> Value| {
+            let node = choose().await?;
+            let body = body(resolve(node, &member).await?);
+            let path = format!("/v1/members?dry_run={}&force={}", how.dry_run, how.force);
+            send(node, Method::PATCH, &path, Some(body), CHANGE_TIMEOUT).await
+        };
+    let answer = match command {
         ClusterCommand::Status => return status::status(nodes, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
         ClusterCommand::Upgrade => return upgrade(nodes, out).await,
@@ -146,45 +158,86 @@ async fn run_command(
             address,
             learner,
             dry_run,
-        } => (
-            Method::POST,
-            format!("/v1/members?dry_run={dry_run}"),
-            json!({ "address": address, "learner": learner }),
-        ),
-        ClusterCommand::Remove { id, how } => update(how, json!({ "remove": [id.to_string()] })),
-        ClusterCommand::Promote { id, how } => update(how, json!({ "promote": [id.to_string()] })),
-        ClusterCommand::Demote { id, how } => update(how, json!({ "demote": [id.to_string()] })),
-        ClusterCommand::Priority { id, priority, how } => {
-            update(how, json!({ "priority": { id.to_string(): priority } }))
+        } => {
+            let path = format!("/v1/members?dry_run={dry_run}");
+            let body = json!({ "address": address, "learner": learner });
+            send(
+                choose().await?,
+                Method::POST,
+                &path,
+                Some(body),
+                CHANGE_TIMEOUT,
+            )
+            .await
         }
-        ClusterCommand::Transfer { id, dry_run } => (
-            Method::POST,
-            format!("/v1/leader?dry_run={dry_run}"),
-            json!({ "to": id.map(|id| id.to_string()) }),
-        ),
+        ClusterCommand::Remove { id, how } => {
+            update(id, how, &|id| json!({ "remove": [id] })).await
+        }
+        ClusterCommand::Promote { id, how } => {
+            update(id, how, &|id| json!({ "promote": [id] })).await
+        }
+        ClusterCommand::Demote { id, how } => {
+            update(id, how, &|id| json!({ "demote": [id] })).await
+        }
+        ClusterCommand::Priority { id, priority, how } => {
+            update(id, how, &|id| json!({ "priority": { id: priority } })).await
+        }
+        ClusterCommand::Transfer { id, dry_run } => {
+            let node = choose().await?;
+            let to = match id {
+                Some(member) => Some(resolve(node, &member).await?),
+                None => None,
+            };
+            let path = format!("/v1/leader?dry_run={dry_run}");
+            send(
+                node,
+                Method::POST,
+                &path,
+                Some(json!({ "to": to })),
+                CHANGE_TIMEOUT,
+            )
+            .await
+        }
     };
-    let answer = send(
-        nodes,
-        method,
-        &path,
-        Some(&Json::new(&body)?),
-        CHANGE_TIMEOUT,
-    )
-    .await?;
-    print_answer(&answer, out)?;
+    print_answer(&answer?, out)?;
     Ok(Exit::Good)
 }
 
-/// Sends a request that changes something to one of `nodes`.
+/// Returns the id of `member`. For an address, this asks `node`, which needs the right `read`.
+async fn resolve(node: &Client, member: &MemberArg) -> Result<String, Failure> {
+    let mut members = Vec::new();
+    if let MemberArg::Address(_) = member {
+        let node = node.with_timeout(nodes::ANSWER_TIMEOUT);
+        let report = node
+            .call::<ClusterReport>(Method::GET, "/v1/cluster", None)
+            .await;
+        let report = report.map_err(|error| Failure::from(error).of_change())?;
+        let known = |member: MemberReport| Some((NodeId(member.id.parse().ok()?), member.address));
+        members.extend(report.members.into_iter().filter_map(known));
+    }
+    let id = member.resolve(&members).map_err(|error| Failure {
+        code: Some(Code::NotAMember),
+        ..Failure::new(Exit::Bad, error).of_change()
+    });
+    Ok(id?.to_string())
+}
+
+/// Sends a request that changes something.
 async fn send(
-    nodes: &[Client],
+    node: &Client,
     method: Method,
     path: &str,
-    body: Option<&Json>,
+    body: Option<Value>,
     timeout: Duration,
 ) -> Result<Value, Failure> {
-    let node = nodes::choose(nodes).await.map_err(Failure::of_change)?;
-    let answer = node.with_timeout(timeout).call(method, path, body).await;
+    let body = body
+        .map(|body| Json::new(&body))
+        .transpose()
+        .map_err(Failure::usage)?;
+    let answer = node
+        .with_timeout(timeout)
+        .call(method, path, body.as_ref())
+        .await;
     answer.map_err(|error| Failure::from(error).of_change())
 }
 
@@ -197,16 +250,19 @@ fn print_answer(answer: &Value, out: &mut Out) -> anyhow::Result<()> {
 /// Sends a request to one node after the other, also after one has failed. Returns the answers if all succeed.
 async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Result<Vec<Value>> {
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    // Other failures are reported for each node.
+    if nodes.len() > 1
+        && let Err(failure) = Candidates::find(nodes).await
+        && failure.code == Some(Code::OtherCluster)
+    {
+        return Err(failure.of_change().into());
+    }
     for node in nodes {
-        match send(
-            slice::from_ref(node),
-            Method::POST,
-            path,
-            None,
-            SNAPSHOT_TIMEOUT,
-        )
-        .await
-        {
+        let answer = match Candidates::find(slice::from_ref(node)).await {
+            Ok(_) => send(node, Method::POST, path, None, SNAPSHOT_TIMEOUT).await,
+            Err(failure) => Err(failure.of_change()),
+        };
+        match answer {
             Ok(mut answer) => {
                 if let Some(fields) = answer.as_object_mut() {
                     fields.insert("url".to_owned(), node.url().into());

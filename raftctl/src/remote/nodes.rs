@@ -1,71 +1,222 @@
-//! Finds a listed node that answers.
+//! Asks all listed nodes, checks that they belong to one cluster, and chooses one of them.
 //!
 //! Invariants:
-//! - The nodes are asked concurrently, so a frozen one does not hold up the others.
+//! - The nodes are asked concurrently. Once a member has answered, a frozen node delays a command by [`GRACE_PERIOD`].
+//! - A node that has no cluster yet, or does not answer, contradicts no other node.
 //! - Only the listed URLs are contacted, never those in a report, so the token goes nowhere else.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use raft_http::wire::ClusterReport;
+use raft_http::wire::{ClusterReport, Code, NodeReport};
 use raft_http::{Client, ClientError, Method};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::Failure;
 use crate::out::Exit;
 
-/// How long to wait if no node answers at all.
+/// How long to wait if no member answers.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a better answer than that of a node without a leader.
-const BETTER_ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
-/// The delay between the first requests to two nodes, so that repeated commands usually use the same node.
-const HEAD_START: Duration = Duration::from_millis(40);
+/// How long to wait for the other nodes after the first member has answered.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns the report of a node that knows a leader, or else of any node.
-pub(super) async fn report(nodes: &[Client]) -> Result<ClusterReport, Failure> {
+/// Nodes with their answers, in the order of the list.
+type Answers<'a, T> = Vec<(&'a Client, T)>;
+
+/// The reports of the listed nodes of one cluster. There is at least one.
+pub(super) struct Cluster<'a>(pub(super) Answers<'a, ClusterReport>);
+
+impl Cluster<'_> {
+    /// Returns the report of the first node that knows the latest leader.
+    pub(super) fn report(&self) -> &ClusterReport {
+        let rank = |node: &NodeReport| (node.leader.is_some(), node.cluster.is_some(), node.term);
+        let reports = self.0.iter().map(|(_, report)| report);
+        let best = reports.min_by_key(|report| Reverse(rank(&report.node)));
+        best.unwrap_or(&self.0[0].1)
+    }
+
+    pub(super) fn urls(&self) -> Vec<&str> {
+        self.0.iter().map(|(node, _)| node.url()).collect()
+    }
+}
+
+/// Returns the clusters of the nodes that answer. There is at least one.
+pub(super) async fn clusters(nodes: &[Client]) -> Result<Vec<Cluster<'_>>, Failure> {
     let ask = async |node: Client| node.call(Method::GET, "/v1/cluster", None).await;
-    let has_leader = |report: &ClusterReport| report.node.leader.is_some();
-    Ok(best_answer(nodes, ask, has_leader).await?.1)
+    let is_member = |report: &ClusterReport| report.node.cluster.is_some();
+    let answers = ask_all(nodes, ask, is_member).await?;
+    let groups = group_by_cluster(answers, |report| report.node.cluster.as_deref());
+    Ok(groups.into_iter().map(Cluster).collect())
 }
 
-/// Returns a node that is ready, or else one that can say why it is not. This needs no rights.
-pub(super) async fn choose(nodes: &[Client]) -> Result<&Client, Failure> {
-    let is_ready = async |node: Client| match node.download("/readyz").await {
-        Err(error) if error.problem().is_none() && error.is_temporary() => Err(error),
-        answer => Ok(answer.is_ok()),
-    };
-    Ok(best_answer(nodes, is_ready, |is_ready| *is_ready).await?.0)
-}
-
-async fn best_answer<T>(
-    nodes: &[Client],
-    ask: impl AsyncFn(Client) -> Result<T, ClientError>,
-    is_good: impl Fn(&T) -> bool,
-) -> Result<(&Client, T), Failure> {
-    let (ask, deadline) = (&ask, Instant::now() + BETTER_ANSWER_TIMEOUT);
-    let requests = nodes
+/// Returns the refusal of a command if there are several clusters.
+pub(super) fn check_same(clusters: &[Cluster<'_>]) -> Result<(), Failure> {
+    let clusters = clusters
         .iter()
-        .zip(0..)
-        .map(|(node, place): (_, u32)| async move {
-            sleep(HEAD_START * place.min(4)).await;
-            (node, ask(node.with_timeout(ANSWER_TIMEOUT)).await)
-        });
-    let mut requests: FuturesUnordered<_> = requests.collect();
-    let (mut fallback, mut errors) = (None, Vec::new());
-    loop {
-        // A refused token is an answer too: the other nodes would refuse it as well.
-        let has_answer = fallback.is_some() || errors.iter().any(is_refusal);
-        let next = match has_answer {
-            true => timeout_at(deadline, requests.next()).await.unwrap_or(None),
-            false => requests.next().await,
+        .map(|cluster| (cluster.report().node.cluster.as_deref(), cluster.urls()));
+    refuse_several(clusters.collect())
+}
+
+/// The listed nodes that answer, all of which belong to the same cluster or to none.
+pub(super) struct Candidates<'a>(Answers<'a, State>);
+
+struct State {
+    is_ready: bool,
+    /// It is missing if the node is starting or refuses the request, or if only one node is listed.
+    report: Option<NodeReport>,
+}
+
+impl State {
+    fn cluster(&self) -> Option<&str> {
+        self.report.as_ref()?.cluster.as_deref()
+    }
+}
+
+impl<'a> Candidates<'a> {
+    pub(super) async fn find(nodes: &'a [Client]) -> Result<Self, Failure> {
+        let ask = async |node: Client| {
+            let report = async {
+                match nodes.len() {
+                    1 => None,
+                    _ => node_report(&node).await.ok(),
+                }
+            };
+            match tokio::join!(node.download("/readyz"), report) {
+                (Err(error), _) if error.problem().is_none() && error.is_temporary() => Err(error),
+                (ready, report) => Ok(State {
+                    is_ready: ready.is_ok(),
+                    report,
+                }),
+            }
         };
-        match next {
-            Some((node, Ok(answer))) if is_good(&answer) => return Ok((node, answer)),
-            Some((node, Ok(answer))) => fallback = fallback.or(Some((node, answer))),
-            Some((_, Err(error))) => errors.push(error),
-            None => return fallback.ok_or_else(|| explain(&errors)),
+        let is_member = |state: &State| state.is_ready || state.cluster().is_some();
+        let groups = group_by_cluster(ask_all(nodes, ask, is_member).await?, State::cluster);
+        let clusters = groups.iter().map(|group| {
+            let urls = group.iter().map(|(node, _)| node.url());
+            (group[0].1.cluster(), urls.collect())
+        });
+        refuse_several(clusters.collect())?;
+        Ok(Self(groups.into_iter().flatten().collect()))
+    }
+
+    /// Returns the first node that is ready, or else one that can say why it is not.
+    pub(super) fn ready(&self) -> &'a Client {
+        self.best_by(|state| (state.is_ready, state.cluster().is_some()))
+            .0
+    }
+
+    /// Returns the node with the newest log (§5.4.1).
+    pub(super) fn newest(&self) -> Result<&'a Client, Failure> {
+        let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());
+        let knows_terms = reports.all(|report| report.last_term.is_some());
+        let end = |report: &NodeReport| (report.last_term.filter(|_| knows_terms), report.last);
+        match self.best_by(|state| (state.report.as_ref().map(end), state.is_ready)) {
+            (
+                _,
+                State {
+                    report: Some(NodeReport { last: 0, .. }),
+                    ..
+                },
+            ) => Err(Failure::new(
+                Exit::Bad,
+                "no node that answers has data: list the URLs of all nodes",
+            )),
+            (node, _) => Ok(node),
         }
     }
+
+    /// Returns the first of the nodes with the highest rank.
+    fn best_by<K: Ord>(&self, rank: impl Fn(&State) -> K) -> &(&'a Client, State) {
+        let best = self.0.iter().min_by_key(|(_, state)| Reverse(rank(state)));
+        best.unwrap_or(&self.0[0])
+    }
+}
+
+/// Needs the right `read` or `admin`. Nodes of earlier releases accept only the former.
+async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
+    match node.call(Method::GET, "/v1/node", None).await {
+        Err(error) if error.code() == Some(Code::Forbidden) => {
+            node.call(Method::GET, "/v1/admin/node", None).await
+        }
+        answer => answer,
+    }
+}
+
+/// Returns at least one answer.
+async fn ask_all<T>(
+    nodes: &[Client],
+    ask: impl AsyncFn(Client) -> Result<T, ClientError>,
+    is_member: impl Fn(&T) -> bool,
+) -> Result<Answers<'_, T>, Failure> {
+    let ask = &ask;
+    let request =
+        async |place: usize| (place, ask(nodes[place].with_timeout(ANSWER_TIMEOUT)).await);
+    let mut requests: FuturesUnordered<_> = (0..nodes.len()).map(request).collect();
+    let (mut answers, mut errors, mut deadline) = (Vec::new(), Vec::new(), None);
+    while let Some((place, answer)) = match deadline {
+        Some(deadline) => timeout_at(deadline, requests.next()).await.unwrap_or(None),
+        None => requests.next().await,
+    } {
+        // A refused token is an answer too: the other nodes would refuse it as well.
+        if answer.as_ref().map_or_else(is_refusal, &is_member) {
+            deadline.get_or_insert(Instant::now() + GRACE_PERIOD);
+        }
+        match answer {
+            Ok(answer) => answers.push((place, answer)),
+            Err(error) => errors.push(error),
+        }
+    }
+    if answers.is_empty() {
+        return Err(explain(&errors));
+    }
+    answers.sort_by_key(|(place, _)| *place);
+    let answers = answers.into_iter();
+    Ok(answers
+        .map(|(place, answer)| (&nodes[place], answer))
+        .collect())
+}
+
+/// Groups the answers by their cluster. Those without one are dropped if there are several clusters, and otherwise come
+/// last in the only group.
+fn group_by_cluster<T>(
+    answers: Answers<'_, T>,
+    cluster: impl Fn(&T) -> Option<&str>,
+) -> Vec<Answers<'_, T>> {
+    let (mut groups, mut without): (Vec<Answers<'_, T>>, _) = (Vec::new(), Vec::new());
+    for answer in answers {
+        let id = cluster(&answer.1);
+        match groups.iter_mut().find(|group| cluster(&group[0].1) == id) {
+            Some(group) => group.push(answer),
+            None if id.is_some() => groups.push(vec![answer]),
+            None => without.push(answer),
+        }
+    }
+    match &mut groups[..] {
+        [] => groups.push(without),
+        [only] => only.extend(without),
+        _ => {}
+    }
+    groups
+}
+
+/// Fails if there are several clusters. Each has its id and its URLs.
+fn refuse_several(clusters: Vec<(Option<&str>, Vec<&str>)>) -> Result<(), Failure> {
+    if clusters.len() < 2 {
+        return Ok(());
+    }
+    let describe = |(id, urls): &(Option<&str>, Vec<&str>)| {
+        format!("{:.8} at {}", id.unwrap_or_default(), urls.join(","))
+    };
+    let message = format!(
+        "the URLs belong to {} different clusters: {}. To change or back up a cluster, list only its URLs",
+        clusters.len(),
+        clusters.iter().map(describe).collect::<Vec<_>>().join("; "),
+    );
+    Err(Failure {
+        code: Some(Code::OtherCluster),
+        ..Failure::new(Exit::Bad, message)
+    })
 }
 
 fn is_refusal(error: &ClientError) -> bool {

@@ -1,14 +1,16 @@
 //! `status`, `members` and `watch`: the report of a cluster, with the verdict first.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::{Table, presets};
 use raft_http::Client;
 use raft_http::wire::{ClusterReport, MemberReport, MemberState};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{nodes, printable};
+use super::nodes::{self, Cluster};
+use super::printable;
 use crate::out::{Exit, Out};
 use crate::text;
 
@@ -20,9 +22,14 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
-    let report = nodes::report(nodes).await?;
-    out.json(|| json!(report))?;
-    out.line(describe(&report))?;
+    let clusters = nodes::clusters(nodes).await?;
+    let (text, value) = describe_all(&clusters);
+    out.json(|| value)?;
+    out.line(text)?;
+    let [cluster] = &clusters[..] else {
+        return Ok(Exit::Unavailable);
+    };
+    let report = cluster.report();
     let is_healthy = |member: &MemberReport| member.state == MemberState::Healthy;
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
@@ -36,7 +43,9 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
 }
 
 pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
-    let report = nodes::report(nodes).await?;
+    let clusters = nodes::clusters(nodes).await?;
+    nodes::check_same(&clusters)?;
+    let report = clusters[0].report();
     out.json(|| json!({ "verdict": report.verdict, "members": report.members }))?;
     let rows = report.members.iter().map(|member| {
         let versions = member.machine_version.zip(member.library_version);
@@ -67,18 +76,10 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
     let is_terminal = stdout().is_terminal();
     let mut printed = None;
     loop {
-        let (state, text, value) = match nodes::report(nodes).await {
-            Ok(report) => {
-                let members = report
-                    .members
-                    .iter()
-                    .map(|member| (&member.id, &member.role, member.state, member.priority));
-                let last_event = report
-                    .history
-                    .last()
-                    .map(|event| (&event.kind, &event.node, event.term));
-                let state = json!([report.verdict, members.collect::<Vec<_>>(), last_event]);
-                (state, describe(&report), json!(report))
+        let (state, text, value) = match nodes::clusters(nodes).await {
+            Ok(clusters) => {
+                let (text, value) = describe_all(&clusters);
+                (clusters.iter().map(watched_state).collect(), text, value)
             }
             Err(failure)
                 if printed.is_none() && failure.code.is_some_and(|code| code.status() < 500) =>
@@ -105,7 +106,56 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
     }
 }
 
-fn describe(report: &ClusterReport) -> String {
+/// The values whose change makes `watch` print the cluster again in a pipe.
+fn watched_state(cluster: &Cluster<'_>) -> Value {
+    let report = cluster.report();
+    let members = report.members.iter();
+    let members = members.map(|member| (&member.id, &member.role, member.state, member.priority));
+    let last_event = report.history.last();
+    let last_event = last_event.map(|event| (&event.kind, &event.node, event.term));
+    json!([
+        report.verdict,
+        members.collect::<Vec<_>>(),
+        last_event,
+        warnings(cluster)
+    ])
+}
+
+/// Returns the text and the JSON. The latter is the report of the first cluster, with further fields.
+fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
+    let mut value = json!(clusters[0].report());
+    value["warnings"] = json!(warnings(&clusters[0]));
+    let Err(failure) = nodes::check_same(clusters) else {
+        return (describe(&clusters[0]), value);
+    };
+    let mut text = format!("Error: {failure}.");
+    for cluster in clusters {
+        let urls = cluster.urls().join(",");
+        text += &format!("\n\n== The cluster at {urls}\n\n{}", describe(cluster));
+    }
+    let to_json =
+        |cluster: &Cluster<'_>| json!({ "urls": cluster.urls(), "report": cluster.report() });
+    value["error"] = failure.to_string().into();
+    value["clusters"] = clusters.iter().map(to_json).collect();
+    (text, value)
+}
+
+/// Returns the warnings of the listed nodes, each with the ids of the nodes that have it.
+fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let mut warnings = BTreeMap::<_, Vec<_>>::new();
+    for (_, ClusterReport { node, .. }) in &cluster.0 {
+        for text in &node.warnings {
+            warnings
+                .entry(text.as_str())
+                .or_default()
+                .push(node.id.as_str());
+        }
+    }
+    warnings
+}
+
+fn describe(cluster: &Cluster<'_>) -> String {
+    let report = cluster.report();
     let node = &report.node;
     let rows = report.members.iter().map(|member| {
         let milliseconds =
@@ -126,11 +176,13 @@ fn describe(report: &ClusterReport) -> String {
         ]
     });
     let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
-    lines.extend(
-        node.warnings
-            .iter()
-            .map(|warning| printable(&format!("Warning from node {}: {warning}", node.id))),
-    );
+    lines.extend(warnings(cluster).into_iter().map(|(text, ids)| {
+        let plural = if ids.len() == 1 { "" } else { "s" };
+        printable(&format!(
+            "Warning from node{plural} {}: {text}",
+            ids.join(", ")
+        ))
+    }));
     lines.retain(|line| !line.is_empty());
     let mut parts = vec![
         lines.join("\n"),
