@@ -89,7 +89,10 @@ impl<P: Ports> Group<P> {
         if self.view.life.has_ended() {
             return;
         }
-        tracing::error!("the node has failed: {why}");
+        match why {
+            NodeFailure::Removed { .. } => tracing::info!("stopping: {why}"),
+            _ => tracing::error!("the node has failed: {why}"),
+        }
         self.queue.fail(why.clone());
         self.view.life = Lifecycle::Failed {
             why: why.clone(),

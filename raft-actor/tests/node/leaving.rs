@@ -4,12 +4,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use raft_actor::{
-    ChangeMembership, GetHealth, Leave, MemberRole, MembershipError, NodeFailure, NodeId,
+    ChangeMembership, Config, GetHealth, Leave, MemberRole, MembershipError, NodeFailure, NodeId,
     NodeStatus, NotReady, Phase, ProposeError, Raft, Shutdown, StartError, Step, WaitForEnd,
 };
 
 use crate::support::{
-    Cluster, NEVER, Requests, STEADY, add_command, election_timeout, in_time, wait_for, wait_until,
+    CapturedLogs, Cluster, NEVER, Requests, STEADY, add_command, election_timeout, in_time,
+    wait_for, wait_until,
 };
 
 /// The ids of the members according to the leader. Node `at` receives the request.
@@ -172,6 +173,28 @@ async fn a_removed_node_ends_and_cannot_restart() {
     assert_departed(&cluster, away);
     cluster[leader].add(1).await;
     cluster[leader].stop().await;
+}
+
+#[actix::test]
+async fn no_node_logs_a_planned_removal_as_an_error() {
+    let (logs, _guard) = CapturedLogs::capture("info");
+    let cluster = Cluster::adders(4).configure(Config::current_thread);
+    let mut cluster = cluster.start_stable(STEADY).await;
+    let (leader, stays, follower, offline) = (1, 2, 3, 4);
+    let remove = |id| ChangeMembership::new().remove(NodeId(id));
+    cluster[offline].stop().await;
+    cluster[stays].ask_ok(remove(offline)).await;
+    cluster.spawn(offline);
+    for id in [offline, follower, leader] {
+        let end = in_time(cluster[id].spawn_send(WaitForEnd));
+        cluster[stays].ask_ok(remove(id)).await;
+        let ended = end.await.unwrap();
+        assert!(matches!(ended, Err(NodeFailure::Removed { .. })));
+    }
+    let lines = logs.lines();
+    let count = |text| lines.iter().filter(|line| line.contains(text)).count();
+    let removals = count("this node was removed from the cluster");
+    assert_eq!((count(" ERROR "), removals), (0, 3), "{lines:#?}");
 }
 
 #[actix::test]
