@@ -45,7 +45,7 @@ impl<P: Ports> Group<P> {
             if !std::mem::replace(&mut self.timer.has_warned, true) {
                 tracing::warn!(
                     "a deadline of the state machine is due, but timers need version {RECORDS_VERSION} of the library: \
-                     upgrade all members, and allow the cluster to switch"
+                     upgrade all members, and run `raftctl upgrade` if `automatic_upgrade` is off"
                 );
             }
             return;

@@ -16,9 +16,10 @@
 use raft_core::{Entry, EntryKind, Input, Message, NodeId, OpenMessage, Term};
 use raft_net::Abilities;
 
+use crate::HealthWarning;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::ledger::{ApplyProgress, Versions};
+use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
 use crate::proposals::Proposed;
 use crate::view::GroupView;
@@ -227,6 +228,21 @@ impl<P: Ports> Group<P> {
             (peer.connected, peer.disconnect_reason) = (false, Some(why.to_owned()));
         }
         self.observer.invalidate_view();
+    }
+
+    /// Returns a warning if a switch only waits to be allowed, or if a timer waits for it.
+    pub(crate) fn upgrade_warning(&self) -> Option<HealthWarning> {
+        let progress = &self.view.serving.progress;
+        let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
+        // A node that replays its log may not have reached the switch yet.
+        let is_current = self.view.raft()?.term() == progress.term && self.view.leader().is_some();
+        if self.version_upgrade.is_automatic || !is_behind || !is_current {
+            return None;
+        }
+        let fires_timers = progress.versions.library >= RECORDS_VERSION;
+        let has_waiting_timer = !fires_timers && progress.timer_due_ms.is_some();
+        (has_waiting_timer || self.version_status().missing.is_empty())
+            .then_some(HealthWarning::UpgradeNotAllowed { fires_timers })
     }
 
     pub(crate) fn version_status(&self) -> VersionStatus {

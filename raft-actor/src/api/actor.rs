@@ -173,8 +173,17 @@ forward! {
     Invite => node, Err(MembershipError::NodeEnded);
     // If the node's actor has died, all versions in the response are 0.
     GetVersions => node, VersionStatus::default();
-    GetHealthWarnings => delivery, Vec::new();
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
+}
+
+impl Handler<GetHealthWarnings> for RaftActor {
+    type Result = ResponseFuture<<GetHealthWarnings as Message>::Result>;
+
+    fn handle(&mut self, message: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
+        let own = self.published_state.warnings.borrow().clone();
+        let sent = self.delivery.send(message);
+        Box::pin(async move { sent.await.map(|it| [it, own].concat()).unwrap_or_default() })
+    }
 }
 
 impl Handler<Subscribe> for RaftActor {

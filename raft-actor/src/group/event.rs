@@ -99,6 +99,8 @@ pub(crate) enum Event {
     },
     /// The ids and addresses of the cluster's nodes, as reported by one of them.
     NodesFound(Vec<(u64, String)>),
+    /// The node at this address was asked for the cluster's nodes, but belongs to another cluster.
+    OtherClusterFound(String),
     /// A node that was invited to join has answered, or could not be reached.
     InvitationAnswered {
         address: String,

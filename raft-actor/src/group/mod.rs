@@ -188,6 +188,7 @@ impl<P: Ports> Group<P> {
                 reachability,
             } => self.admit_if_reached(request, certificate, reachability),
             Event::NodesFound(nodes) => self.on_nodes_found(nodes),
+            Event::OtherClusterFound(at) => self.search.on_other_cluster(at, self.view.now.instant),
             Event::InvitationAnswered {
                 address,
                 answer,

@@ -20,7 +20,7 @@ use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
 use crate::serving::LeaderState;
 use crate::view::Lifecycle;
 use crate::view::Link;
-use crate::{Health, NodeFailure, NodeStatus, NodeView, Phase};
+use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, Phase};
 
 /// How often gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,6 +36,10 @@ pub(crate) struct PublishedState {
     /// `None`.
     apply_lag_entries: Cell<Option<u64>>,
     missing_leader: RefCell<Option<MissingLeader>>,
+    /// The warnings that do not come from the applier.
+    pub(crate) warnings: RefCell<Vec<HealthWarning>>,
+    /// Whether this node is the only member, and most of its list belongs to another cluster.
+    is_outnumbered: Cell<bool>,
 }
 
 impl PublishedState {
@@ -45,6 +49,8 @@ impl PublishedState {
             leader_state: watch::Sender::default(),
             apply_lag_entries: Cell::new(None),
             missing_leader: RefCell::new(None),
+            warnings: RefCell::default(),
+            is_outnumbered: Cell::new(false),
         })
     }
 
@@ -53,7 +59,13 @@ impl PublishedState {
     }
 
     pub(crate) fn health(&self) -> Health {
-        Health::from_view(&self.view.borrow(), self.apply_lag_entries.get())
+        let mut health = Health::from_view(&self.view.borrow(), self.apply_lag_entries.get());
+        let is_running = matches!(health.why, None | Some(NotReady::Lagging { .. }));
+        if is_running && self.is_outnumbered.get() {
+            let waiting_for = Vec::new();
+            (health.ready, health.why) = (false, Some(NotReady::Forming { waiting_for }));
+        }
+        health
     }
 
     /// Returns why there is no leader, or `None` if there is one.
@@ -263,7 +275,12 @@ impl<P: Ports> Group<P> {
             .observer
             .leaderless_monitor
             .check(&self.view, folder, peer_addresses);
-        *self.observer.shared.missing_leader.borrow_mut() = missing;
+        let shared = &self.observer.shared;
+        *shared.missing_leader.borrow_mut() = missing;
+        let warnings = [self.search.warning(), self.upgrade_warning()];
+        *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();
+        let is_outnumbered = self.search.is_outnumbered(&self.view);
+        shared.is_outnumbered.set(is_outnumbered);
         let status = self.view.raft().map(Raft::status);
         let leading = status.as_ref().filter(|status| status.role == Role::Leader);
         let tolerance = leading.and_then(|status| self.view.failure_tolerance_from(status));

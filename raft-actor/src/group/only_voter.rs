@@ -8,12 +8,15 @@
 //! - After a restart, the node waits longer than usual before it leads ([`raft_core::Config::alone_ticks`]), so that
 //!   other nodes have time to reach it or ask for its vote.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Input, LogId, NodeId, Raft};
+use raft_core::membership::Configuration;
+use raft_core::{Input, LogId, NodeId, Raft, Recovered};
 use raft_net::PeerEvent;
 
 use crate::NodeFailure;
+use crate::config::Config;
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::view::Lifecycle;
@@ -49,6 +52,30 @@ impl<P: Ports> Group<P> {
             self.fail(NodeFailure::OldCopy { newer: id });
         }
         is_old
+    }
+}
+
+/// Gives the only member of a cluster the address and the TLS name from its settings, because it may have been restored
+/// on another machine. No other node relies on the old ones. The entry that admits the next member records the new ones.
+pub(crate) fn describe_only_member(
+    id: NodeId,
+    config: &Config,
+    known: Option<&mut Configuration>,
+    recovered: &mut Recovered,
+) {
+    let in_log = recovered.configurations.last_mut().map(|(_, last)| last);
+    let in_snapshot = recovered.snapshot.as_mut();
+    let in_snapshot = in_snapshot.map(|it| Arc::make_mut(&mut it.configuration));
+    let newest_first = [in_log, in_snapshot, known].into_iter().flatten();
+    for configuration in newest_first.take_while(|it| it.members() == [id].into()) {
+        if let Some(own) = configuration.about.get_mut(&id) {
+            if let Some(address) = config.advertised_address() {
+                own.address = address;
+            }
+            if let Some(name) = &config.own_tls_name {
+                own.tls_name.clone_from(name);
+            }
+        }
     }
 }
 

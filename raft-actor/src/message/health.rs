@@ -29,10 +29,15 @@ pub struct Health {
     /// `false` if the node has failed. It does not recover by itself: restart the process, and find out the reason if
     /// it fails again.
     pub live: bool,
-    /// Whether the node takes part in the cluster, knows a leader, and has applied every entry that was committed two
-    /// seconds ago, or four [minimum election timeouts](crate::Config::election_timeout) ago if that is longer. After a
-    /// restart, the node must also have applied its existing log and the entries that it has missed. If the node is not
-    /// ready, [`why`](Self::why) has the reason.
+    /// Whether the node takes part in the cluster, knows a leader, and has recent data. If the node is not ready,
+    /// [`why`](Self::why) has the reason.
+    ///
+    /// The node must have applied every entry that was committed two seconds ago. If it keeps applying, it only needs
+    /// what the best voter had applied then, so a backlog on all nodes leaves them ready. No command or read may have
+    /// blocked its state machine for two seconds. After a restart, the node must first apply its existing log and the
+    /// entries that it has missed.
+    ///
+    /// If four [minimum election timeouts](crate::Config::election_timeout) are longer, they replace the two seconds.
     pub ready: bool,
     /// The current leader, or `None` if this node does not know one.
     pub leader: Option<NodeId>,
@@ -44,10 +49,11 @@ pub struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotReady {
-    /// The cluster is new and has not started, because some of its nodes are not running yet.
-    #[error("waiting for {}", crate::config::check::format_ids(.waiting_for))]
+    /// The cluster is new and has not started, because some of its nodes are not running yet. Or this node is its only
+    /// member, and most of the listed nodes belong to [another cluster](HealthWarning::OtherCluster).
+    #[error("{}", describe_forming(.waiting_for))]
     Forming {
-        /// The nodes that have not answered yet.
+        /// The nodes that have not answered yet. It is empty if the listed nodes belong to another cluster.
         waiting_for: Vec<NodeId>,
     },
     /// No leader is known: there is an election, or this node has no connection to the majority.
@@ -56,7 +62,7 @@ pub enum NotReady {
     /// The node has not applied committed entries [in time](Health::ready): it is replaying its log or waiting for
     /// entries or a snapshot, or its state machine is slow or blocked. A node that does not support the cluster's
     /// version also reports this, and applies nothing until it is upgraded.
-    #[error("{unapplied} committed entries are not applied yet")]
+    #[error("{}", describe_lag(*.unapplied))]
     Lagging {
         /// The number of committed entries that are not applied.
         unapplied: u64,
@@ -72,11 +78,26 @@ pub enum NotReady {
     Failed(NodeFailure),
 }
 
+fn describe_lag(unapplied: u64) -> String {
+    match unapplied {
+        0 => "the state machine is blocked, or the leader has not reported recently".into(),
+        _ => format!("{unapplied} committed entries are not applied yet"),
+    }
+}
+
+fn describe_forming(waiting_for: &[NodeId]) -> String {
+    match waiting_for {
+        [] => "most listed nodes belong to another cluster: this node's log says which data folders to empty".into(),
+        _ => format!("waiting for {}", crate::config::check::format_ids(waiting_for)),
+    }
+}
+
 impl Health {
     /// Computes a node's health from its current state, `view`. `lagging` is the number of unapplied entries if the
     /// node is too far behind to serve requests.
     pub(crate) fn from_view(view: &NodeView, lagging: Option<u64>) -> Self {
         let why = match &view.phase {
+            Phase::Forming { waiting_for } if waiting_for.is_empty() => Some(NotReady::NoLeader),
             Phase::Forming { waiting_for } => Some(NotReady::Forming {
                 waiting_for: waiting_for.iter().map(|(id, _)| *id).collect(),
             }),
@@ -117,7 +138,7 @@ impl Health {
 #[rtype(result = "Vec<HealthWarning>")]
 pub struct GetHealthWarnings;
 
-/// A problem that does not stop the node but needs an operator's attention. It does not change whether the node is
+/// A problem that does not stop the node but needs an operator's attention. As a rule, the node stays
 /// [ready](crate::Health::ready): usually, all nodes have the same problem, and a load balancer that avoided them all
 /// would cause an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -140,6 +161,31 @@ pub enum HealthWarning {
         agreed: LogIndex,
         /// The index of the first log entry at which a difference was found.
         index: LogIndex,
+    },
+    /// Some of the addresses in [`Config::cluster`](crate::Config::cluster), or of those to join, belong to another
+    /// cluster. The node logs them.
+    ///
+    /// If this node is the only member and most of its list is in the other cluster, it is also not ready: clients
+    /// would otherwise write to both clusters.
+    #[error(
+        "another cluster has {nodes} of the listed nodes: see this node's log, and run `raftctl status` with all nodes"
+    )]
+    #[non_exhaustive]
+    OtherCluster {
+        /// The number of listed nodes that belong to another cluster.
+        nodes: usize,
+    },
+    /// The cluster could use newer versions, but [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is
+    /// off. A new cluster then fires no timers.
+    #[error(
+        "the cluster uses old versions, because `automatic_upgrade` is off{}: when you no longer need to roll back, run \
+         `raftctl upgrade`",
+        if *.fires_timers { "" } else { ", and fires no timers" }
+    )]
+    #[non_exhaustive]
+    UpgradeNotAllowed {
+        /// Whether the current library version supports timers.
+        fires_timers: bool,
     },
 }
 

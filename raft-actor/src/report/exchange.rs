@@ -155,7 +155,9 @@ impl<P: Ports> Group<P> {
         self.finish_reports();
     }
 
-    pub(crate) fn on_resources_measured(&mut self, resources: NodeResources) {
+    pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
+        let own = self.observer.shared.warnings.borrow().clone();
+        resources.warnings.extend(own);
         self.reporter.measuring_since = None;
         self.reporter.resources = Some((self.view.now.instant, resources));
         self.finish_reports();

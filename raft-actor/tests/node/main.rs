@@ -26,6 +26,7 @@ mod old_copies;
 mod order;
 mod replacing;
 mod restarts;
+mod restore;
 mod retention;
 mod serving;
 mod session_limit;

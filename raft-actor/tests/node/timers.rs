@@ -8,7 +8,7 @@ use raft_actor::{ApplyError, EntryContext, NodeId, Raft, SimpleStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use crate::support::wait_for;
+use crate::support::{Cluster, Requests, wait_for, wait_until};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Alarms {
@@ -139,4 +139,21 @@ async fn a_deadline_that_stays_in_the_past_causes_one_entry_per_second() {
         assert!(pair[1].2 >= pair[0].2 + 1000, "{pair:?}");
     }
     raft.shutdown().await.unwrap();
+}
+
+#[actix::test]
+async fn a_cluster_that_fires_no_timers_has_a_warning_until_it_is_upgraded() {
+    let cluster = Cluster::plain(1).start();
+    cluster[1].commit(raft_actor::Propose::new("a")).await;
+    let warning = wait_for("a warning", async || {
+        cluster[1].ask(raft_actor::GetHealthWarnings).await.pop()
+    });
+    let text = warning.await.to_string();
+    assert!(text.contains("no timers") && text.contains("`raftctl upgrade`"));
+    cluster[1].ask(raft_actor::AllowUpgrade).await;
+    wait_until("the warning to end", async || {
+        let warnings = cluster[1].ask(raft_actor::GetHealthWarnings).await;
+        warnings.is_empty()
+    })
+    .await;
 }

@@ -32,6 +32,9 @@ impl Raft {
     /// them refuse a lower token than the highest that they have seen. The same applies to commands: a former leader
     /// forwards them to the new one, and the state machine can compare their token with [`EntryContext::term`].
     ///
+    /// A restore from a backup raises the term by a million, so tokens stay above those of the lost cluster. But two
+    /// restores of the same backup repeat the same terms.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # async fn example(raft: raft_actor::Raft) -> anyhow::Result<()> {

@@ -3,21 +3,27 @@
 //! The node asks at the addresses that were passed to `join`. If it cannot reach a leader either, it also asks its
 //! peers: all nodes may have moved while it was offline, and the current leader may have joined since. An unknown node
 //! is a provisional peer until it appears in the log. New addresses of members are tried in addition to the known ones.
+//!
+//! The node also keeps asking at listed addresses that no member has. This reveals a second cluster, such as an empty
+//! one that was founded before a backup was restored.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::{ClusterId, NodeId};
 
 use super::message::{InquiryAnswer, MAX_ADDRESSES};
-use crate::Config;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::view::{GroupView, Lifecycle};
+use crate::{Config, HealthWarning};
 
 /// How often a node asks for addresses while it cannot reach all members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
 const MAX_SEARCHED_NODES: usize = 16;
+/// An address counts as belonging to another cluster for this long after it has said so.
+const OTHER_CLUSTER_EXPIRY: Duration = Duration::from_secs(7);
 
 /// The state of the search for the current addresses of members that this node cannot reach.
 pub(crate) struct MemberSearch {
@@ -25,6 +31,10 @@ pub(crate) struct MemberSearch {
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
     dialled_nodes: Vec<NodeId>,
+    /// The listed addresses that belong to another cluster, and when each has last said so.
+    in_other_cluster: BTreeMap<String, Instant>,
+    /// The number of these addresses in the last warning in the log.
+    logged_count: usize,
 }
 
 impl<P: Ports> Group<P> {
@@ -54,6 +64,7 @@ impl<P: Ports> Group<P> {
 
     /// Asks other nodes for the members' addresses, if this node cannot reach all members.
     pub(super) fn search_members(&mut self) {
+        self.search.warn_of_other_cluster(&self.view);
         let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
             return;
         };
@@ -90,11 +101,55 @@ impl<P: Ports> Group<P> {
 
 impl MemberSearch {
     pub(crate) fn new(config: &Config) -> Self {
-        let join_addresses = config.join_addresses.iter().take(MAX_ADDRESSES);
+        let own = config.advertised_address();
+        let others = config.join_addresses.iter();
+        let others = others.filter(|at| Some(*at) != own.as_ref());
         Self {
-            join_addresses: join_addresses.cloned().collect(),
+            join_addresses: others.take(MAX_ADDRESSES).cloned().collect(),
             last_search: None,
             dialled_nodes: Vec::new(),
+            in_other_cluster: BTreeMap::new(),
+            logged_count: 0,
+        }
+    }
+
+    /// Records that the node at `address` has answered that it belongs to another cluster.
+    pub(crate) fn on_other_cluster(&mut self, address: String, now: Instant) {
+        if self.join_addresses.contains(&address) {
+            self.in_other_cluster.insert(address, now);
+        }
+    }
+
+    pub(crate) fn warning(&self) -> Option<HealthWarning> {
+        let nodes = self.in_other_cluster.len();
+        (nodes > 0).then_some(HealthWarning::OtherCluster { nodes })
+    }
+
+    /// Whether this node is the only member, and most of its list belongs to another cluster.
+    pub(crate) fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
+        2 * self.in_other_cluster.len() > self.join_addresses.len() + 1 && is_only_member(view)
+    }
+
+    /// Forgets old answers, and logs the addresses of another cluster when their number has changed.
+    fn warn_of_other_cluster<L>(&mut self, view: &GroupView<L>) {
+        let addresses = &mut self.in_other_cluster;
+        addresses.retain(|_, at| view.now.instant < *at + OTHER_CLUSTER_EXPIRY);
+        let count = addresses.len();
+        if std::mem::replace(&mut self.logged_count, count) == count || count == 0 {
+            return;
+        }
+        let addresses = Vec::from_iter(addresses.keys().cloned()).join(", ");
+        if self.is_outnumbered(view) {
+            tracing::error!(
+                "this node is not ready, because the listed nodes {addresses} belong to another cluster. If you have \
+                 restored this node from a backup, stop those nodes, empty their data folders, and start them again. If \
+                 they have the data that you need, empty this node's folder instead. Keep a copy of each folder"
+            );
+        } else {
+            tracing::warn!(
+                "another cluster has the listed nodes {addresses}: correct the list, or compare the clusters with \
+                 `raftctl status`"
+            );
         }
     }
 
@@ -117,18 +172,24 @@ impl MemberSearch {
         view: &GroupView<L>,
         address_of: impl Fn(NodeId) -> Option<String>,
     ) -> Vec<String> {
+        let mut addresses = self.join_addresses.clone();
         if reaches_leader(view) && view.peers.values().all(|peer| peer.connected) {
-            self.last_search = None;
-            return Vec::new();
+            let of_peers = Vec::from_iter(view.peers.keys().filter_map(|id| address_of(*id)));
+            addresses.retain(|address| !of_peers.contains(address));
+            if addresses.is_empty() {
+                self.last_search = None;
+                return addresses;
+            }
         }
-        // Wait one interval before searching, because an election usually ends sooner.
+        // Wait one interval before searching, because an election usually ends sooner. An only member asks at once, so
+        // that it has the answers before it leads.
         let now = view.now.instant;
+        let asks_at_once = self.last_search.is_none() && is_only_member(view);
         let last_search = self.last_search.get_or_insert(now);
-        if now - *last_search < SEARCH_INTERVAL {
+        if now - *last_search < SEARCH_INTERVAL && !asks_at_once {
             return Vec::new();
         }
         *last_search = now;
-        let mut addresses = self.join_addresses.clone();
         if !reaches_leader(view) {
             let peers = view.peers.keys().copied().take(MAX_SEARCHED_NODES);
             addresses.extend(peers.filter_map(address_of));
@@ -159,6 +220,11 @@ impl MemberSearch {
         self.dialled_nodes.push(id);
         Some(true)
     }
+}
+
+fn is_only_member<L>(view: &GroupView<L>) -> bool {
+    let members = view.raft().map(|raft| raft.configuration().members());
+    members == Some([view.id].into())
 }
 
 /// Whether this node leads, or is connected to its leader.

@@ -1,0 +1,118 @@
+//! A cluster that is restored from a backup must become healthy.
+
+use std::path::{Path, PathBuf};
+
+use futures_util::future::join_all;
+use raft_actor::{
+    Config, GetHealth, GetHealthWarnings, HealthWarning, RaftActor, TakeSnapshot, Term,
+};
+use raft_storage::offline;
+
+use crate::support::{Adder, Host, MANUAL_SNAPSHOTS, Node, Requests, TestCa, wait_for, wait_until};
+
+async fn start(config: Config) -> Node {
+    let started = RaftActor::start_with(config, Adder::default()).await;
+    Node::new(started.unwrap()).await
+}
+
+/// Runs a cluster of one node that adds 5, and compacts its log if `is_compacted`. Returns a restored folder.
+async fn restored_folder(dir: &Path, host: &Host, config: Config, is_compacted: bool) -> PathBuf {
+    let (lost, restored) = (dir.join("lost"), dir.join("restored"));
+    let config = config.data_dir(&lost).snapshots(MANUAL_SNAPSHOTS);
+    let node = start(config.cluster([&host.address])).await;
+    node.add(5).await;
+    if is_compacted {
+        node.ask_ok(TakeSnapshot).await;
+    }
+    node.stop().await;
+    offline::restore(&lost, &restored).unwrap();
+    restored
+}
+
+async fn assert_all_vote_and_have_the_data(nodes: [&Node; 3]) {
+    for node in nodes {
+        node.wait_for_voters(&nodes).await;
+        assert_eq!(node.sum_and_count().await, (5, 1));
+    }
+}
+
+#[actix::test]
+async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
+    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
+    let config = |n: usize| {
+        hosts[n]
+            .config()
+            .cluster(hosts.iter().map(|it| &it.address))
+    };
+    let folder = restored_folder(temp.path(), &hosts[0], hosts[0].config(), true).await;
+    let first = start(config(0).data_dir(folder).snapshots(MANUAL_SNAPSHOTS)).await;
+    let (second, third) = (start(config(1)).await, start(config(2)).await);
+    assert_all_vote_and_have_the_data([&first, &second, &third]).await;
+}
+
+#[actix::test]
+async fn a_restored_node_takes_the_address_and_tls_name_with_which_it_is_started() {
+    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
+    let (ca, names) = (TestCa::new(), ["a.example", "b.example", "c.example"]);
+    let config = |n: usize| {
+        let [ca, certificate, key] = ca.issue_certificate(names[n]);
+        let config = hosts[n].config().tls(ca, certificate, key);
+        let list = hosts.iter().map(|host| &host.address);
+        config.own_tls_name(names[n]).cluster(list)
+    };
+    let folder = restored_folder(temp.path(), &hosts[2], config(2), false).await;
+    let a = start(config(0).data_dir(folder)).await;
+    let about = a.status().await.configuration.about[&a.id].clone();
+    assert_eq!(
+        [&about.address, &about.tls_name],
+        [&hosts[0].address, names[0]]
+    );
+    let (c, b) = (start(config(2)).await, start(config(1)).await);
+    assert_all_vote_and_have_the_data([&a, &b, &c]).await;
+}
+
+#[actix::test]
+async fn a_restored_cluster_has_higher_terms_than_the_lost_one() {
+    let (temp, host) = (tempfile::tempdir().unwrap(), Host::new());
+    let folder = restored_folder(temp.path(), &host, host.config(), false).await;
+    let node = start(host.config().data_dir(folder)).await;
+    node.add(1).await;
+    assert_eq!(node.status().await.term, Term(1_000_002));
+}
+
+#[actix::test]
+async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_cluster() {
+    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
+    let config = |host: &Host| host.config().cluster(hosts.iter().map(|it| &it.address));
+    let folder = restored_folder(temp.path(), &hosts[0], hosts[0].config(), false).await;
+    let empty = join_all(hosts.iter().map(|host| start(config(host)))).await;
+    empty[0].add(1).await;
+    empty[0].stop().await;
+    let restored = start(config(&hosts[0]).data_dir(folder)).await;
+
+    for (node, expected) in [(&restored, 2), (&empty[1], 1), (&empty[2], 1)] {
+        wait_until("a warning", async || {
+            let warnings = node.ask(GetHealthWarnings).await;
+            matches!(warnings[..], [HealthWarning::OtherCluster { nodes, .. }] if nodes == expected)
+        })
+        .await;
+    }
+    let health = wait_for("the restored node to lead", async || {
+        Some(restored.ask(GetHealth).await).filter(|health| health.leader.is_some())
+    })
+    .await;
+    assert!(health.live && !health.ready, "{health:?}");
+    let why = health.why.unwrap().to_string();
+    assert!(why.contains("another cluster"), "{why}");
+    let is_ready = async |node: &Node| node.ask(GetHealth).await.ready;
+    wait_until("the others to be ready", async || is_ready(&empty[1]).await).await;
+
+    join_all(empty[1..].iter().map(|node| node.stop())).await;
+    let second = start(config(&hosts[1].with_empty_disk())).await;
+    let third = start(config(&hosts[2].with_empty_disk())).await;
+    assert_all_vote_and_have_the_data([&restored, &second, &third]).await;
+    wait_until("the warning to end", async || {
+        is_ready(&restored).await && restored.ask(GetHealthWarnings).await.is_empty()
+    })
+    .await;
+}
