@@ -117,6 +117,9 @@ pub async fn inquire(
             Ok(answer) => return Ok(answer),
             Err(error) => match failed {
                 Some(InquiryError::Refused { .. }) => {}
+                // The caller must learn that a node may have received the request.
+                Some(InquiryError::Unreachable(DialError::Handshake { .. }))
+                    if !matches!(error, InquiryError::Refused { .. }) => {}
                 _ => failed = Some(error),
             },
         }

@@ -245,7 +245,10 @@ async fn main() -> ExitCode {
     let Err(error) = run(args).await else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("Error: {error:?}");
+    match exit_code(&error) {
+        3 => eprintln!("{error}"),
+        _ => eprintln!("Error: {error:?}"),
+    }
     // Scripts for earlier versions, which did not have --cluster, expect 1 for every failure.
     match matches.contains_id("cluster_start") {
         true => exit_code(&error).into(),

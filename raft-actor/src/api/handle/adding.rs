@@ -50,7 +50,7 @@ impl Raft {
     /// If `old` has not answered the leader for two election timeouts, a single change removes it and adds the new
     /// node; see [`Invite::replacing`]. Otherwise, the new node first joins and receives the log. Then a single change
     /// makes it a voter and removes `old`, so the cluster never tolerates fewer failures than before. In this case, the
-    /// new node becomes a voter even if `old` was a learner.
+    /// new node becomes a voter even if `old` was a learner. It always gets the priority of `old`.
     ///
     /// # Errors
     /// The same errors as [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the
@@ -101,16 +101,18 @@ impl Raft {
         loop {
             let members = self.members().await?.members;
             let found = members.iter().find(|member| member.id == new);
+            let priority = members.iter().find(|member| member.id == old);
+            let priority = priority.map_or(0, |member| member.priority);
+            let change = ChangeMembership::new().remove(old).priority(new, priority);
             match found.map(|member| member.role) {
                 Some(Some(MemberRole::Voter)) => {
-                    self.remove(old).await?;
+                    self.change(change).await?;
                     return Ok(new);
                 }
                 // The new node has received the log, so a single membership change can make it a voter and remove
                 // `old`.
                 Some(Some(MemberRole::Learner)) => {
-                    let change = ChangeMembership::new().remove(old).promote(new);
-                    self.change(change).await?;
+                    self.change(change.promote(new)).await?;
                     return Ok(new);
                 }
                 Some(_) if since.elapsed() < timeout => self.system.sleep(POLL_INTERVAL).await,
