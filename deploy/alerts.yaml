@@ -54,8 +54,11 @@ groups:
           summary: The replicas of {{ $labels.job }} differ. See "Replicas that differ" in docs/operations.md.
 
       # If this follows each restart, the data folder is not on the volume, and a restart of all nodes loses everything.
+      # The second condition covers a node that is new itself, and has counted a replacement before its first scrape.
       - alert: RaftMemberReplaced
-        expr: max by (job) (increase(raft_members_replaced_total[1h])) > 0
+        expr: |
+          max by (job) (increase(raft_members_replaced_total[1h]) > 0
+            or (raft_members_replaced_total > 0 unless raft_members_replaced_total offset 1h))
         labels: { severity: warning }
         annotations:
           summary: A node of {{ $labels.job }} has lost its data folder. Check that the folder is on a lasting volume.

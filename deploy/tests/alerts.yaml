@@ -208,14 +208,18 @@ tests:
             exp_annotations:
               summary: The certificate of node 1 is valid for less than 14 days. Renew it.
 
-  - name: node 3 returns with an empty folder
+  - name: a node returns with an empty folder, which an old node or a new one counts
     interval: 1m
     input_series:
       - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x9 1x20" }
+      - { series: 'raft_members_replaced_total{job="new", node="4"}', values: "_x9 1x20" }
     alert_rule_test:
       - alertname: RaftMemberReplaced
         eval_time: 20m
         exp_alerts:
+          - exp_labels: { job: new, severity: warning }
+            exp_annotations:
+              summary: A node of new has lost its data folder. Check that the folder is on a lasting volume.
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.

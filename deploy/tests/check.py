@@ -219,7 +219,7 @@ def check_names(query, caption, metrics):
     manual = (DEPLOY.parent / "docs/settings.md").read_text()
     labels = {"job", "instance"}  # Prometheus adds these, and the metric `up`.
     words = re.sub(r'"[^"]*"|\{.*?\}|\[.*?\]|\b(by|on|without|ignoring) \(.*?\)', "", query)
-    for name in set(re.findall(r"\b[a-z_]\w*\b(?! *\()", words)) - {"and", "or", "unless", "bool", "up"}:
+    for name in set(re.findall(r"\b[a-z_]\w*\b(?! *\()", words)) - {"and", "or", "unless", "offset", "bool", "up"}:
         series = " ".join(re.findall(rf"^{name}\{{(.*)\}}", metrics, re.M))
         require(series, f"no node has the metric {name}: {query}")
         require(f"| `{name.removesuffix('_bucket')}` |" in manual, f"docs/settings.md does not list {name}")
