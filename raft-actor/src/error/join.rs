@@ -29,8 +29,8 @@ pub enum JoinError {
     /// The data folder and the node at this address belong to different clusters, and no other address leads to a node
     /// of the right cluster.
     #[error(
-        "the data folder belongs to cluster {ours}, but the node at {address} to another one: to move this node to the other \
-         cluster, let it `join` with an empty data folder"
+        "the data folder belongs to cluster {ours}, but the node at {address} to another one: correct the address. Only if you \
+         no longer need this node's data, let it `join` with an empty data folder"
     )]
     OtherCluster {
         /// The address of the node that answered.

@@ -110,6 +110,7 @@ pub(crate) enum Task {
     },
     /// Sends this node's snapshot to a peer. Fails immediately if the peer's address is unknown.
     SendSnapshot {
+        cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
         message: InstallSnapshot,

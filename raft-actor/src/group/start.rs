@@ -57,8 +57,6 @@ pub(crate) struct RecoveredGroup<L> {
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_machine: bool,
-    /// Whether the snapshot was taken before the cluster was recovered under a new id.
-    is_snapshot_outdated: bool,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -207,10 +205,7 @@ impl<L: Link> RecoveredGroup<L> {
             is_reading_first_entry: false,
             config,
         };
-        let snapshot_file = snapshot.and_then(|last| store.snapshots().open(last).ok());
         let start = Self {
-            is_snapshot_outdated: snapshot_file
-                .is_some_and(|it| it.info().cluster != identity.cluster),
             view,
             disk_state,
             first_index,
@@ -316,7 +311,6 @@ impl<L: Link> RecoveredGroup<L> {
                 &config.snapshots,
                 retention.map(Retention::new),
                 self.snapshot_last.index,
-                self.is_snapshot_outdated,
             ),
             pending_reads: PendingReads::default(),
             leader_requests: PendingRequests::new(starts),

@@ -292,12 +292,13 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
 }
 
 /// Asks for the current addresses of this cluster's nodes. Fails only if a node of another cluster answers and no node
-/// of this cluster does.
+/// of this cluster does. If this node is listed itself, it counts as one that answers.
 async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Result<(), StartError> {
     let Some(ours) = prepared.store.identity.cluster else {
         return Ok(());
     };
-    let (mut found, mut other) = (false, None);
+    let own = prepared.config.advertised_address();
+    let (mut found, mut other) = (own.is_some_and(|own| addresses.contains(&own)), None);
     for (address, answer) in
         ask_for_nodes(addresses, ours, prepared.tls.as_ref(), LOOKUP_TIMEOUT).await
     {

@@ -136,10 +136,11 @@ impl Ports for Shell {
             }
             Task::WriteSnapshot { captured, meta } => self.write_snapshot(captured, meta),
             Task::SendSnapshot {
+                cluster,
                 to,
                 address,
                 message,
-            } => self.send_snapshot(to, address, message),
+            } => self.send_snapshot(cluster, to, address, message),
             Task::RemoveSnapshot(last) => {
                 let snapshots = Arc::clone(&self.snapshots);
                 actix_rt::task::spawn_blocking(move || {
@@ -231,12 +232,18 @@ impl Shell {
         }
     }
 
-    fn send_snapshot(&self, to: NodeId, address: Option<String>, message: InstallSnapshot) {
+    fn send_snapshot(
+        &self,
+        cluster: Option<ClusterId>,
+        to: NodeId,
+        address: Option<String>,
+        message: InstallSnapshot,
+    ) {
         let last = message.snapshot.last;
         match (self.snapshots.open(last), address) {
             (Ok(source), Some(address)) => {
                 tracing::info!(peer = %to, %last, bytes = source.info().bytes, "sending a snapshot to node {to}");
-                let outgoing = OutgoingSnapshot(source);
+                let outgoing = OutgoingSnapshot { source, cluster };
                 let offer = outgoing.to_offer(message);
                 let (source, told) = (Box::new(outgoing), self.node.clone().recipient());
                 let sender = &self.components.snapshot_sender;

@@ -158,7 +158,8 @@ impl Node {
         let count = source.info().chunks();
         let chunks = (0..count).map(|number| source.read_chunk(number));
         let chunks = chunks.collect::<Result<_, _>>()?;
-        let offer = OutgoingSnapshot(source).to_offer(message);
+        let cluster = None;
+        let offer = OutgoingSnapshot { source, cluster }.to_offer(message);
         Ok(Transfer { to, offer, chunks })
     }
 }

@@ -12,6 +12,7 @@
 //! size is limited.
 
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
@@ -33,6 +34,8 @@ use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_chec
 const FORMAT_VERSION: u8 = 1;
 /// The length of the fixed header at the start of a snapshot file, in bytes.
 const HEADER_LEN: usize = 26;
+/// The place of the cluster id in the header.
+const CLUSTER_BYTES: Range<usize> = 2..18;
 /// The maximum size of the ledger (the record of sessions and proposal outcomes) that is read from a snapshot.
 /// Sessions, outcomes and responses are limited to an eighth of this size. The rest is for suppressed log entries,
 /// which need 16 bytes for each run of consecutive entries.
@@ -232,12 +235,17 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
 }
 
 /// A snapshot file that is being sent to a peer.
-pub(crate) struct OutgoingSnapshot(pub(crate) Box<dyn SnapshotSource>);
+pub(crate) struct OutgoingSnapshot {
+    pub(crate) source: Box<dyn SnapshotSource>,
+    /// The current id of the cluster, which is sent instead of the one in the file. They differ after a recovery. A new
+    /// snapshot would not help then: it needs a new commit, which may need the very node that waits for the snapshot.
+    pub(crate) cluster: Option<ClusterId>,
+}
 
 impl OutgoingSnapshot {
     /// Returns the description of the snapshot that is sent to the receiver before the transfer.
     pub(crate) fn to_offer(&self, message: raft_core::InstallSnapshot) -> SnapshotOffer {
-        let info = self.0.info();
+        let info = self.source.info();
         SnapshotOffer {
             message,
             id: info.id,
@@ -249,7 +257,14 @@ impl OutgoingSnapshot {
 
 impl ChunkSource for OutgoingSnapshot {
     fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
-        self.0.read_chunk(number).map_err(error_text)
+        let chunk = self.source.read_chunk(number).map_err(error_text)?;
+        let has_header = number == 0 && chunk.len() >= HEADER_LEN;
+        let Some(cluster) = self.cluster.filter(|_| has_header) else {
+            return Ok(chunk);
+        };
+        let mut chunk = Vec::from(chunk);
+        chunk[CLUSTER_BYTES].copy_from_slice(&cluster.0.to_be_bytes());
+        Ok(chunk.into())
     }
 }
 

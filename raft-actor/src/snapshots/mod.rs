@@ -7,8 +7,6 @@
 //! Invariants:
 //! - One snapshot is taken at a time. If a threshold is exceeded meanwhile, it is checked again afterwards.
 //! - A file is removed only if no write records it or is about to record it.
-//! - A snapshot from before a recovery is replaced as soon as a newer entry is applied. It names the old cluster, so
-//!   other nodes refuse it. The first leader after the recovery always appends such an entry.
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod file;
@@ -63,8 +61,6 @@ pub(crate) struct SnapshotSchedule {
     /// The last entry that the latest snapshot covers, and how many bytes had been applied then.
     snapshot_index: LogIndex,
     applied_bytes_at_snapshot: u64,
-    /// Whether the latest snapshot names another cluster than the current one.
-    is_outdated: bool,
     stage: SnapshotStage,
     retry_at: Option<Instant>,
     /// The number of consecutive snapshot attempts that have failed.
@@ -87,7 +83,6 @@ impl SnapshotSchedule {
         policy: &crate::SnapshotPolicy,
         retention: Option<Retention>,
         snapshot_index: LogIndex,
-        is_outdated: bool,
     ) -> Self {
         let or_never = |threshold: u64| if threshold == 0 { u64::MAX } else { threshold };
         Self {
@@ -97,7 +92,6 @@ impl SnapshotSchedule {
             retention,
             snapshot_index,
             applied_bytes_at_snapshot: 0,
-            is_outdated,
             stage: SnapshotStage::Idle,
             retry_at: None,
             consecutive_failures: 0,
@@ -112,8 +106,7 @@ impl SnapshotSchedule {
         let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
         matches!(self.stage, SnapshotStage::Idle)
             && self.retry_at.is_none_or(|at| now >= at)
-            && (self.is_outdated
-                || entries >= self.interval_entries
+            && (entries >= self.interval_entries
                 || applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
                     >= self.interval_bytes
                 || self.retention.as_ref().is_some_and(is_log_too_long))
@@ -132,7 +125,6 @@ impl SnapshotSchedule {
             self.pending_writes.push_back((persist.write, begins));
             self.snapshot_index = self.snapshot_index.max(last.index);
             self.applied_bytes_at_snapshot = applied_bytes;
-            self.is_outdated = false;
         }
     }
 
@@ -316,7 +308,7 @@ mod tests {
     #[test]
     fn a_failed_state_capture_is_reported_to_the_caller() {
         let policy = crate::SnapshotPolicy::default();
-        let mut schedule = SnapshotSchedule::new(&policy, None, LogIndex(1), false);
+        let mut schedule = SnapshotSchedule::new(&policy, None, LogIndex(1));
         let (caller, mut answer) = oneshot::channel();
         schedule
             .waiting_callers

@@ -20,6 +20,7 @@ impl<P: Ports> Group<P> {
         let peer = self.view.peers.get(&to).filter(|_| !is_too_old);
         let address = peer.map(|peer| peer.link.address());
         self.ports.start(Task::SendSnapshot {
+            cluster: self.view.cluster,
             to,
             address,
             message,

@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    Config, GetHealth, GetHealthWarnings, HealthWarning, RaftActor, TakeSnapshot, Term,
+    Config, GetHealth, GetHealthWarnings, HealthWarning, NodeId, RaftActor, TakeSnapshot, Term,
 };
 use raft_storage::offline;
 
-use crate::support::{Adder, Host, MANUAL_SNAPSHOTS, Node, Requests, TestCa, wait_for, wait_until};
+use crate::support::{
+    Adder, Cluster, Host, MANUAL_SNAPSHOTS, Node, Requests, TestCa, wait_for, wait_until,
+};
 
 async fn start(config: Config) -> Node {
     let started = RaftActor::start_with(config, Adder::default()).await;
@@ -50,6 +52,40 @@ async fn nodes_join_a_restored_cluster_whose_log_is_compacted() {
     assert_all_vote_and_have_the_data([&first, &second, &third]).await;
 }
 
+/// The leader cannot commit anything before the other voter has its snapshot.
+#[actix::test]
+async fn recovered_voters_continue_although_one_needs_a_snapshot_from_before_the_recovery() {
+    let temp = tempfile::tempdir().unwrap();
+    let folder = |id: u64| temp.path().join(id.to_string());
+    let mut cluster = Cluster::adders(3).configure(|it| it.snapshots(MANUAL_SNAPSHOTS));
+    for id in 1..=3 {
+        cluster.reconfigure(id, |config| config.data_dir(folder(id)));
+    }
+    let mut cluster = cluster.start();
+    cluster[3].add(2).await;
+    cluster[3].stop().await;
+    // A leader keeps its log for a follower that is behind, so the snapshot is taken on a follower.
+    cluster.make_leader(2).await;
+    let last = cluster[1].add(3).await.index;
+    cluster[1]
+        .wait_for("the command", |it| it.applied >= last)
+        .await;
+    cluster[1].ask_ok(TakeSnapshot).await;
+    assert!(cluster[1].status().await.log_start >= last);
+    join_all([1, 2].map(|id| cluster[id].stop())).await;
+
+    let voters = [1, 3].map(NodeId);
+    let peers = voters.map(|id| (id, cluster.host(id.0).address.clone()));
+    for NodeId(id) in voters {
+        let recovery = offline::Recovery::plan(&folder(id), &voters.into());
+        recovery.unwrap().carry_out().unwrap();
+        cluster.reconfigure(id, |config| config.peers(peers.clone()));
+        cluster.spawn(id);
+    }
+    cluster[3].add(4).await;
+    assert_eq!(cluster[3].sum_and_count().await, (9, 3));
+}
+
 #[actix::test]
 async fn a_restored_node_takes_the_address_and_tls_name_with_which_it_is_started() {
     let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Host::new()));
@@ -88,7 +124,10 @@ async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_clust
     let empty = join_all(hosts.iter().map(|host| start(config(host)))).await;
     empty[0].add(1).await;
     empty[0].stop().await;
-    let restored = start(config(&hosts[0]).data_dir(folder)).await;
+    // Unlike `start`, `join` also checks the list before the node runs.
+    let list = hosts.iter().map(|host| &host.address);
+    let joining = RaftActor::join_with(hosts[0].config().data_dir(folder), list, Adder::default());
+    let restored = Node::new(joining.await.unwrap()).await;
 
     for (node, expected) in [(&restored, 2), (&empty[1], 1), (&empty[2], 1)] {
         wait_until("a warning", async || {
