@@ -131,9 +131,15 @@ impl<P: Ports> Group<P> {
             return;
         }
         self.fail_if_disk_lost_data(peer, refusal);
-        // Copies can accept each other and elect a leader before they reach an original. But a node that was accepted
-        // at its recorded address is the original, and neither a copy nor a faulty member may stop it.
-        let may_be_copy = self.refusals.has_moved || !self.disk_loss_check.is_verified_by(peer);
+        // Copies can accept each other and elect a leader before they reach an original. So a node at its recorded
+        // address believes no peer that has moved, and none that has accepted it before.
+        let members = self.view.raft().map(Raft::configuration);
+        let recorded = members.and_then(|members| members.about.get(&peer));
+        let addresses = self.ports.local().addresses(peer);
+        let has_peer_moved =
+            recorded.is_some_and(|it| addresses.iter().any(|at| *at != it.address));
+        let may_be_copy = self.refusals.has_moved
+            || !has_peer_moved && !self.disk_loss_check.is_verified_by(peer);
         if may_be_copy && *refusal == (Refusal::CopyOfRunningNode { node: self.view.id }) {
             let refusal = Box::new(refusal.clone());
             self.fail(NodeFailure::Refused { peer, refusal });

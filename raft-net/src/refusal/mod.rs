@@ -250,8 +250,8 @@ pub enum Refusal {
     /// A process has started on a copy of a node's data folder, and the node's earlier process still answers. A report
     /// from a single other node is enough to cause this refusal.
     #[error(
-        "node {node} is already running, and a second process uses a copy of its data folder: do not start that copy again. \
-         To copy a cluster, use `raftctl backup` and `raftctl restore`. To move a node, stop it before you move its folder"
+        "node {node} is already running, so one of the two processes uses a copy of the data folder: find out which, and stop \
+         that one for good. To copy a cluster, use `raftctl backup` and `raftctl restore`. To move a node, stop it before you move its folder"
     )]
     CopyOfRunningNode {
         /// The node whose data folder was copied.

@@ -238,3 +238,34 @@ fn a_node_can_move_after_its_host_has_died() {
     cluster.start(leader).unwrap();
     assert_node_commits(&cluster, leader);
 }
+
+/// Copies that have started while the originals were stopped take the originals for copies.
+#[test]
+fn a_copy_cannot_stop_an_original() {
+    let mut cluster = listed_cluster("copy-refuses-original");
+    cluster.start_all().unwrap();
+    assert_all_deliver(&cluster, "before");
+    cluster.kill(&[1, 2, 3]).unwrap();
+    let list = new_addresses(3);
+    let copies = [1, 2, 3].map(|id| {
+        let mut args = copy_node(&mut cluster, id);
+        use_start_list(&mut args, &list);
+        Node::start(args).unwrap()
+    });
+    for copy in &copies {
+        copy.send_and_wait("by a copy", TIMEOUT).unwrap();
+    }
+
+    // Node 1 finds the copy of node 3 through its list.
+    cluster.node_args_mut(1).unwrap().peers += &format!(",{}", list[2]);
+    cluster.start(2).unwrap();
+    cluster.start(1).unwrap();
+    let original = cluster.node(1).unwrap();
+    let refused = original.wait(TIMEOUT, "a refusal", |output| {
+        let is_refused = output.log_text().contains("node 1 is already running");
+        is_refused.then_some(())
+    });
+    refused.unwrap();
+    drop(copies);
+    assert_node_commits(&cluster, 1);
+}
