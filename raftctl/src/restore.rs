@@ -14,8 +14,8 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
     let steps = format!(
         "Node {node} is now the only voter of the new cluster {cluster}. Next steps:
 1. Stop the other nodes of its list, and empty their data folders. Keep a copy of each: later writes are only there.
-2. Start one node with --data {dir}, as the user who owns these files. It takes the address and the TLS name from its \
-         settings. If it uses --peers, that list must name only node {node}.
+2. Start one node with --data {dir}, as the user who owns these files. It takes its address from --at, and its TLS \
+         name from --own-tls-name. If it uses --peers, that list must name only node {node}.
 3. Start the other nodes. They join it. Wait until `raftctl status` shows all voters.
 4. Make a new backup. Restoring the same file again would repeat this cluster's terms and fencing tokens."
     );

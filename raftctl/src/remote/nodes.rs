@@ -97,7 +97,21 @@ impl<'a> Candidates<'a> {
             (group[0].1.cluster(), urls.collect())
         });
         refuse_several(clusters.collect())?;
-        Ok(Self(groups.into_iter().flatten().collect()))
+        let answers: Answers<_> = groups.into_iter().flatten().collect();
+        let is_known = |url: &str| {
+            answers
+                .iter()
+                .any(|(it, state)| it.url() == url && state.cluster().is_some())
+        };
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            nodes.iter().map(Client::url).partition(|url| is_known(url));
+        if !known.is_empty() && !unknown.is_empty() {
+            eprintln!(
+                "raftctl: ignoring {}, whose cluster is unknown",
+                unknown.join(",")
+            );
+        }
+        Ok(Self(answers))
     }
 
     /// Returns the first node that is ready, or else one that can say why it is not.

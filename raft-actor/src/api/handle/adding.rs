@@ -101,9 +101,11 @@ impl Raft {
         loop {
             let members = self.members().await?.members;
             let found = members.iter().find(|member| member.id == new);
-            let priority = members.iter().find(|member| member.id == old);
-            let priority = priority.map_or(0, |member| member.priority);
-            let change = ChangeMembership::new().remove(old).priority(new, priority);
+            let mut change = ChangeMembership::new().remove(old);
+            // If the admission has already removed `old`, it has also passed on the priority.
+            if let Some(old) = members.iter().find(|member| member.id == old) {
+                change = change.priority(new, old.priority);
+            }
             match found.map(|member| member.role) {
                 Some(Some(MemberRole::Voter)) => {
                     self.change(change).await?;
