@@ -90,8 +90,10 @@ fn with_small_backlog(config: Config) -> Config {
 #[tokio::test]
 async fn a_session_keeps_the_order_while_the_leader_is_busy() {
     let (nodes, _) = start_cluster(with_small_backlog).await;
-    let senders = nodes.iter().map(async |raft| {
-        let session = raft.open_session(OpenSession::new()).await.unwrap();
+    // A busy leader opens no session.
+    let sessions = join_all(nodes.iter().map(|it| it.open_session(OpenSession::new()))).await;
+    let senders = sessions.into_iter().map(async |session| {
+        let session = session.unwrap();
         let slow = |_| session.propose(Propose::of(&Command::Sleep(1)).unwrap());
         assert_in_order(stream::iter(0..150).map(slow).buffered(30).collect().await);
     });
