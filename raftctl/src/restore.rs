@@ -17,7 +17,7 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Out) -> anyhow::Result<Exit>
 2. Start one node with --data {dir}, as the user who owns these files. It takes its address from --at, and its TLS \
          name from --own-tls-name. If it uses --peers, that list must name only node {node}.
 3. Start the other nodes. They join it. Wait until `raftctl status` shows all voters.
-4. Make a new backup. Restoring the same file again would repeat this cluster's terms and fencing tokens."
+4. Make a new backup. Restoring another backup of the old cluster would repeat this cluster's terms and fencing tokens."
     );
     print_summary(&args.dir, &restored, &steps, out)
 }

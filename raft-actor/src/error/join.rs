@@ -73,7 +73,8 @@ pub(crate) const ANSWER_ABOUT_TO_LEAD: &str = "this node is about to lead, and d
 pub(crate) const LEADER_AT_PREFIX: &str = "the leader is at ";
 /// The advice that is added to the error message if all nodes are waiting to join.
 pub(crate) const NO_LEADER_ADVICE: &str = "nodes that answered are waiting to join as well: if there is no cluster yet, start one of \
-                               them with `lead` instead of `join`";
+                               them with `lead` instead of `join`. If they have lost their data, use `raftctl recover` or \
+                               `raftctl restore` instead";
 
 /// Whether at least one of the nodes that answered is waiting to join, and none knows a leader.
 pub(crate) fn all_wait_to_join(asked: &[(String, String)]) -> bool {

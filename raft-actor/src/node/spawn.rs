@@ -252,6 +252,9 @@ impl PreparedNode {
 
     /// Starts the node. `id` is the node id recorded in its data folder.
     pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
+        if !self.config.cluster_name.is_empty() {
+            tracing::info!(node = %id, "the cluster's name is {:?}", self.config.cluster_name);
+        }
         let tls = self.load_own_tls(id)?;
         let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")

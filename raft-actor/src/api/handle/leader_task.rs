@@ -33,7 +33,7 @@ impl Raft {
     /// forwards them to the new one, and the state machine can compare their token with [`EntryContext::term`].
     ///
     /// A restore from a backup raises the term by a million, so tokens stay above those of the lost cluster. But two
-    /// restores of the same backup repeat the same terms.
+    /// restores from backups of the same cluster repeat the same terms.
     ///
     /// ```no_run
     /// # use std::time::Duration;
