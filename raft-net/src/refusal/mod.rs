@@ -247,6 +247,15 @@ pub enum Refusal {
     /// The cluster has 256 members, which is the limit.
     #[error("the cluster has {MEMBERS_MAX} members, which is the limit: remove one first")]
     TooManyMembers,
+    /// A reason that has no variant of its own. Usually, the other node runs a newer version, and this version does not
+    /// know the reason.
+    #[error("{text}")]
+    Other {
+        /// The [number](Self::number) of the reason.
+        number: u8,
+        /// The reason, as the other node describes it.
+        text: String,
+    },
     /// A process has started on a copy of a node's data folder, and the node's earlier process still answers. A report
     /// from a single other node is enough to cause this refusal.
     #[error(
@@ -256,15 +265,6 @@ pub enum Refusal {
     CopyOfRunningNode {
         /// The node whose data folder was copied.
         node: NodeId,
-    },
-    /// A reason that has no variant of its own. Usually, the other node runs a newer version, and this version does not
-    /// know the reason.
-    #[error("{text}")]
-    Other {
-        /// The [number](Self::number) of the reason.
-        number: u8,
-        /// The reason, as the other node describes it.
-        text: String,
     },
 }
 
