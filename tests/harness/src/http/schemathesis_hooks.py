@@ -1,4 +1,4 @@
-"""Keeps the requests of schemathesis inside the test's cluster."""
+"""Keeps the requests of schemathesis inside the test's cluster, and its server running."""
 
 import os
 
@@ -18,3 +18,7 @@ def before_call(context, case, kwargs):
     # A node connects to the address of a new member, which must not be a random host.
     if case.path == "/v1/members" and case.method.upper() == "POST":
         case.body = with_own_address(case.body)
+    # Node 1 answers the requests, and would exit after its removal.
+    parameters = case.path_parameters or {}
+    if case.path == "/v1/members/{id}" and str(parameters.get("id")).lstrip("+0") == "1":
+        parameters["id"] = "3"
