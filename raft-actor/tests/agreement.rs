@@ -74,7 +74,7 @@ async fn each_node_reports_when_all_replicas_differ() {
     recorder.install().unwrap();
 
     let is_broken = Arc::new(AtomicBool::new(false));
-    let cluster = Cluster::plain(3).configure(election_timeout(STEADY));
+    let cluster = Cluster::new(3).configure(election_timeout(STEADY));
     let addresses = [1, 2, 3].map(|id| cluster.host(id).address.clone());
     let machine = |node| {
         let (command_count, is_broken) = (0, Arc::clone(&is_broken));
