@@ -4,7 +4,7 @@
 //! Each of your processes runs a node. Any node can propose a command. The command is committed when a majority of the
 //! voters has it on disk, and every node then receives it. Committed commands survive crashes, power failures and the
 //! loss of any minority of the voters. If you add a [state machine](SimpleStateMachine), every node also applies the
-//! commands to its own replica of the state.
+//! commands to its own replica of the state, in memory or [in a database](DiskStateMachine).
 //!
 //! You need four items to start: [`Config`] describes a node, [`Raft`] runs it, [`Raft::propose`] appends a command to
 //! the log, and [`Raft::subscribe`] returns the committed commands. This example runs one node of a three-node cluster.
@@ -92,6 +92,7 @@ mod view;
 
 pub use api::actor::RaftActor;
 pub use api::backup::{BackupError, OpenBackup};
+pub use api::blocking::block_on;
 pub use api::dry_run::{BeginDryRun, DryRun};
 pub use api::handle::{
     CommandError, CommandReceiver, CommandSender, Event, Events, Leadership, NodeEnded, Position,
@@ -114,13 +115,12 @@ pub use error::{
     SnapshotError, StartError, SubscribeError, UnknownCause,
 };
 pub use formation::ClusterFormation;
-/// Lets applications without an async runtime call the async methods of [`Raft`].
-pub use futures_executor::block_on;
 pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
 pub use ledger::{ProposalId, SessionId};
+pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,

@@ -5,7 +5,6 @@
 //!
 //! Limit: each node holds at most [`MAX_READS`] pending reads. Further reads fail with `Busy`.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,8 +83,7 @@ impl ReadLimiter {
             ended,
             |replica| {
                 let replica = replica?;
-                let machine = replica.machine().and_then(<dyn Any>::downcast_ref::<S>);
-                let machine = machine.ok_or(ReadError::NoSuchMachine)?;
+                let machine = replica.machine::<S>().ok_or(ReadError::NoSuchMachine)?;
                 let value = call_catching_panic(|| read(machine, replica.read_time_ms()))
                     .map_err(ReadError::Panicked)?;
                 let index = replica.last_applied().index;

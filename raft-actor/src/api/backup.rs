@@ -8,12 +8,13 @@ use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
 use tokio::sync::oneshot;
 
-use crate::config::Store;
+use crate::group::event::Event;
+use crate::message::reply::Reply;
 use crate::node::Node;
-use crate::{Consistency, Raft, RaftActor, ReadError, ReadIndex};
+use crate::{Consistency, Raft, RaftActor, ReadError, ReadIndex, SnapshotError};
 
 /// Opens a backup of this node's data folder, which you can then write to a file or a connection. The response comes
-/// when the whole log has been read and checked.
+/// when the whole log has been read and checked. If the state is in a database, the node first takes a snapshot.
 ///
 /// The backup contains every command that any node had acknowledged before this request. With [`Consistency::Stale`],
 /// it contains what this node has on its disk, and needs no leader.
@@ -45,6 +46,9 @@ pub enum BackupError {
     /// The data folder cannot be read.
     #[error(transparent)]
     Folder(Box<OfflineError>),
+    /// The state is in a database, and the node cannot take a snapshot of it.
+    #[error(transparent)]
+    Snapshot(SnapshotError),
 }
 
 #[derive(Message)]
@@ -55,10 +59,7 @@ impl Handler<GetDataFolder> for Node {
     type Result = Option<PathBuf>;
 
     fn handle(&mut self, _: GetDataFolder, _: &mut Self::Context) -> Self::Result {
-        match &self.group.view.config.store {
-            Store::Folder(dir) => Some(dir.clone()),
-            _ => None,
-        }
+        self.group.view.config.data_folder().map(PathBuf::from)
     }
 }
 
@@ -67,6 +68,7 @@ impl Handler<OpenBackup> for RaftActor {
 
     fn handle(&mut self, message: OpenBackup, ctx: &mut Self::Context) -> Self::Result {
         let (dir, actor) = (self.node.send(GetDataFolder), ctx.address());
+        let node = self.node.clone();
         Box::pin(async move {
             let dir = dir.await.map_err(|_| ReadError::NodeEnded)?;
             let dir = dir.ok_or(BackupError::NoDataFolder)?;
@@ -74,6 +76,15 @@ impl Handler<OpenBackup> for RaftActor {
                 // A node applies only entries that are synced to its own disk.
                 let applied = actor.send(ReadIndex::new().consistency(message.consistency));
                 applied.await.unwrap_or(Err(ReadError::NodeEnded))?;
+            }
+            let (sender, prepared) = oneshot::channel();
+            node.do_send(Event::PrepareBackup(Reply::for_caller(
+                Some(sender),
+                || Err(SnapshotError::NodeEnded),
+            )));
+            // A node that has ended may still have the whole state in its folder.
+            if let Ok(Err(error @ SnapshotError::Write(_))) = prepared.await {
+                return Err(BackupError::Snapshot(error));
             }
             let (sender, opened) = oneshot::channel();
             let thread = std::thread::Builder::new().name("raft-backup".to_owned());

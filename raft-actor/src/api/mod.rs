@@ -2,6 +2,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod backup;
+pub(crate) mod blocking;
 pub(crate) mod dry_run;
 pub(crate) mod handle;
 pub(crate) mod logged;

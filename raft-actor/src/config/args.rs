@@ -61,7 +61,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
 /// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
 /// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
-/// `--cluster-name` of your own needs no change: that setting then comes from the variable or the file.
+/// `--cluster-name` or `--first-state` of your own needs no change: that setting then comes from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:
@@ -502,7 +502,7 @@ fn read_config_file(
     Ok(values)
 }
 
-/// Adds a flag for every setting except [`YIELDING_SETTING`] to the clap `command`. Each flag begins with `prefix`.
+/// Adds a flag for every setting except [`YIELDING_SETTINGS`] to the clap `command`. Each flag begins with `prefix`.
 fn add_flags(command: Command, prefix: &str) -> Command {
     let help = "A TOML file with these settings. Flags and environment variables override it";
     let file = Arg::new(flag_id(prefix, FILE_SETTING))
@@ -510,36 +510,38 @@ fn add_flags(command: Command, prefix: &str) -> Command {
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
         .help(format!("{help} [env: {}]", variable_name(FILE_SETTING)));
-    let settings = SETTINGS.iter().filter(|it| it.name != YIELDING_SETTING);
+    let settings = SETTINGS
+        .iter()
+        .filter(|it| !YIELDING_SETTINGS.contains(&it.name));
     let flags = settings.flat_map(|it| it.names().map(move |name| new_flag(it, name, prefix)));
     command.args(flags).arg(file.help_heading("Node"))
 }
 
-/// The setting that has a flag only if the application has no flag of the same name, which clap would reject.
-const YIELDING_SETTING: &str = "cluster_name";
+/// The settings that have a flag only if the application has no flag of the same name, which clap would reject.
+const YIELDING_SETTINGS: [&str; 2] = ["cluster_name", "first_state"];
 
-/// Adds the flag of [`YIELDING_SETTING`] if its name is free. Call it after the application has added its own flags.
-fn add_yielding_flag(command: Command, prefix: &str) -> Command {
-    let long = prefixed_flag(prefix, YIELDING_SETTING);
-    let is_taken = command.get_arguments().any(|arg| {
-        let mut names = arg
-            .get_all_aliases()
-            .into_iter()
-            .flatten()
-            .chain(arg.get_long());
-        names.any(|name| name == long)
-    });
-    let setting = SETTINGS
+/// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.
+fn add_yielding_flags(command: Command, prefix: &str) -> Command {
+    let aliases = command
+        .get_arguments()
+        .filter_map(Arg::get_all_aliases)
+        .flatten();
+    let taken: Vec<_> = aliases
+        .chain(command.get_arguments().filter_map(Arg::get_long))
+        .collect();
+    let is_free = |name| !taken.contains(&prefixed_flag(prefix, name).as_str());
+    let settings = SETTINGS
         .iter()
-        .find(|it| it.name == YIELDING_SETTING && !is_taken);
-    command.args(setting.map(|setting| new_flag(setting, setting.name, prefix)))
+        .filter(|it| YIELDING_SETTINGS.contains(&it.name) && is_free(it.name));
+    let flags: Vec<_> = settings.map(|it| new_flag(it, it.name, prefix)).collect();
+    command.args(flags)
 }
 
 /// Returns clap's id for the flag of the setting `name`.
 fn flag_id(prefix: &str, name: &str) -> String {
     match name {
         // No field of the application can have this id.
-        YIELDING_SETTING => format!("raft.{name}"),
+        _ if YIELDING_SETTINGS.contains(&name) => format!("raft.{name}"),
         _ => format!("{prefix}{name}"),
     }
 }
@@ -565,7 +567,7 @@ fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
 
 impl clap::Args for ConfigArgs {
     fn augment_args(command: Command) -> Command {
-        add_flags(command, "").defer(|command| add_yielding_flag(command, ""))
+        add_flags(command, "").defer(|command| add_yielding_flags(command, ""))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -600,7 +602,7 @@ impl clap::FromArgMatches for ConfigArgs {
 
 impl clap::Args for PrefixedConfigArgs {
     fn augment_args(command: Command) -> Command {
-        add_flags(command, FLAG_PREFIX).defer(|command| add_yielding_flag(command, FLAG_PREFIX))
+        add_flags(command, FLAG_PREFIX).defer(|command| add_yielding_flags(command, FLAG_PREFIX))
     }
 
     fn augment_args_for_update(command: Command) -> Command {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +30,12 @@ pub use settings::Config;
 
 /// When a node with a state machine takes snapshots, and how many older entries its log keeps. The node takes a
 /// snapshot when it reaches one of the two thresholds, [`every_entries`](Self::every_entries) or
-/// [`every_bytes`](Self::every_bytes).
+/// [`every_bytes`](Self::every_bytes). Each node lowers both by up to a quarter, depending on its id, so that the nodes
+/// take their snapshots at different times. After a snapshot of more than 16 MiB, the next one also waits until the log
+/// has grown by about that size.
+///
+/// With a [`DiskStateMachine`](crate::DiskStateMachine), these snapshots do not copy the database, and the margin is 100
+/// times as many entries and 16 times as many bytes.
 ///
 /// ```
 /// use raft_actor::{Config, NodeId, SnapshotPolicy};
@@ -371,6 +376,21 @@ impl Config {
     pub fn at_step(mut self, called: fn(Step)) -> Self {
         self.steps = StepHook(Some(called));
         self
+    }
+
+    /// For tests of this library: sets for how long a node with a database keeps a full snapshot after its last use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshot_pause(mut self, pause: Duration) -> Self {
+        self.snapshot_pause = pause;
+        self
+    }
+
+    pub(crate) fn data_folder(&self) -> Option<&Path> {
+        match &self.store {
+            Store::Folder(dir) => Some(dir),
+            _ => None,
+        }
     }
 
     /// Returns the TLS files, if TLS is configured, and the names of the nodes.

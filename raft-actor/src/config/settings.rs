@@ -135,6 +135,8 @@ settings! {
         /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
         steps: StepHook = StepHook::default(),
+        /// For how long a node with a database keeps a full snapshot after its last use.
+        snapshot_pause: Duration = Duration::from_secs(5 * 60),
     }
 
     // Ranges refer to other settings through `config`. The required settings come first.
@@ -178,6 +180,19 @@ settings! {
         /// If only one of the two nodes has a name, the new node still joins a cluster that invites it or dials a
         /// member at its address. So a node can lose its folder during the restart that introduces the name.
         pub fn cluster_name(name: impl Into<String>) => name.into();
+    }
+
+    first_state: Option<PathBuf> = None => {
+        flag: "FILE", text::parse_path;
+        help: "Existing data with which lead creates a cluster, in the format of the state machine's snapshots. A \
+               member ignores it";
+        /// Sets a file with existing data, which becomes the first state of a new cluster. It has the format that the
+        /// state machine's `restore` reads, at its [supported version](crate::StateMachine::supported_version). A
+        /// database must not contain [records](crate::Record).
+        ///
+        /// Only [`lead`](Self::lead) with an empty data folder uses it; nodes that join receive it from the cluster. A
+        /// member ignores it, and any other start fails with [`StartError::Restore`](crate::StartError::Restore).
+        pub fn first_state(file: impl Into<PathBuf>) => Some(file.into());
     }
 
     store as "data": Store = Store::NotConfigured => {

@@ -8,6 +8,7 @@
 //!   memory are read from the log.
 //! - A proposal gets the outcome that the ledger returns when its entry is applied. The proposal is superseded only
 //!   when an entry of another term is applied in its place.
+//! - With a database, no answer, progress, digest or event of a batch leaves before its transaction is committed.
 //! - If the application does not support the cluster's current versions, nothing is applied until it is upgraded.
 //! - Applying yields after [`MAX_TIME_SLICE`], so other messages wait at most for that time plus one command.
 //!
@@ -37,6 +38,7 @@ use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::proposals::Settled;
 use crate::proposals::router::AnswerSender;
+use crate::snapshots::file::SnapshotKind;
 use crate::view::SendFailure;
 use crate::{NodeFailure, UnknownCause};
 
@@ -99,6 +101,10 @@ pub(crate) struct Applier<P: ApplierPorts> {
     /// Whether entries are being read from the log.
     is_reading_log: bool,
     is_resume_scheduled: bool,
+    /// Whether the state is in a database.
+    is_on_disk: bool,
+    /// Whether the node waits for a checkpoint, which is taken before the next batch.
+    is_checkpoint_wanted: bool,
     /// Until this time, the clock is read after every entry.
     expects_slow_commands_until: Instant,
     answer_sender: AnswerSender,
@@ -126,6 +132,7 @@ impl<P: ApplierPorts> Applier<P> {
         ports: P,
     ) -> Self {
         let published_progress = replica.borrow().progress();
+        let is_on_disk = replica.borrow().journal.is_some();
         Self {
             digest_announced_at: ports.now(),
             expects_slow_commands_until: ports.now(),
@@ -139,6 +146,8 @@ impl<P: ApplierPorts> Applier<P> {
             commit_index: published_progress.index,
             is_reading_log: false,
             is_resume_scheduled: false,
+            is_on_disk,
+            is_checkpoint_wanted: false,
             answer_sender: AnswerSender::default(),
             waiting_reads: WaitingReads::default(),
             digests: Digests::new(id, metrics),
@@ -177,7 +186,8 @@ impl<P: ApplierPorts> Applier<P> {
                     .record_peer_digest(peer.from, peer.index, peer.digest, peer.announced);
                 self.compare_digests(self.ports.now());
             }
-            ToDelivery::CaptureState => self.capture_state(),
+            ToDelivery::CaptureState(SnapshotKind::Full) => self.capture_state(),
+            ToDelivery::CaptureState(SnapshotKind::Checkpoint) => self.is_checkpoint_wanted = true,
             ToDelivery::Reads(ready) => {
                 self.replica.borrow_mut().clock_ms = ready.log_time_ms;
                 self.waiting_reads.add(ready);
@@ -201,8 +211,10 @@ impl<P: ApplierPorts> Applier<P> {
             Apply::Restore(meta) => self.restore(&meta),
         }
         // If a call to `resume` is scheduled, leave the work to it. It runs after the queued messages, so a series of
-        // commits does not delay those messages.
-        if !self.is_resume_scheduled {
+        // commits does not delay those messages. A database always waits for it, so that they share a transaction.
+        if self.is_on_disk {
+            self.resume_later();
+        } else if !self.is_resume_scheduled {
             self.apply_committed();
         }
     }
@@ -215,6 +227,7 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Captures the state for a snapshot.
     fn capture_state(&mut self) {
+        self.is_checkpoint_wanted = false;
         // If the application is too old for the stored state, the state machine was never restored, so a snapshot of it
         // would not match the applied entries.
         if !self.replica.borrow().has_current_state() {
@@ -239,6 +252,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         self.send_answers(answers);
         self.waiting_reads = WaitingReads::default();
+        self.replica.borrow_mut().close();
     }
 
     fn new_answers(&self) -> AnswerBatch {
@@ -251,10 +265,6 @@ impl<P: ApplierPorts> Applier<P> {
 
     fn is_time_up(&self, began: Instant) -> bool {
         self.ports.now().saturating_duration_since(began) >= MAX_TIME_SLICE
-    }
-
-    fn is_waiting_for_upgrade(&self) -> bool {
-        self.replica.borrow().is_waiting_for_upgrade()
     }
 
     fn publish_if_changed(&mut self, progress: ApplyProgress) {
@@ -319,6 +329,12 @@ impl<P: ApplierPorts> Applier<P> {
         self.backlog.record_activity();
         // Sending an empty batch of answers still notifies the peers whose earlier answers were dropped.
         self.send_answers(self.new_answers());
+        if self.has_ended {
+            return;
+        }
+        if self.ports.log().is_snapshot_wanted.take() {
+            self.ports.send_to_node(FromDelivery::SnapshotWanted);
+        }
         let now = self.ports.now();
         if self.is_leader
             && now.saturating_duration_since(self.digest_announced_at) >= MIN_ANNOUNCE_INTERVAL

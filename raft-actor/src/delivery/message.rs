@@ -10,7 +10,7 @@ use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
 use crate::proposals::{Proposal, Settled};
 use crate::snapshots::NewLogStart;
-use crate::snapshots::file::CapturedState;
+use crate::snapshots::file::{CapturedState, SnapshotKind};
 
 /// A message that reports that a component of the node has failed.
 #[derive(Message)]
@@ -42,7 +42,7 @@ pub(crate) enum ToDelivery<L> {
     NewLogStart(NewLogStart),
     Digest(PeerDigest),
     /// Asks the applier to capture the state for a snapshot.
-    CaptureState,
+    CaptureState(SnapshotKind),
     /// Reads that the leader has confirmed. Each is answered once its read index is applied.
     Reads(ConfirmedReads),
 }
@@ -80,8 +80,13 @@ pub(crate) enum FromDelivery {
     CapturedState(Box<CapturedState>),
     /// The state cannot be captured, because the application does not support the state's version.
     CaptureUnsupported,
-    /// The cluster id found in a restored snapshot.
-    Cluster(ClusterId),
+    /// A snapshot with this cluster id and size was restored.
+    Restored {
+        cluster: Option<ClusterId>,
+        bytes: u64,
+    },
+    /// A subscriber needs a full snapshot.
+    SnapshotWanted,
     /// Reads whose leader lease expired before they could run. The node must confirm them again.
     StaleReads(Vec<ReadJob>),
 }

@@ -188,6 +188,7 @@ impl Delivery {
             log_start: Cell::new((parts.first_index, parts.snapshot_last)),
             last_index_at_start: parts.last_index,
             subscription_count: Cell::new(0),
+            is_snapshot_wanted: Cell::new(false),
             shared_batch: RefCell::new(None),
             batch_memory: RefCell::default(),
             log_read_permits: Semaphore::new(MAX_LOG_READS),

@@ -155,7 +155,9 @@ mod tests {
         let (library, machine) = (0, 1);
         let switch = Versions { library, machine }.to_switch(0);
         let entry = Entry::new(Term(1), LogIndex(1), EntryKind::Command, switch);
-        newer.apply(&entry).unwrap();
+        newer
+            .apply(&entry, &mut crate::delivery::replica::Batch::InMemory)
+            .unwrap();
         let last = newer.last_applied();
         let meta = SnapshotMeta {
             last,

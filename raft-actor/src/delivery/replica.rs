@@ -4,24 +4,34 @@
 //! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
+mod journal;
+mod replay;
+
 use std::any::Any;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::Snapshots;
 
-use crate::NodeFailure;
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
+use crate::machine::disk::hook::MachineCall;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
-use crate::snapshots::file::{self, CapturedMachine, CapturedState};
+use crate::snapshots::file::{self, CapturedMachine, CapturedState, SnapshotKind};
+use crate::{ApplyError, NodeFailure};
+
+pub(super) use journal::Batch;
+use journal::Journal;
 
 /// This node's copy of the replicated state: the state machine and the ledger of applied proposals. See the
 /// [module](self).
 pub(crate) struct Replica {
+    /// The state machine. While its database has an open transaction, this is `None`.
     machine: Option<Box<dyn Machine>>,
+    /// Set if the state is in a database.
+    pub(crate) journal: Option<Journal>,
     /// The cluster id from the restored snapshot, if the snapshot contained one.
     pub(crate) snapshot_cluster_id: Option<ClusterId>,
     pub(crate) ledger: Ledger,
@@ -46,8 +56,12 @@ enum Stall {
 
 impl Replica {
     /// Creates a replica that has applied nothing. Without a state machine, commands only go to subscribers.
-    pub(crate) fn new(machine: Option<Box<dyn Machine>>) -> Self {
+    pub(crate) fn new(mut machine: Option<Box<dyn Machine>>) -> Self {
         Self {
+            journal: machine
+                .as_mut()
+                .and_then(|m| m.disk_hook())
+                .map(|_| Journal::default()),
             supported: Versions {
                 library: LIBRARY_VERSION,
                 machine: machine.as_ref().map_or(0, |m| m.supported_version()),
@@ -116,9 +130,12 @@ impl Replica {
             return Ok(None);
         };
         let call = || (call(machine), machine.next_deadline());
-        let result;
-        (result, self.deadline_ms) =
+        let (result, deadline_ms) =
             call_catching_panic(|| codec::with_library_version(library, call))?;
+        // A database reports its deadline in a transaction.
+        if self.journal.is_none() {
+            self.deadline_ms = deadline_ms;
+        }
         Ok(Some(result))
     }
 
@@ -138,6 +155,12 @@ impl Replica {
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
         let opened = file::open(snapshots, last)?;
+        if opened.kind == SnapshotKind::Checkpoint {
+            return Err("the state is in a database, but this program has no `DiskStateMachine`. To return to a \
+                        state in memory, start the previous program, run `raftctl snapshot`, and stop the node within \
+                        five minutes"
+                .to_owned());
+        }
         match (&self.machine, &opened.machine_reader) {
             (None, None) | (Some(_), Some(_)) => {}
             (None, Some(_)) => {
@@ -167,6 +190,9 @@ impl Replica {
             let restored = self.call_machine(|machine| machine.restore(&mut reading))?;
             restored.transpose().map_err(|error| error.to_string())?;
             self.notify_version()?;
+        }
+        if self.journal.is_some() {
+            return self.adopt_restored_database();
         }
         self.persist().map_err(|failure| failure.to_string())
     }
@@ -239,53 +265,78 @@ impl Replica {
         self.upgrade_stall = stall;
     }
 
-    /// Returns the state machine as `Any`, so that a read can downcast it to its concrete type.
-    pub(crate) fn machine(&self) -> Option<&dyn Any> {
-        Some(self.machine.as_deref()?)
+    /// Returns the state machine, or the database inside it, if one of them has the type `S`.
+    pub(crate) fn machine<S: 'static>(&self) -> Option<&S> {
+        let machine = self.machine.as_deref()?;
+        let inner = || machine.disk_machine()?.downcast_ref();
+        (machine as &dyn Any).downcast_ref().or_else(inner)
+    }
+
+    /// Calls `apply`, which applies entries, and then stores their effects. A database does both in one transaction,
+    /// which is synced if `sync` is set.
+    ///
+    /// # Errors
+    /// The state machine has failed. With a database, the ledger is then ahead of the state.
+    pub(super) fn apply_batch(
+        &mut self,
+        sync: bool,
+        apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
+    ) -> Result<(), NodeFailure> {
+        if self.journal.is_some() {
+            return self.apply_in_transaction(sync, apply);
+        }
+        apply(self, &mut Batch::InMemory)?;
+        self.persist()
     }
 
     /// Applies the next entry of the log. If the entry is a proposal, returns the outcome for the proposer.
     ///
     /// # Errors
-    /// The state machine panicked.
-    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Option<EntryOutcome>, NodeFailure> {
+    /// The state machine has panicked or failed.
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        batch: &mut Batch<'_>,
+    ) -> Result<Option<EntryOutcome>, NodeFailure> {
         let bug =
             |error: OutOfOrder| NodeFailure::Violation(Violation::Invariant(error.to_string()));
         let index = entry.id.index;
-        let panicked = |message| NodeFailure::StateMachinePanicked { index, message };
         let step = self.ledger.begin_entry(entry).map_err(bug)?;
         let at = EntryContext {
             index,
             term: entry.id.term,
             log_time_ms: self.ledger.log_time_ms(),
         };
-        if self.deadline_ms.is_some() && step.is_request() {
-            self.fire_timer(at).map_err(panicked)?;
+        while let Some(deadline_ms) = self.deadline_ms
+            && step.is_request()
+            && self.ledger.is_timer_due(deadline_ms)
+        {
+            drop(self.call(batch, index, MachineCall::Deadline(at))?);
+            self.ledger
+                .record_timer(index, deadline_ms, self.deadline_ms);
         }
         match step {
             ApplyStep::InternalEntry => Ok(None),
             ApplyStep::ReportOutcome(settlement) => Ok(Some(settlement)),
             ApplyStep::VersionSwitched { previous } => {
                 let to = self.ledger.versions();
-                tracing::info!(%index, "the cluster has switched to {to}");
+                if !matches!(batch, Batch::Replaying(_)) {
+                    tracing::info!(%index, "the cluster has switched to {to}");
+                }
                 if previous.machine != to.machine {
-                    self.call_machine(|machine| {
-                        machine.version_changed(previous.machine, to.machine)
-                    })
-                    .map_err(panicked)?;
+                    let switch = MachineCall::VersionChanged(previous.machine, to.machine);
+                    drop(self.call(batch, index, switch)?);
                 }
                 Ok(None)
             }
-            ApplyStep::Run { .. } if self.machine.is_none() => self
+            ApplyStep::Run { .. } if self.machine.is_none() && self.journal.is_none() => self
                 .ledger
                 .record_response(Ok(Bytes::new()))
                 .map(Some)
                 .map_err(bug),
             ApplyStep::Run { command } => {
                 let command = entry.data.slice_ref(command);
-                let answer = self.call_machine(|machine| machine.apply(at, &command));
-                let answer = answer.map_err(panicked)?;
-                let answer = answer.unwrap_or_else(|| Ok(Bytes::new()));
+                let answer = self.call(batch, index, MachineCall::Apply(at, &command))?;
                 if answer
                     .as_ref()
                     .is_err_and(|error| !error.was_command_applied())
@@ -298,23 +349,31 @@ impl Replica {
         }
     }
 
-    /// Calls the state machine for each of its deadlines that is due.
-    fn fire_timer(&mut self, at: EntryContext) -> Result<(), String> {
-        while let Some(deadline_ms) = self.deadline_ms
-            && self.ledger.is_timer_due(deadline_ms)
-        {
-            self.call_machine(|machine| machine.on_deadline(at))?;
-            self.ledger
-                .record_timer(at.index, deadline_ms, self.deadline_ms);
+    /// Lets the entry at `index` change the state, and updates the deadline. Returns the response or the refusal.
+    #[inline]
+    fn call(
+        &mut self,
+        batch: &mut Batch<'_>,
+        index: LogIndex,
+        call: MachineCall<'_>,
+    ) -> Result<Result<Bytes, ApplyError>, NodeFailure> {
+        let (library, deadline_ms) = (self.ledger.versions().library, &mut self.deadline_ms);
+        let run = || batch.call(self.machine.as_deref_mut(), call, deadline_ms);
+        match call_catching_panic(|| codec::with_library_version(library, run)) {
+            Err(message) => Err(NodeFailure::StateMachinePanicked { index, message }),
+            Ok(Err(error)) if error.is_fatal => {
+                let message = error.to_string();
+                Err(NodeFailure::StateMachine { index, message })
+            }
+            Ok(answer) => Ok(answer),
         }
-        Ok(())
     }
 
     /// Lets a state machine with its own storage save what it has applied.
     ///
     /// # Errors
     /// The state machine could not save its state.
-    pub(crate) fn persist(&mut self) -> Result<(), NodeFailure> {
+    fn persist(&mut self) -> Result<(), NodeFailure> {
         let index = self.last_applied().index;
         if !self.machine.as_ref().is_some_and(|m| m.is_persistent()) {
             return Ok(());
@@ -342,10 +401,26 @@ impl Replica {
             check: snapshot_check_of(machine, version),
         });
         Ok(CapturedState {
+            kind: SnapshotKind::Full,
+            machine: machine.map_err(|message| NodeFailure::StateMachine { index, message })?,
+            ..self.capture_checkpoint()
+        })
+    }
+
+    /// Captures only the ledger. It must not be stored before a later transaction is synced.
+    pub(super) fn capture_checkpoint(&self) -> CapturedState {
+        CapturedState {
+            kind: SnapshotKind::Checkpoint,
             cluster: self.snapshot_cluster_id,
             ledger: self.ledger.clone(),
-            machine: machine.map_err(|message| NodeFailure::StateMachine { index, message })?,
-        })
+            machine: None,
+        }
+    }
+
+    /// Closes the state machine's database, if it has one.
+    pub(super) fn close(&mut self) {
+        // The node is ending, so a panic changes nothing.
+        let _ = self.call_machine(|machine| machine.disk_hook().map(|disk| disk.close()));
     }
 
     /// Records that the log now begins at `first`, and forgets which earlier commands were skipped, for example as

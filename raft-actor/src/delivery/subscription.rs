@@ -70,6 +70,8 @@ pub(crate) struct SubscriptionLog {
     /// The last log index when the node started. Entries up to this index may have been delivered before the restart.
     pub(crate) last_index_at_start: LogIndex,
     pub(crate) subscription_count: Cell<usize>,
+    /// Set while a subscriber waits for a full snapshot. The applier tells the node, and resets it.
+    pub(crate) is_snapshot_wanted: Cell<bool>,
     /// The most recently built batch, which other subscribers at the same position reuse. It never contains events that
     /// are marked as replays.
     pub(crate) shared_batch: RefCell<Option<Batch>>,

@@ -34,7 +34,7 @@ pub(crate) mod turn;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use raft_core::{Input, ReadFailure};
+use raft_core::{Input, LogIndex, ReadFailure};
 use raft_net::{Frame, Inbound};
 use raft_storage::StorageError;
 
@@ -123,10 +123,7 @@ impl<P: Ports> Group<P> {
                 reply.send(is_used);
             }
             Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),
-            Event::SnapshotNotSent(to) => {
-                let arrived = false;
-                self.step(Input::SnapshotSent { to, arrived });
-            }
+            Event::SnapshotNotSent(to) => self.end_transfer(to, false),
             Event::InquiryReceived(inquiry) => self.handle_inquiry(inquiry),
             // Nothing is left to do, because `Group::handle` processes completed writes before it dispatches any event.
             Event::WriteCompleted => {}
@@ -164,6 +161,9 @@ impl<P: Ports> Group<P> {
             Event::ReadsQueued => self.confirm_reads(),
             Event::AllowUpgrade => self.version_upgrade.allow_upgrade(),
             Event::TakeSnapshot(answer) => self.take_snapshot(answer),
+            Event::PrepareBackup(answer) => {
+                self.request_full_snapshot(LogIndex::ZERO, Some(answer))
+            }
             Event::LeaderRequest(op, timeout, requester) => self.ask_leader(op, timeout, requester),
             Event::Invite(invite, answer) => self.invite(invite, answer),
             Event::Leave(message, answer) => self.leave(&message, answer),
@@ -249,7 +249,13 @@ impl<P: Ports> Group<P> {
             }
             FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
             FromDelivery::CaptureUnsupported => self.snapshots.on_capture_unsupported(),
-            FromDelivery::Cluster(cluster) => self.check_snapshot_cluster(cluster),
+            FromDelivery::Restored { cluster, bytes } => {
+                self.snapshots.snapshot_bytes = bytes;
+                if let Some(cluster) = cluster {
+                    self.check_snapshot_cluster(cluster);
+                }
+            }
+            FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),
             FromDelivery::StaleReads(jobs) => self.reconfirm_reads(jobs),
         }
     }

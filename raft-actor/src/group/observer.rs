@@ -277,7 +277,11 @@ impl<P: Ports> Group<P> {
             .check(&self.view, folder, peer_addresses);
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
-        let warnings = [self.search.warning(), self.upgrade_warning()];
+        let warnings = [
+            self.search.warning(),
+            self.upgrade_warning(),
+            self.snapshots.warning(self.view.now.instant),
+        ];
         *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();
         let is_outnumbered = self.search.is_outnumbered(&self.view);
         shared.is_outnumbered.set(is_outnumbered);

@@ -36,9 +36,10 @@ use crate::report::exchange::Reporter;
 use crate::report::resources::SnapshotProgress;
 use crate::serving::Serving;
 use crate::serving::handover::HandoverState;
-use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::IncomingSnapshots;
+use crate::snapshots::checkpoints::MARGIN_FACTOR;
+use crate::snapshots::file::{self, IncomingSnapshots};
 use crate::snapshots::retention::Retention;
+use crate::snapshots::{SnapshotSchedule, StoredSnapshot};
 use crate::timer::TimerState;
 use crate::upgrade::UpgradeState;
 use crate::view::log_clock::LogClock;
@@ -51,9 +52,9 @@ pub(crate) struct RecoveredGroup<L> {
     pub(crate) view: GroupView<L>,
     /// The term and the last entry that the disk contained.
     disk_state: DiskState,
-    /// The index of the first entry in the log. `snapshot_last` identifies the last entry that the snapshot covers.
+    /// The index of the first entry in the log.
     pub(crate) first_index: LogIndex,
-    pub(crate) snapshot_last: LogId,
+    pub(crate) snapshot: StoredSnapshot,
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_machine: bool,
@@ -87,15 +88,18 @@ pub(crate) type RecoveredNode<L> = (
 pub(crate) fn recover_replica(
     machine: Option<Box<dyn Machine>>,
     opened: &OpenedStore,
+    config: &Config,
 ) -> Result<Replica, StartError> {
     let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
     let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
-    replica
-        .recover(opened.store.snapshots().as_ref(), snapshot)
-        .map_err(|error| match error {
-            RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
-            RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
-        })?;
+    let result = match replica.journal {
+        Some(_) => replica.recover_database(opened, config.data_folder()),
+        None => replica.recover(opened.store.snapshots().as_ref(), snapshot),
+    };
+    result.map_err(|error| match error {
+        RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
+        RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
+    })?;
     let applied = replica.last_applied();
     if term_at(recovered, applied.index) == Some(applied.term) {
         return Ok(replica);
@@ -122,7 +126,7 @@ impl<L: Link> RecoveredGroup<L> {
         cluster: ClusterId,
         now: Now,
     ) -> Result<RecoveredNode<L>, StartError> {
-        let replica = recover_replica(machine, &opened)?;
+        let replica = recover_replica(machine, &opened, &config)?;
         Self::with_replica(config, addresses, replica, opened, cluster, now)
     }
 
@@ -143,6 +147,13 @@ impl<L: Link> RecoveredGroup<L> {
         let mut core_config = config.to_core_config(id, []);
         if !replica.has_machine() {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
+        } else if replica.journal.is_some() {
+            let margin = core_config
+                .compaction_margin_entries
+                .saturating_mul(MARGIN_FACTOR);
+            core_config.compaction_margin_entries = margin;
+            core_config.compaction_hold_entries_max =
+                core_config.compaction_hold_entries_max.max(margin);
         }
         let OpenedStore {
             store,
@@ -209,7 +220,15 @@ impl<L: Link> RecoveredGroup<L> {
             view,
             disk_state,
             first_index,
-            snapshot_last: snapshot.unwrap_or(LogId::ZERO),
+            snapshot: StoredSnapshot {
+                last: snapshot.unwrap_or(LogId::ZERO),
+                bytes: snapshot
+                    .map_or(0, |last| file::size_bytes(store.snapshots().as_ref(), last)),
+                kind_on_disk: replica
+                    .journal
+                    .as_ref()
+                    .map(|journal| journal.kind_at_start),
+            },
             last_index: last,
             has_machine: replica.has_machine(),
         };
@@ -308,9 +327,11 @@ impl<L: Link> RecoveredGroup<L> {
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(
+                view.id,
                 &config.snapshots,
                 retention.map(Retention::new),
-                self.snapshot_last.index,
+                self.snapshot,
+                now.instant,
             ),
             pending_reads: PendingReads::default(),
             leader_requests: PendingRequests::new(starts),

@@ -214,6 +214,16 @@ impl Ledger {
         }
     }
 
+    /// Creates the ledger of a cluster that uses `versions` from its first entry on.
+    pub(crate) fn after_first_entry(entry: &Entry, versions: Versions) -> Self {
+        let mut ledger = Self {
+            versions,
+            ..Self::new()
+        };
+        ledger.finish_entry(&HashedEntry::from_entry(entry), OutcomeTag::NoCommand, &[]);
+        ledger
+    }
+
     /// The last applied entry.
     pub(crate) fn last_applied(&self) -> LogId {
         self.last_applied

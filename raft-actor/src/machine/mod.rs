@@ -5,14 +5,13 @@
 //! of commands and responses, and a node that differs from a majority stops.
 //!
 //! [`StateMachine`] uses the application's own types, which are encoded as MessagePack. [`BytesStateMachine`] works
-//! with bytes.
+//! with bytes. [`disk`] has the trait for a state in a database.
 //!
 //! The results for a given command can change only with the version of the state machine, which the whole cluster
 //! switches at the same log entry.
 
 use std::any::{Any, TypeId, type_name};
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, Term};
@@ -23,18 +22,24 @@ use crate::CodecError;
 
 mod check;
 pub(crate) mod codec;
+pub(crate) mod disk;
+mod error;
 mod simple;
 pub(crate) mod stack;
 mod undecodable;
 
 pub use check::SnapshotCheck;
 pub(crate) use check::{snapshot_check_of, write_and_check};
+use disk::hook::DiskHook;
+pub use error::ApplyError;
+use error::RESPONSE_NOT_ENCODED_PREFIX;
 pub use simple::SimpleStateMachine;
 pub(crate) use stack::call_catching_panic;
 
 /// A state that every node replicates. You define the types of its commands and responses. All nodes apply the same
 /// commands in the same order, each to its own copy of the state. If the state can be cloned and serialized, implement
-/// [`SimpleStateMachine`] instead, which needs only `apply`.
+/// [`SimpleStateMachine`] instead, which needs only `apply`. If it is in a database, implement
+/// [`DiskStateMachine`](crate::DiskStateMachine).
 ///
 /// Commands and responses are encoded as MessagePack, with structs as maps keyed by field name. [`write_snapshot`]
 /// encodes a state in the same way. A value can be nested at most 1,000 levels deep, where each struct, list, map,
@@ -106,6 +111,7 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// Return an error to refuse the command, and leave the state unchanged. The proposer receives
     /// [`ProposeError::Refused`](crate::ProposeError::Refused) with this error, which must be the same on every node.
+    /// For an error of this node alone, such as a full disk, return [`ApplyError::fatal`], and do not use `?`.
     ///
     /// # Panics
     /// A panic stops the node with [`NodeFailure::StateMachinePanicked`](crate::NodeFailure::StateMachinePanicked). The
@@ -232,6 +238,16 @@ pub trait StateMachine: Send + 'static {
         StateMachine::keep(self, through, ledger)
     }
 
+    #[doc(hidden)]
+    fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn disk_machine(&self) -> Option<&dyn Any> {
+        None
+    }
+
     // Former names of `is_persistent`, `load_persisted` and `persist`. By default, those methods call the ones below,
     // so that old implementations keep working.
     #[doc(hidden)]
@@ -304,8 +320,19 @@ pub trait BytesStateMachine: Send + 'static {
         None
     }
 
+    #[doc(hidden)]
+    fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn disk_machine(&self) -> Option<&dyn Any> {
+        None
+    }
+
     /// Returns whether this state machine stores its state itself, for example in a database, so that the state
-    /// survives a restart without a snapshot. The default is `false`.
+    /// survives a restart without a snapshot. The default is `false`. Prefer
+    /// [`DiskStateMachine`](crate::DiskStateMachine), which writes much less, and copies the state only on demand.
     ///
     /// If it returns `true`, the node calls [`persist`](Self::persist) after each batch of commands and after each
     /// [`restore`](Self::restore), and [`load_persisted`](Self::load_persisted) when it starts.
@@ -365,20 +392,31 @@ pub trait BytesStateMachine: Send + 'static {
     }
 }
 
+/// Decodes a command, passes it to `apply`, and encodes the response.
+#[inline]
+fn apply_encoded<C: DeserializeOwned, R: Serialize>(
+    at: EntryContext,
+    command: &Bytes,
+    apply: impl FnOnce(C) -> Result<R, ApplyError>,
+) -> Result<Bytes, ApplyError> {
+    // These error messages must not change: they are part of the digest of responses, which nodes of all versions
+    // compare.
+    let command = codec::decode(command).map_err(|error| {
+        undecodable::log_undecodable_command(at, type_name::<C>(), &error);
+        ApplyError::unknown_command()
+    })?;
+    // The command may be nested more deeply than any earlier value, so reserve stack space again.
+    let apply = || apply(command).map(|response| codec::encode(&response));
+    stack::with_machine_stack(apply)?.map_err(|error| {
+        let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
+        ApplyError::new(format!("{RESPONSE_NOT_ENCODED_PREFIX}{why}"))
+    })
+}
+
 impl<S: StateMachine> BytesStateMachine for S {
     fn apply(&mut self, at: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        // These error messages must not change: they are part of the digest of responses, which nodes of all versions
-        // compare.
-        let command = codec::decode(command).map_err(|error| {
-            undecodable::log_undecodable_command(at, type_name::<S::Command>(), &error);
-            ApplyError::unknown_command()
-        })?;
-        // The command may be nested more deeply than any earlier value, so reserve stack space again.
-        let apply =
-            || StateMachine::apply(self, at, command).map(|response| codec::encode(&response));
-        stack::with_machine_stack(apply)?.map_err(|error| {
-            let (CodecError::Encode(why) | CodecError::Decode(why)) = error;
-            ApplyError::new(format!("{RESPONSE_NOT_ENCODED_PREFIX}{why}"))
+        apply_encoded(at, command, |command| {
+            StateMachine::apply(self, at, command)
         })
     }
 
@@ -412,6 +450,14 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn machine_type(&self) -> Option<MachineType> {
         Some(MachineType::of::<S>())
+    }
+
+    fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
+        StateMachine::disk_hook(self)
+    }
+
+    fn disk_machine(&self) -> Option<&dyn Any> {
+        StateMachine::disk_machine(self)
     }
 
     fn is_persistent(&self) -> bool {
@@ -471,70 +517,6 @@ pub struct EntryContext {
     /// It never runs faster than real time. It stands still during elections. If all nodes restart, it continues from
     /// the time of the last command or timer.
     pub log_time_ms: u64,
-}
-
-/// Why a state machine refused a command. Every type that implements [`Error`](std::error::Error) can be converted into
-/// it, for example with `?`. The text must be the same on every node, because nodes compare it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApplyError(Arc<str>);
-
-/// The maximum length of an [`ApplyError`] message, in bytes. Longer messages are truncated.
-const MAX_APPLY_ERROR_BYTES: usize = 1024;
-
-/// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
-/// contain only the text of an error, so the text must identify this case.
-const RESPONSE_NOT_ENCODED_PREFIX: &str = "its response cannot be encoded: ";
-
-impl ApplyError {
-    /// Creates an error with this reason. Only the first 1,024 bytes are kept.
-    #[must_use]
-    pub fn new(reason: impl Into<String>) -> Self {
-        let mut reason = reason.into();
-        if reason.len() > MAX_APPLY_ERROR_BYTES {
-            let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
-            reason.truncate(end.unwrap_or(0));
-        }
-        Self(reason.into())
-    }
-
-    /// Creates the error that nodes return for a command that they cannot decode.
-    ///
-    /// Return it for commands of a version that the cluster does not use yet: nodes that run the old version cannot
-    /// decode them, and all nodes must return the same error. See [`StateMachine::version_changed`].
-    #[must_use]
-    pub fn unknown_command() -> Self {
-        Self::new("it is no command of this program")
-    }
-
-    /// Returns the error message, which is at most 1,024 bytes long.
-    #[must_use]
-    pub fn reason(&self) -> &str {
-        &self.0
-    }
-
-    /// Whether the command has changed the state despite this error.
-    pub(crate) fn was_command_applied(&self) -> bool {
-        self.0.starts_with(RESPONSE_NOT_ENCODED_PREFIX)
-    }
-}
-
-impl From<ApplyError> for Arc<str> {
-    fn from(error: ApplyError) -> Self {
-        error.0
-    }
-}
-
-impl std::fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-// Because of this conversion, `ApplyError` cannot implement `Error`: it would conflict with `impl From<T> for T`.
-impl<E: std::error::Error> From<E> for ApplyError {
-    fn from(error: E) -> Self {
-        Self::new(error.to_string())
-    }
 }
 
 /// A function that writes a captured state to the given writer, in any number of pieces. [`StateMachine::snapshot`]

@@ -188,9 +188,11 @@ pub(super) async fn start_as_first_node(
     let mut known = Configuration::of([id]);
     let member = JoinRequest::from_config(&prepared.config, incarnation).member();
     known.about.insert(id, member);
+    let cluster = prepared.store_first_state(&known)?;
     prepared.write_metadata(MetadataUpdate {
         node: Some(id),
         known: Some(known),
+        cluster,
         ..MetadataUpdate::default()
     })?;
     prepared.start(id)
@@ -208,6 +210,7 @@ pub(super) async fn join_cluster(
     if let Some(id) = node {
         return continue_as_member(prepared, id).await;
     }
+    prepared.check_no_first_state()?;
     check_addresses(&addresses, prepared.config.advertised_address().as_deref())?;
     let listening = JoinListener::open(&mut prepared)?;
     let joining = JoinAttempt::new(&prepared, addresses);

@@ -39,6 +39,7 @@ pub(super) async fn start_from_list(
 ) -> Result<Addr<RaftActor>, StartError> {
     check_list(&list)?;
     let (mut prepared, node) = prepare_node(config, machine)?;
+    prepared.check_no_first_state()?;
     let own = prepared.config.advertised_address().unwrap_or_default();
     prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
     let Some(mut start) = ListStart::new(&prepared.config, &list, &prepared.store) else {

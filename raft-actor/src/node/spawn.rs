@@ -118,6 +118,7 @@ async fn start_as_configured(
 /// Restarts the node that the data folder belongs to, or starts a new node with the configured peers.
 fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftActor>, StartError> {
     let prepared = PreparedNode::new(config, machine)?;
+    prepared.check_no_first_state()?;
     let identity = &prepared.store.identity;
     match (identity.node, &identity.known) {
         (None, _) => Err(ConfigError::NotBorn.into()),
@@ -133,7 +134,7 @@ fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftA
 /// A node that does not run yet. Its data folder is open, its address is bound, and its state is restored.
 pub(crate) struct PreparedNode {
     pub(crate) config: Config,
-    replica: Replica,
+    pub(super) replica: Replica,
     pub(crate) addresses: BTreeMap<NodeId, String>,
     /// The addresses of nodes, as other nodes have reported them.
     pub(crate) found: BTreeMap<NodeId, String>,
@@ -149,7 +150,7 @@ pub(crate) struct PreparedNode {
 impl PreparedNode {
     pub(crate) fn new(
         config: Config,
-        machine: Option<Box<dyn Machine>>,
+        mut machine: Option<Box<dyn Machine>>,
     ) -> Result<Self, StartError> {
         System::try_current().ok_or(StartError::NoSystem)?;
         if config.current_thread {
@@ -170,6 +171,11 @@ impl PreparedNode {
             ),
             None => (None, None, BTreeMap::new()),
         };
+        if config.data_folder().is_none()
+            && machine.as_mut().is_some_and(|it| it.disk_hook().is_some())
+        {
+            return Err(ConfigError::NoDataDir.into());
+        }
         let mut store = open_store(&config)?;
         if store.identity.has_departed() {
             let node = store.identity.node;
@@ -192,8 +198,8 @@ impl PreparedNode {
             return Err(StartError::Insecure { address });
         }
         Ok(Self {
+            replica: recover_replica(machine, &store, &config)?,
             config,
-            replica: recover_replica(machine, &store)?,
             addresses,
             found: BTreeMap::new(),
             tls,
@@ -259,10 +265,7 @@ impl PreparedNode {
         let Some(bound) = self.listener else {
             unreachable!("the address is bound before the node starts")
         };
-        let mut random = [0; 16];
-        let failed = |error: getrandom::Error| NodeFailure::Random(error.to_string());
-        getrandom::fill(&mut random).map_err(failed)?;
-        let (cluster, now) = (ClusterId(u128::from_be_bytes(random)), Now::read());
+        let (cluster, now) = (random_cluster_id()?, Now::read());
         let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
         let mut recovery = RecoveredGroup::with_replica(
             config,
@@ -290,6 +293,12 @@ impl PreparedNode {
         }
         Ok(Addr::new(sender))
     }
+}
+
+pub(super) fn random_cluster_id() -> Result<ClusterId, NodeFailure> {
+    let mut random = [0; 16];
+    getrandom::fill(&mut random).map_err(|error| NodeFailure::Random(error.to_string()))?;
+    Ok(ClusterId(u128::from_be_bytes(random)))
 }
 
 fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
@@ -329,9 +338,15 @@ fn create_actors(
         // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the
         // entries that the log keeps after the next snapshot.
         let last = replica.last_applied().index;
-        let first = LogIndex(last.0.saturating_sub(config.snapshots.margin_entries));
-        let (sizes, log) = (&shared.backlog_counters.log_sizes, store.reader());
-        sizes.add_from_log(log.as_ref(), first.max(start.first_index), last);
+        let margin = start.view.core_config.compaction_margin_entries;
+        let first = LogIndex(last.0.saturating_sub(margin)).max(start.first_index);
+        let (counters, log) = (Arc::clone(&shared.backlog_counters), store.reader());
+        let measure = move || counters.log_sizes.add_from_log(log.as_ref(), first, last);
+        match replica.journal {
+            // The margin is large. Until it is measured, only its number of entries is limited.
+            Some(_) => drop(actix_rt::task::spawn_blocking(measure)),
+            None => measure(),
+        }
     }
 
     // The frame size limit is the same on every node, regardless of its settings, because every log entry must reach
@@ -393,7 +408,7 @@ fn create_actors(
         failure_recipient: address.clone().recipient(),
         encoder: FrameEncoder::new(&answer_limits),
         first_index: start.first_index,
-        snapshot_last: start.snapshot_last,
+        snapshot_last: start.snapshot.last,
         last_index: start.last_index,
         cursors,
     };

@@ -54,6 +54,7 @@ use crate::{
     SnapshotError, StartError, Term, TransferLeadership, VersionStatus,
 };
 
+pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 pub use recording::Tape;
 pub use subscribers::{Received, SubscriberKind};
 

@@ -2,11 +2,11 @@
 //! data of the state machine.
 //!
 //! ```text
-//! version (1 byte) │ has a state machine (1 byte) │ cluster (16 bytes) │ length of the ledger (8 bytes) │ ledger │
-//! state machine …
+//! version (1 byte) │ content (1 byte) │ cluster (16 bytes) │ length of the ledger (8 bytes) │ ledger │ state machine …
 //! ```
 //!
-//! The storage checks each chunk of the file. Numbers are big-endian.
+//! The content is 0 without a state machine, 1 with one, and 2 in a [checkpoint](super::checkpoints), which ends after
+//! the ledger. The storage checks each chunk of the file. Numbers are big-endian.
 //!
 //! Invariant: this module never holds the whole file or the whole state in memory. It does hold the whole ledger, whose
 //! size is limited.
@@ -34,6 +34,8 @@ use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_chec
 const FORMAT_VERSION: u8 = 1;
 /// The length of the fixed header at the start of a snapshot file, in bytes.
 const HEADER_LEN: usize = 26;
+/// The value of the header's byte "content" in a checkpoint.
+const CHECKPOINT: u8 = 2;
 /// The place of the cluster id in the header.
 const CLUSTER_BYTES: Range<usize> = 2..18;
 /// The maximum size of the ledger (the record of sessions and proposal outcomes) that is read from a snapshot.
@@ -41,8 +43,17 @@ const CLUSTER_BYTES: Range<usize> = 2..18;
 /// which need 16 bytes for each run of consecutive entries.
 const MAX_LEDGER_BYTES: u64 = 1 << 30;
 
+/// Whether a snapshot contains the data of the state machine, if the node has one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SnapshotKind {
+    #[default]
+    Full,
+    Checkpoint,
+}
+
 /// The replicated state as of one log entry, captured so that it can be written to a snapshot file.
 pub(crate) struct CapturedState {
+    pub(crate) kind: SnapshotKind,
     /// The cluster to which the state belongs, if known.
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
@@ -72,11 +83,15 @@ impl CapturedState {
         snapshots: &dyn Snapshots,
         meta: &SnapshotMeta,
     ) -> Result<SnapshotInfo, String> {
-        let mut sink = snapshots.create(meta).map_err(error_text)?;
+        let (sink, content) = match self.kind {
+            SnapshotKind::Full => (snapshots.create(meta), u8::from(self.machine.is_some())),
+            SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta), CHECKPOINT),
+        };
+        let mut sink = sink.map_err(error_text)?;
         let library = self.ledger.versions().library;
         let ledger = self.ledger.encode();
         let cluster = self.cluster.map_or(0, |cluster| cluster.0);
-        let mut header = vec![FORMAT_VERSION, u8::from(self.machine.is_some())];
+        let mut header = vec![FORMAT_VERSION, content];
         header.extend(cluster.to_be_bytes());
         header.extend((ledger.len() as u64).to_be_bytes());
         sink.write(&header).map_err(error_text)?;
@@ -186,6 +201,7 @@ impl Read for SnapshotContentReader {
 
 /// A snapshot file that has been read up to the start of the state machine's data.
 pub(crate) struct OpenedSnapshot {
+    pub(crate) kind: SnapshotKind,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// A reader for the data of the state machine, if the snapshot contains any.
@@ -204,13 +220,13 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         chunk: Bytes::new(),
         unread_bytes: None,
     };
-    let ledger = |reading: &mut SnapshotContentReader| -> io::Result<(Vec<u8>, bool, u128)> {
+    let ledger = |reading: &mut SnapshotContentReader| -> io::Result<(Vec<u8>, u8, u128)> {
         let mut header = [0; HEADER_LEN];
         reading.read_exact(&mut header)?;
         let mut header = header.as_slice();
-        let (version, has_machine) = (header.get_u8(), header.get_u8());
+        let (version, content) = (header.get_u8(), header.get_u8());
         let (cluster, len) = (header.get_u128(), header.get_u64());
-        if version != FORMAT_VERSION || has_machine > 1 || len > MAX_LEDGER_BYTES {
+        if version != FORMAT_VERSION || content > CHECKPOINT || len > MAX_LEDGER_BYTES {
             return Err(io::Error::other(
                 "this program does not support its version",
             ));
@@ -219,19 +235,28 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         if reading.take(len).read_to_end(&mut ledger)? as u64 != len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok((ledger, has_machine == 1, cluster))
+        Ok((ledger, content, cluster))
     };
-    let (bytes, has_machine, cluster) = ledger(&mut reading).map_err(|error| error.to_string())?;
+    let (bytes, content, cluster) = ledger(&mut reading).map_err(|error| error.to_string())?;
     let ledger = Ledger::decode(&bytes).map_err(|error| error.to_string())?;
     if ledger.last_applied() != last {
         let applied = ledger.last_applied();
         return Err(format!("its bookkeeping ends at another entry, {applied}"));
     }
     Ok(OpenedSnapshot {
+        kind: match content {
+            CHECKPOINT => SnapshotKind::Checkpoint,
+            _ => SnapshotKind::Full,
+        },
         cluster: (cluster != 0).then_some(ClusterId(cluster)),
         ledger,
-        machine_reader: has_machine.then(|| reading.without_cached_chunk()),
+        machine_reader: (content == 1).then(|| reading.without_cached_chunk()),
     })
+}
+
+/// Returns the size in bytes of the snapshot whose last entry is `last`, or 0 if it cannot be opened.
+pub(crate) fn size_bytes(snapshots: &dyn Snapshots, last: LogId) -> u64 {
+    snapshots.open(last).map_or(0, |source| source.info().bytes)
 }
 
 /// A snapshot file that is being sent to a peer.

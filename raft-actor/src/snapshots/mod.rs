@@ -2,13 +2,16 @@
 //!
 //! To take a snapshot, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a separate
 //! thread writes it to a file. The next log write then records the file and compacts the log, keeping a margin of
-//! entries behind the snapshot. None of these steps blocks the node.
+//! entries behind the snapshot. None of these steps blocks the node. If the state is in a database, most snapshots are
+//! [`checkpoints`].
 //!
 //! Invariants:
 //! - One snapshot is taken at a time. If a threshold is exceeded meanwhile, it is checked again afterwards.
+//! - The bytes written to large snapshots are proportional to those written to the log.
 //! - A file is removed only if no write records it or is about to record it.
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
+pub(crate) mod checkpoints;
 pub(crate) mod file;
 pub(crate) mod retention;
 pub(crate) mod sizes;
@@ -17,18 +20,19 @@ mod transfer;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use raft_core::{Input, LogId, LogIndex, Persist, SnapshotMeta, WriteId};
+use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 use raft_storage::SnapshotInfo;
 
-use crate::SnapshotError;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
-use crate::snapshots::file::CapturedState;
+use crate::snapshots::checkpoints::Checkpoints;
+use crate::snapshots::file::{CapturedState, SnapshotKind};
 use crate::snapshots::retention::Retention;
 use crate::snapshots::sizes::MIB;
 use crate::view::Lifecycle;
+use crate::{HealthWarning, SnapshotError};
 
 /// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.
 pub(crate) struct NewLogStart {
@@ -49,22 +53,44 @@ const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 /// size of the snapshot that the followers would otherwise need.
 const MAX_MARGIN_FACTOR: u64 = 16;
 
+/// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
+const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
+/// For how long after its retry is due a failed snapshot is still reported. A snapshot on demand may never be retried.
+const WARNING_TIME: Duration = Duration::from_secs(60);
+
 const TOO_OLD: &str = "this program does not support the version that the cluster uses";
+
+/// The snapshot with which a node starts.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StoredSnapshot {
+    pub(crate) last: LogId,
+    pub(crate) bytes: u64,
+    /// Set if the state is in a database.
+    pub(crate) kind_on_disk: Option<SnapshotKind>,
+}
 
 /// Decides when to take snapshots, and tracks the one in progress. See the [module documentation](self).
 pub(crate) struct SnapshotSchedule {
     interval_entries: u64,
     interval_bytes: u64,
     margin_bytes: u64,
+    /// The part of each threshold that applies on this node, in 1,024ths. It differs between nodes, so that they do not
+    /// all need the time and the memory for a snapshot at once.
+    threshold_share: u64,
     /// Set if the node has no state machine and keeps its log at a configured length.
     retention: Option<Retention>,
-    /// The last entry that the latest snapshot covers, and how many bytes had been applied then.
+    is_on_disk: bool,
+    checkpoints: Checkpoints,
+    /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
     snapshot_index: LogIndex,
+    pub(crate) snapshot_bytes: u64,
     applied_bytes_at_snapshot: u64,
     stage: SnapshotStage,
-    retry_at: Option<Instant>,
-    /// The number of consecutive snapshot attempts that have failed.
-    consecutive_failures: u32,
+    /// The kind of the snapshot in progress.
+    kind: SnapshotKind,
+    /// For each kind, the earliest time of the next attempt, and the number of consecutive attempts that have failed.
+    retries: [(Option<Instant>, u32); 2],
+    /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
     pending_writes: VecDeque<(WriteId, NewLogStart)>,
@@ -80,37 +106,73 @@ enum SnapshotStage {
 
 impl SnapshotSchedule {
     pub(crate) fn new(
+        id: NodeId,
         policy: &crate::SnapshotPolicy,
         retention: Option<Retention>,
-        snapshot_index: LogIndex,
+        stored: StoredSnapshot,
+        now: Instant,
     ) -> Self {
         let or_never = |threshold: u64| if threshold == 0 { u64::MAX } else { threshold };
+        let (index, mut checkpoints) = (stored.last.index, Checkpoints::default());
+        match stored.kind_on_disk {
+            Some(SnapshotKind::Checkpoint) => checkpoints.newest = Some(index),
+            _ => checkpoints.last_used_at = (index > LogIndex::ZERO).then_some(now),
+        }
         Self {
             interval_entries: or_never(policy.every_entries),
             interval_bytes: or_never(policy.every_bytes),
             margin_bytes: (policy.every_bytes / 4).max(MIN_MARGIN_BYTES),
+            // 158 is 256 divided by the golden ratio, which spreads consecutive ids evenly over a quarter.
+            threshold_share: 1024 - id.0.wrapping_sub(1).wrapping_mul(158) % 256,
             retention,
-            snapshot_index,
+            is_on_disk: stored.kind_on_disk.is_some(),
+            checkpoints,
+            snapshot_index: index,
+            snapshot_bytes: stored.bytes,
             applied_bytes_at_snapshot: 0,
             stage: SnapshotStage::Idle,
-            retry_at: None,
-            consecutive_failures: 0,
+            kind: SnapshotKind::Full,
+            retries: Default::default(),
             waiting_callers: Vec::new(),
             pending_writes: VecDeque::new(),
         }
     }
 
-    /// Whether it is time for a snapshot.
+    /// By how many bytes the log has grown since the snapshot.
+    fn growth_bytes(&self, applied_bytes: u64) -> u64 {
+        applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
+    }
+
+    /// Whether the log has grown enough for a snapshot.
     fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
-        let entries = applied.0.saturating_sub(self.snapshot_index.0);
+        let (entries, bytes) = (
+            applied.0.saturating_sub(self.snapshot_index.0),
+            self.growth_bytes(applied_bytes),
+        );
+        let reaches = |value: u64, threshold: u64| {
+            u128::from(value) * 1024 >= u128::from(threshold) * u128::from(self.threshold_share)
+        };
+        let is_worth_cost =
+            self.snapshot_bytes <= LARGE_SNAPSHOT_BYTES || reaches(bytes, self.snapshot_bytes);
         let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
-        matches!(self.stage, SnapshotStage::Idle)
-            && self.retry_at.is_none_or(|at| now >= at)
-            && (entries >= self.interval_entries
-                || applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
-                    >= self.interval_bytes
+        entries > 0
+            && (is_worth_cost
+                && (reaches(entries, self.interval_entries) || reaches(bytes, self.interval_bytes))
                 || self.retention.as_ref().is_some_and(is_log_too_long))
-            && applied > self.snapshot_index
+    }
+
+    fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
+        self.retries[kind as usize].0 <= Some(now)
+    }
+
+    /// Returns a warning if the last attempt to take a snapshot has failed recently.
+    pub(crate) fn warning(&self, now: Instant) -> Option<HealthWarning> {
+        let recent = self
+            .retries
+            .iter()
+            .filter(|(at, _)| at.is_some_and(|at| now < at + WARNING_TIME));
+        let attempts = recent.map(|(_, failures)| *failures).max()?;
+        (attempts > 0).then_some(HealthWarning::SnapshotFailed { attempts })
     }
 
     /// Remembers a log write if it stores the metadata of a snapshot, so that the snapshot can be completed when the
@@ -146,23 +208,26 @@ impl SnapshotSchedule {
 
     /// Handles a snapshot that could not be written, and schedules a retry.
     fn on_write_failed(&mut self, why: String, now: Instant) {
-        let pause = RETRY_DELAY * (1 << self.consecutive_failures.min(6));
-        let pause = pause.min(MAX_RETRY_DELAY);
-        self.consecutive_failures += 1;
+        let (retry_at, failures) = &mut self.retries[self.kind as usize];
+        let pause = (RETRY_DELAY * (1 << (*failures).min(6))).min(MAX_RETRY_DELAY);
         tracing::error!("cannot take a snapshot, trying again after {pause:?}: {why}");
-        self.retry_at = Some(now + pause);
+        (*retry_at, *failures) = (Some(now + pause), *failures + 1);
         self.finish(&Err(SnapshotError::Write(why)));
     }
 
     fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
         self.stage = SnapshotStage::Idle;
-        for answer in self.waiting_callers.drain(..) {
-            answer.send(result.clone());
+        if self.kind == SnapshotKind::Full {
+            self.checkpoints.wanted_index = None;
+            for answer in self.waiting_callers.drain(..) {
+                answer.send(result.clone());
+            }
         }
     }
 
     /// Answers all waiting callers, because the node is stopping.
     pub(crate) fn on_shutdown(&mut self) {
+        self.kind = SnapshotKind::Full;
         self.finish(&Err(SnapshotError::NodeEnded));
     }
 }
@@ -171,37 +236,46 @@ impl<P: Ports> Group<P> {
     /// Takes a snapshot if one is due.
     pub(crate) fn take_due_snapshot(&mut self) {
         let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
-        if self.view.life.running().is_some()
+        let (schedule, now) = (&self.snapshots, self.view.now.instant);
+        if self.view.life.running().is_none() {
+            return;
+        }
+        if schedule.is_on_disk {
+            self.take_due_checkpoint();
+        } else if matches!(schedule.stage, SnapshotStage::Idle)
             && !progress.is_waiting_for_upgrade
-            && self
-                .snapshots
-                .is_due(progress.index, bytes, self.view.now.instant)
+            && schedule.may_try(SnapshotKind::Full, now)
+            && schedule.is_due(progress.index, bytes, now)
         {
-            self.capture_state();
+            self.capture_state(SnapshotKind::Full);
         }
     }
 
-    /// Takes a snapshot at a caller's request, and sends the result to `answer`.
+    /// Takes a full snapshot at a caller's request, and sends the result to `answer`.
     pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
-        let progress = self.ports.applied();
+        let (progress, schedule) = (self.ports.applied(), &mut self.snapshots);
         let error = if self.view.life.running().is_none() {
             SnapshotError::NodeEnded
         } else if progress.is_waiting_for_upgrade {
             SnapshotError::Write(TOO_OLD.into())
-        } else if !matches!(self.snapshots.stage, SnapshotStage::Idle) {
+        } else if !matches!(schedule.stage, SnapshotStage::Idle)
+            && schedule.kind == SnapshotKind::Full
+        {
             SnapshotError::UnderWay
-        } else if progress.index <= self.snapshots.snapshot_index {
+        } else if schedule.is_on_disk {
+            return self.request_full_snapshot(progress.index, Some(answer));
+        } else if schedule.is_full_through(progress.index) {
             SnapshotError::NothingNew
         } else {
-            self.snapshots.waiting_callers.push(answer);
-            return self.capture_state();
+            schedule.waiting_callers.push(answer);
+            return self.capture_state(SnapshotKind::Full);
         };
         answer.send(Err(error));
     }
 
-    fn capture_state(&mut self) {
-        self.snapshots.stage = SnapshotStage::Capturing;
-        self.ports.deliver(ToDelivery::CaptureState);
+    fn capture_state(&mut self, kind: SnapshotKind) {
+        (self.snapshots.stage, self.snapshots.kind) = (SnapshotStage::Capturing, kind);
+        self.ports.deliver(ToDelivery::CaptureState(kind));
     }
 
     /// Starts a thread that writes the captured state to a file.
@@ -209,10 +283,16 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.life.running() else {
             return self.snapshots.on_shutdown();
         };
+        if !matches!(self.snapshots.stage, SnapshotStage::Capturing)
+            || captured.kind != self.snapshots.kind
+        {
+            return; // This checkpoint was given up.
+        }
         let Some(meta) = raft.snapshot_at(captured.last_index()) else {
             // Either a snapshot from another node covers more entries, or Raft cannot provide the metadata for the
             // captured index yet.
-            self.snapshots.retry_at = Some(self.view.now.instant + RETRY_DELAY);
+            self.snapshots.retries[captured.kind as usize].0 =
+                Some(self.view.now.instant + RETRY_DELAY);
             return self.snapshots.finish(&Err(SnapshotError::NothingNew));
         };
         self.snapshots.stage = SnapshotStage::Writing(meta.last);
@@ -233,21 +313,30 @@ impl<P: Ports> Group<P> {
             Ok(info) => info.bytes,
             Err(why) => {
                 self.observer.snapshot(SnapshotEvent::CreationFailed);
-                return self.snapshots.on_write_failed(why, now);
+                self.snapshots.on_write_failed(why, now);
+                return self.hand_over_if_peers_wait();
             }
         };
+        let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
         self.observer.on_snapshot_taken(took);
         if let Some(retention) = &mut self.snapshots.retention {
             retention.on_snapshot_taken(took, now);
             tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
+        } else if kind == SnapshotKind::Checkpoint {
+            self.snapshots.checkpoints.newest = Some(last.index);
+            tracing::info!(%last, bytes, "took a checkpoint in {took:?}");
         } else {
+            self.snapshots.checkpoints.last_used_at = Some(now);
             tracing::info!(%last, bytes, "took a snapshot in {took:?}");
         }
-        self.snapshots.consecutive_failures = 0;
+        self.snapshots.retries[kind as usize] = (None, 0);
         self.snapshots.stage = SnapshotStage::Recording(last);
         self.limit_log(last.index, bytes);
         self.step(Input::SnapshotTaken(meta));
-        if !self.snapshots.is_recording(last) {
+        if self.snapshots.is_recording(last) {
+            self.snapshots.snapshot_bytes = bytes;
+        } else {
+            self.snapshots.checkpoints.newest = older_checkpoint;
             self.snapshots.finish(&Err(SnapshotError::NothingNew));
             self.remove_if_unused(last);
         }
@@ -257,12 +346,18 @@ impl<P: Ports> Group<P> {
     /// to Raft.
     fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
         let (sizes, margin_bytes) = (self.backlog.log_sizes(), self.snapshots.margin_bytes);
+        let max_margin_bytes = margin_bytes.saturating_mul(MAX_MARGIN_FACTOR);
+        let margin_bytes = if self.snapshots.is_on_disk {
+            max_margin_bytes
+        } else {
+            margin_bytes
+        };
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.
         if self.snapshots.retention.is_none() && margin != u64::MAX {
             margin = margin.min(sizes.entries_within(last, margin_bytes));
         }
-        let held_bytes = snapshot_bytes.max(margin_bytes.saturating_mul(MAX_MARGIN_FACTOR));
+        let held_bytes = snapshot_bytes.max(max_margin_bytes);
         let held = self.view.core_config.compaction_hold_entries_max;
         if let Lifecycle::Running(raft) = &mut self.view.life {
             raft.set_compaction_limits(margin, held.min(sizes.entries_within(last, held_bytes)));
@@ -305,10 +400,35 @@ mod tests {
 
     use super::*;
 
+    fn new_schedule(id: u64, bytes: u64) -> SnapshotSchedule {
+        let (policy, mut stored) = (crate::SnapshotPolicy::default(), StoredSnapshot::default());
+        stored.bytes = bytes;
+        SnapshotSchedule::new(NodeId(id), &policy, None, stored, Instant::now())
+    }
+
+    #[test]
+    fn nodes_take_snapshots_at_different_entries() {
+        let due_at = |id| {
+            let (schedule, now) = (new_schedule(id, 0), Instant::now());
+            (0..=100_000).find(|at| schedule.is_due(LogIndex(*at), 0, now))
+        };
+        let expected = [100_000, 84_571, 94_141, 78_711, 88_282];
+        assert_eq!([1, 2, 3, 4, 5].map(due_at), expected.map(Some));
+    }
+
+    #[test]
+    fn a_large_snapshot_is_replaced_only_after_as_many_bytes_of_log() {
+        let is_due = |snapshot, log| {
+            new_schedule(1, snapshot).is_due(LogIndex(1 << 20), log, Instant::now())
+        };
+        assert!(is_due(16 * MIB, 0));
+        assert!(!is_due(1000 * MIB, 999 * MIB));
+        assert!(is_due(1000 * MIB, 1000 * MIB));
+    }
+
     #[test]
     fn a_failed_state_capture_is_reported_to_the_caller() {
-        let policy = crate::SnapshotPolicy::default();
-        let mut schedule = SnapshotSchedule::new(&policy, None, LogIndex(1));
+        let mut schedule = new_schedule(1, 0);
         let (caller, mut answer) = oneshot::channel();
         schedule
             .waiting_callers

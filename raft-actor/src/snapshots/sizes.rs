@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard};
 
 use raft_core::{Entry, LogIndex};
-use raft_storage::LogReader;
+use raft_storage::{LogReader, StorageError};
 
 pub(crate) const MIB: u64 = 1 << 20;
 
@@ -29,12 +29,19 @@ impl LogSizes {
     /// Reads the entries that were applied before this process started, and records their sizes. Stops silently on a
     /// read error, because other readers report a damaged log.
     pub(crate) fn add_from_log(&self, log: &dyn LogReader, mut from: LogIndex, through: LogIndex) {
-        let mut offset = 0;
-        while let Ok(entries) = log.read(from, through, MIB as usize)
-            && let Some(last) = entries.last()
-        {
-            (offset, from) = (self.add_entries(offset, &entries), last.id.index.next());
+        let (older, mut offset) = (Self::default(), 0);
+        loop {
+            match log.read(from, through, MIB as usize) {
+                Ok(entries) if !entries.is_empty() => {
+                    offset = older.add_entries(offset, &entries);
+                    from.0 += entries.len() as u64;
+                }
+                Err(StorageError::Compacted { first }) if first > from => from = first,
+                _ => break,
+            }
         }
+        self.mib_boundaries()
+            .splice(..0, older.mib_boundaries().drain(..));
     }
 
     /// How many entries up to `last` fit into `bytes`, or `u64::MAX` if all do.

@@ -11,6 +11,9 @@ use crate::view::Link;
 impl<P: Ports> Group<P> {
     /// Sends this node's snapshot to a peer. The result of the transfer is later passed to Raft.
     pub(crate) fn send_snapshot(&mut self, to: NodeId, message: InstallSnapshot) {
+        if self.delays_transfer(to, message.snapshot.last) {
+            return;
+        }
         // An older release of the library cannot read a snapshot that was taken after the cluster switched to a newer
         // version.
         let is_too_old = self.is_peer_too_old(to);
@@ -41,6 +44,11 @@ impl<P: Ports> Group<P> {
         } else {
             SnapshotEvent::SendFailed
         });
+        self.end_transfer(to, arrived);
+    }
+
+    pub(crate) fn end_transfer(&mut self, to: NodeId, arrived: bool) {
+        self.snapshots.checkpoints.transfers.remove(&to);
         self.step(Input::SnapshotSent { to, arrived });
     }
 

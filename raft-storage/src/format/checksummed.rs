@@ -10,7 +10,7 @@
 //! - Every version has this frame, so that a newer version can be distinguished from damage.
 //! - Version 2 has the same frame and bodies as version 1. It marks runs of entries that older releases would
 //!   misinterpret, so that those releases refuse them. Version 3 does the same for the mark files of segment stores and
-//!   of converted folders. All other values have version 1.
+//!   of converted folders, and version 4 for the headers of checkpoints. All other values have version 1.
 //! - A value that is found under another key does not match its checksum.
 
 use crate::Damage;
@@ -21,6 +21,8 @@ pub(crate) const VERSION_1: u8 = 1;
 pub(crate) const VERSION_2: u8 = 2;
 /// The version of segment files, and of the mark files that releases without the segment store must refuse.
 pub(crate) const VERSION_3: u8 = 3;
+/// The version of the header of a checkpoint, which older releases would take for a snapshot with the whole state.
+pub(crate) const VERSION_4: u8 = 4;
 /// The length in bytes of the version and the checksum that precede the body of a value.
 pub(crate) const HEADER_LEN: usize = 5;
 

@@ -97,6 +97,15 @@ pub(super) struct FolderWithSnapshot {
 }
 
 impl FolderWithSnapshot {
+    /// Fails if the snapshot is a checkpoint, because a copy would then lack the state.
+    pub(super) fn with_whole_state(self) -> Result<Self, OfflineError> {
+        if self.snapshot.as_ref().is_some_and(|it| it.is_checkpoint) {
+            let path = self.view.folder.path().to_owned();
+            return Err(OfflineError::Checkpoint { path });
+        }
+        Ok(self)
+    }
+
     pub(super) fn database(&self) -> Result<&CheckedDatabase, OfflineError> {
         let dir = self.view.folder.path().to_owned();
         self.view
@@ -115,7 +124,7 @@ pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot
             open_snapshot(&view).map_err(|error| OpenError::from(error).in_folder(dir))?;
         Ok::<_, OpenError>(FolderWithSnapshot { view, snapshot })
     };
-    Ok(read_consistently(dir, once, Result::is_ok)??)
+    read_consistently(dir, once, Result::is_ok)??.with_whole_state()
 }
 
 /// Opens the snapshot to which the database refers.

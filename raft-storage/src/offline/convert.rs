@@ -73,9 +73,8 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
                 conversion_id: id,
                 ..original
             };
-            copy_folder(&FolderWithSnapshot { view, snapshot }, to, mark, |starts| {
-                starts
-            })?;
+            let source = FolderWithSnapshot { view, snapshot }.with_whole_state()?;
+            copy_folder(&source, to, mark, |starts| starts)?;
             crash_point::crash_if_requested(CrashPoint::ConvertedCopyCreated)?;
         }
     }

@@ -210,6 +210,16 @@ pub enum OfflineError {
     /// Reading or writing failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The state is in the state machine's own database, and the snapshot is only a checkpoint.
+    #[error(
+        "{} has no snapshot of the state, which is in the state machine's own database: run `raftctl snapshot` on the \
+         running node, and repeat this within five minutes", path.display()
+    )]
+    #[non_exhaustive]
+    Checkpoint {
+        /// The path of the data folder or of the file.
+        path: PathBuf,
+    },
 }
 
 impl From<OpenError> for OfflineError {

@@ -61,6 +61,10 @@ impl Import {
             return Err(OfflineError::Empty { dir });
         };
         let source = SnapshotReader::open(file).map_err(|error| import_error(file, error))?;
+        if source.is_checkpoint {
+            let path = file.to_owned();
+            return Err(OfflineError::Checkpoint { path });
+        }
         for number in 0..source.info().chunks() {
             let chunk = source.read_chunk(number);
             chunk.map_err(|error| import_error(file, error))?;

@@ -17,6 +17,7 @@ use crate::{
     folder::{
         DATABASE, Folder,
         mark::{self, Mark},
+        state::STATE_FOLDER,
         store::open::inspect,
     },
     format::{
@@ -118,6 +119,14 @@ fn verify_once(dir: &Path) -> VerificationReport {
         Ok(None) | Err(_) => {}
     }
     verify_snapshots(&folder, pointer.as_ref(), &mut report);
+    if dir.join(STATE_FOLDER).exists() {
+        let reason = "was not checked: use that database's own tools";
+        report.add_note(
+            &dir.join(STATE_FOLDER),
+            "the state machine's database",
+            reason,
+        );
+    }
     // Check the folder as a starting node would. This also verifies that its files are consistent with each other, and
     // that nothing is missing.
     if let Err(refusal) = inspect(dir) {

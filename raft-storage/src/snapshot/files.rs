@@ -23,6 +23,7 @@ use crate::folder::{
     files::{list_folder, remove_file},
     sync_folder,
 };
+use crate::format::checksummed::{VERSION_1, VERSION_4};
 use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, lock::lock, platform};
 
 /// The name of the subfolder of the data folder that contains the snapshot files.
@@ -218,6 +219,26 @@ impl SnapshotFiles {
         Ok(snapshots.collect())
     }
 
+    fn create_file(
+        &self,
+        meta: &SnapshotMeta,
+        version: u8,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.check_open()?;
+        self.create_folder()?;
+        let info = SnapshotInfo {
+            meta: meta.clone(),
+            cluster: self.state().cluster,
+            id: random_id()?,
+            bytes: 0,
+        };
+        Ok(Box::new(SnapshotWriter::create(
+            self.clone(),
+            info,
+            version,
+        )?))
+    }
+
     fn create_folder(&self) -> Result<(), StorageError> {
         match platform::create_private_folder(&self.dir) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
@@ -241,15 +262,14 @@ fn parse_name(name: &str) -> Option<LogId> {
 
 impl Snapshots for SnapshotFiles {
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
-        self.check_open()?;
-        self.create_folder()?;
-        let info = SnapshotInfo {
-            meta: meta.clone(),
-            cluster: self.state().cluster,
-            id: random_id()?,
-            bytes: 0,
-        };
-        Ok(Box::new(SnapshotWriter::create(self.clone(), info)?))
+        self.create_file(meta, VERSION_1)
+    }
+
+    fn create_checkpoint(
+        &self,
+        meta: &SnapshotMeta,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.create_file(meta, VERSION_4)
     }
 
     fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {

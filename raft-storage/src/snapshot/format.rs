@@ -12,6 +12,7 @@
 //! Invariants:
 //! - The checksums of chunks and of the trailer include the id of the snapshot and the number of the chunk. So a chunk
 //!   from another snapshot or position does not match.
+//! - The header of a [checkpoint](super::Snapshots::create_checkpoint) has version 4, and all others have version 1.
 //! - The trailer is written last. A file without a trailer is incomplete, whatever it contains.
 //! - The position of a chunk follows from its number, so each chunk can be read on its own.
 
@@ -37,8 +38,12 @@ const GROUP: u64 = 0;
 
 /// Encodes the start of a snapshot file: everything before the first chunk.
 pub(crate) fn encode_header(info: &SnapshotInfo) -> Vec<u8> {
+    encode_header_with_version(checksummed::VERSION_1, info)
+}
+
+pub(crate) fn encode_header_with_version(version: u8, info: &SnapshotInfo) -> Vec<u8> {
     let mut body = Vec::new();
-    checksummed::begin_value(&mut body);
+    checksummed::begin_with_version(version, &mut body);
     GROUP.write(&mut body);
     info.id.write(&mut body);
     info.meta.last.write(&mut body);
@@ -52,7 +57,7 @@ pub(crate) fn encode_header(info: &SnapshotInfo) -> Vec<u8> {
 
 /// Decodes the header, without the magic number and the length. Only the trailer contains the size of the state.
 pub(crate) fn read_header(value: &[u8]) -> Result<SnapshotInfo, Damage> {
-    let input = &mut checksummed::verify(MAGIC, value)?;
+    let input = &mut checksummed::verify_up_to(checksummed::VERSION_4, MAGIC, value)?;
     let (group, id, last) = (u64::read(input)?, read(input)?, read(input)?);
     let cluster: Option<u128> = read(input)?;
     let chunk_bytes = u32::read(input)?;

@@ -39,6 +39,15 @@ pub trait Snapshots: Send + Sync + 'static {
     /// [`Closed`](StorageError::Closed), or an error of the operating system.
     fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError>;
 
+    /// Starts to write a checkpoint: a snapshot that lacks the state, because the state machine's own database has it.
+    #[doc(hidden)]
+    fn create_checkpoint(
+        &self,
+        meta: &SnapshotMeta,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.create(meta)
+    }
+
     /// Opens the snapshot that ends at `last`, and checks that it is complete. The content is checked when it is read.
     ///
     /// # Errors

@@ -19,6 +19,7 @@ pub(crate) struct SnapshotReader {
     path: PathBuf,
     pub(super) info: SnapshotInfo,
     header_len: u64,
+    pub(crate) is_checkpoint: bool,
 }
 
 impl SnapshotReader {
@@ -40,6 +41,7 @@ impl SnapshotReader {
                 bytes: 0,
             },
             header_len: 0,
+            is_checkpoint: false,
         };
         match source.read_header_and_trailer() {
             Ok(()) => Ok(source),
@@ -77,7 +79,9 @@ impl SnapshotReader {
         if header_len > format::MAX_HEADER_LEN || 12 + header_len as u64 > len {
             return Err(Damage::Length.into());
         }
-        self.info = format::read_header(&self.read_at(12, header_len)?)?;
+        let header = self.read_at(12, header_len)?;
+        self.info = format::read_header(&header)?;
+        self.is_checkpoint = header[0] == crate::format::checksummed::VERSION_4;
         self.header_len = 12 + header_len as u64;
         let end = len.checked_sub(format::TRAILER_LEN as u64);
         let end = end.ok_or(Damage::Unfinished)?;

@@ -27,7 +27,11 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn create(files: SnapshotFiles, info: SnapshotInfo) -> Result<Self, StorageError> {
+    pub(super) fn create(
+        files: SnapshotFiles,
+        info: SnapshotInfo,
+        version: u8,
+    ) -> Result<Self, StorageError> {
         let complete = files.file(info.meta.last);
         // Include the snapshot's random id in the temporary name, because a closed store or a killed process may have
         // left other temporary files.
@@ -49,7 +53,7 @@ impl SnapshotWriter {
             failure: None,
             info,
         };
-        let header = format::encode_header(&sink.info);
+        let header = format::encode_header_with_version(version, &sink.info);
         sink.write_slices(&[&header])?;
         Ok(sink)
     }

@@ -1,5 +1,6 @@
 //! Applies committed entries in time slices, and restores snapshots.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,47 +12,28 @@ use crate::delivery::applier::{
     SLOW_TIME_SLICE,
 };
 use crate::delivery::message::FromDelivery;
+use crate::delivery::replica::{Batch, Replica};
 use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::stack;
 use crate::proposals::Settled;
+use crate::snapshots::file;
 use crate::{NodeFailure, UnknownCause};
+
+/// The applied entries, each with the outcome for its proposer.
+type Outcomes = Vec<(LogId, Option<EntryOutcome>)>;
 
 impl<P: ApplierPorts> Applier<P> {
     /// Applies entries for at most one time slice, and schedules the rest for later.
     pub(crate) fn apply_committed(&mut self) {
-        let began = self.ports.now();
-        let mut settled = Vec::new();
-        while !self.has_ended
-            && !self.is_waiting_for_upgrade()
-            && self.applied_index() < self.commit_index
-        {
-            if self.is_time_up(began) {
-                self.resume_later();
-                break;
-            }
-            let next = self.applied_index().next();
-            let Some(run) = self.committed_batches.front().cloned() else {
-                self.read_log(next, self.commit_index);
-                break;
-            };
-            if let Some(first) = run.first().map(|entry| entry.id.index)
-                && first > next
-            {
-                self.read_log(next, first.prev());
-                break;
-            }
-            // If the state machine needs a larger stack, that stack is allocated once for the whole batch of entries.
-            let applied = stack::with_machine_stack(|| self.apply(&run, next, began, &mut settled));
-            if let Err(failure) = applied {
-                self.fail(failure);
-                break;
-            }
-            if run
-                .last()
-                .is_none_or(|last| last.id.index <= self.applied_index())
-            {
-                self.committed_batches.pop_front();
-                self.backlog.record_applied(&run);
+        if self.has_ended {
+            return self.answer_reads();
+        }
+        let (began, mut settled) = (self.ports.now(), Vec::new());
+        if let Err(failure) = self.apply_batch(began, &mut settled) {
+            self.fail(failure);
+            if self.is_on_disk {
+                // The transaction was rolled back, so nothing of this batch may be published.
+                return self.answer_reads();
             }
         }
         let ended = self.ports.now();
@@ -77,40 +59,101 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    /// Applies the entries in `run`, starting at `next`, until the time slice ends. Adds the outcomes to `settled`.
+    /// Applies the entries of one time slice, and takes a checkpoint before them if one is wanted.
+    fn apply_batch(&mut self, began: Instant, settled: &mut Outcomes) -> Result<(), NodeFailure> {
+        let replica = Rc::clone(&self.replica);
+        let replica = &mut *replica.borrow_mut();
+        let Some(mut run) = self.next_run(replica) else {
+            return Ok(());
+        };
+        let checkpoint = self
+            .is_checkpoint_wanted
+            .then(|| replica.capture_checkpoint());
+        replica.apply_batch(checkpoint.is_some(), |replica, batch| {
+            loop {
+                // If the state machine needs a larger stack, that stack is allocated once for the whole run.
+                stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;
+                if run
+                    .last()
+                    .is_none_or(|last| last.id.index <= replica.last_applied().index)
+                {
+                    self.committed_batches.pop_front();
+                    self.backlog.record_applied(&run);
+                }
+                match self.next_run(replica) {
+                    Some(next) if !batch.is_full() && !self.is_time_up(began) => run = next,
+                    Some(_) => break self.resume_later(),
+                    None => break,
+                }
+            }
+            Ok(())
+        })?;
+        if let Some(journal) = &mut replica.journal {
+            self.backlog
+                .record_journal(std::mem::take(&mut journal.new_bytes));
+        }
+        if let Some(checkpoint) =
+            checkpoint.filter(|it| it.last_index() < replica.last_applied().index)
+        {
+            self.is_checkpoint_wanted = false;
+            self.ports
+                .send_to_node(FromDelivery::CapturedState(Box::new(checkpoint)));
+        }
+        Ok(())
+    }
+
+    /// Returns the committed entries that come next, if they are in memory. Otherwise requests them from the log.
+    fn next_run(&mut self, replica: &Replica) -> Option<Arc<[Entry]>> {
+        let next = replica.last_applied().index.next();
+        if replica.is_waiting_for_upgrade() || next > self.commit_index {
+            return None;
+        }
+        let through = match self.committed_batches.front() {
+            Some(run) => match run.first().filter(|first| first.id.index > next) {
+                Some(first) => first.id.index.prev(),
+                None => return Some(Arc::clone(run)),
+            },
+            None => self.commit_index,
+        };
+        self.read_log(next, through);
+        None
+    }
+
+    /// Applies the entries in `run` until the time slice ends. Adds the outcomes to `settled`.
     fn apply(
         &mut self,
+        replica: &mut Replica,
+        batch: &mut Batch<'_>,
         run: &Arc<[Entry]>,
-        next: LogIndex,
         began: Instant,
-        settled: &mut Vec<(LogId, Option<EntryOutcome>)>,
+        settled: &mut Outcomes,
     ) -> Result<(), NodeFailure> {
-        let start = run.partition_point(|entry| entry.id.index < next);
+        let start = run.partition_point(|entry| entry.id.index <= replica.last_applied().index);
         let mut end = start;
         let has_callers = !self.backlog.proposals.lock().is_empty();
         if has_callers {
             settled.reserve(run.len() - start);
         }
         let is_slow = began < self.expects_slow_commands_until;
-        let mut replica = self.replica.borrow_mut();
         for entry in &run[start..] {
             // Reading the clock costs as much as applying a small command, so it is not read after every entry. But
             // it is read often at first, because one large command can exceed the time slice.
             let done = end - start;
             let checks_clock =
                 is_slow || done.is_power_of_two() || done.is_multiple_of(ENTRIES_PER_CLOCK_CHECK);
-            if checks_clock && done > 0 && self.is_time_up(began) || replica.check_stall(entry) {
+            if checks_clock && done > 0 && self.is_time_up(began)
+                || batch.is_full()
+                || replica.check_stall(entry)
+            {
                 break;
             }
             end += 1;
-            let settlement = replica.apply(entry)?;
+            let settlement = replica.apply(entry, batch)?;
             self.digests.push(entry.id.index, replica.ledger.digest());
             if has_callers {
                 settled.push((entry.id, settlement));
             }
         }
-        replica.persist()?;
-        drop(replica);
         self.ports.log().recent.borrow_mut().extend(run, start..end);
         Ok(())
     }
@@ -173,9 +216,9 @@ impl<P: ApplierPorts> Applier<P> {
         self.ports.log().recent.borrow_mut().clear();
         self.set_log_start(last.index.next(), last);
         let cluster = self.replica.borrow().snapshot_cluster_id;
-        if let Some(cluster) = cluster {
-            self.ports.send_to_node(FromDelivery::Cluster(cluster));
-        }
+        let bytes = file::size_bytes(self.snapshots.as_ref(), last);
+        self.ports
+            .send_to_node(FromDelivery::Restored { cluster, bytes });
         let mut answers = self.new_answers();
         let covered = self.backlog.proposals.lock().take_through(last.index);
         for proposal in covered {
@@ -191,6 +234,10 @@ impl<P: ApplierPorts> Applier<P> {
     /// Records that the log now begins at `first`. Subscribers can receive earlier entries only from memory.
     pub(super) fn set_log_start(&mut self, first: LogIndex, snapshot: LogId) {
         let known_from = self.ports.log().set_start(first, snapshot);
-        self.replica.borrow_mut().set_log_start(known_from);
+        let mut replica = self.replica.borrow_mut();
+        replica.set_log_start(known_from);
+        if let Some(journal) = &mut replica.journal {
+            journal.snapshot_index = snapshot.index;
+        }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{StopReason, Subscription};
 use crate::message::Destination;
-use crate::snapshots::file;
+use crate::snapshots::file::{self, SnapshotKind};
 use crate::{Compacted, NodeFailure, SnapshotReader, SubscriptionEnd, UpdateBatch};
 
 impl Subscription {
@@ -35,6 +35,14 @@ impl Subscription {
         }
         // Opening the file is quick. The subscriber then reads the file on its own thread.
         let (reading, machine_version) = match file::open(self.log.snapshots.as_ref(), last) {
+            Ok(opened) if opened.kind == SnapshotKind::Checkpoint => {
+                drop(opened);
+                while self.log.log_start.get().1 == last {
+                    self.log.is_snapshot_wanted.set(true);
+                    sleep(Duration::from_millis(10)).await;
+                }
+                return Ok(());
+            }
             Ok(opened) => (opened.machine_reader, opened.ledger.versions().machine),
             // A newer snapshot may have just replaced this one, before this actor has received the new id.
             Err(_) if self.log.log_start.get().1 == last && self.is_snapshot_deleted(last) => {

@@ -182,7 +182,9 @@ async fn entries_that_a_snapshot_has_replaced_are_not_delivered() {
     // Build the snapshot of another node, whose log begins after the last copy of the proposal.
     let mut theirs = Replica::new(None);
     for entry in commit_with_duplicates(1, 20).entries.iter() {
-        theirs.apply(entry).unwrap();
+        theirs
+            .apply(entry, &mut crate::delivery::replica::Batch::InMemory)
+            .unwrap();
     }
     theirs.set_log_start(LogIndex(20));
     let last = theirs.last_applied();

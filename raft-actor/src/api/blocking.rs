@@ -1,0 +1,40 @@
+//! Waits for a future without an async runtime, or on a thread whose runtime is blocked.
+
+use std::sync::OnceLock;
+
+use actix::System;
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+
+/// Blocks the thread until `future` is complete. It lets applications without an async runtime call the methods of
+/// [`Raft`](crate::Raft), and lets a state machine call async code, where tokio's own `block_on` would panic.
+///
+/// In a state machine, the timers, sockets and tasks that the future creates use a tokio runtime on another thread. So
+/// create them inside the future: `block_on(async { sleep(time).await })`. To use your application's runtime instead,
+/// call [`Handle::enter`] first. Never wait there for a proposal or a read: they need the thread that is blocked.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    let is_single_thread = |it: Handle| it.runtime_flavor() == RuntimeFlavor::CurrentThread;
+    let blocks_runtime =
+        System::is_registered() && Handle::try_current().is_ok_and(is_single_thread);
+    let _entered = blocks_runtime
+        .then(background_runtime)
+        .flatten()
+        .map(Handle::enter);
+    // Otherwise, tokio would make the future yield to the blocked runtime after some operations, and never wake it.
+    futures_executor::block_on(tokio::task::unconstrained(future))
+}
+
+/// Returns a runtime with a thread of its own, or `None` if the process lacks the resources for it.
+fn background_runtime() -> Option<&'static Handle> {
+    static RUNTIME: OnceLock<Option<Handle>> = OnceLock::new();
+    let start = || {
+        let (send, started) = std::sync::mpsc::channel();
+        let run = move || {
+            let runtime = Builder::new_current_thread().enable_all().build().ok()?;
+            send.send(runtime.handle().clone()).ok()?;
+            runtime.block_on(std::future::pending::<Option<()>>())
+        };
+        let thread = std::thread::Builder::new().name("raft-block-on".to_owned());
+        thread.spawn(run).ok().and_then(|_| started.recv().ok())
+    };
+    RUNTIME.get_or_init(start).as_ref()
+}

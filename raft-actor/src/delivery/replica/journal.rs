@@ -1,0 +1,268 @@
+//! The journal: the records that the library stores in the database of a [`DiskStateMachine`](crate::DiskStateMachine).
+//!
+//! Each batch of entries is one transaction with one record. The record has everything that the state machine has
+//! returned, because that cannot be computed again from a database that has moved on. So a restart can
+//! [rebuild](super::replay) the ledger from the snapshot, the log and the records.
+//!
+//! Invariants:
+//! - One record ends exactly at the snapshot, and the later ones follow without a gap. Earlier ones are deleted.
+//! - A batch contains only entries that are synced in this node's log, so the database is never ahead of the log.
+
+use bytes::Bytes;
+use raft_core::LogIndex;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::Replica;
+use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
+use crate::machine::{Machine, call_catching_panic, codec};
+use crate::snapshots::file::SnapshotKind;
+use crate::{ApplyError, Fatal, NodeFailure, Record};
+
+/// The first byte of a record. A [`BatchRecord`] follows, as MessagePack.
+const RECORD_FORMAT: u8 = 1;
+/// A batch ends early when its record reaches this size.
+const MAX_RECORD_BYTES: usize = 1 << 20;
+
+/// What a replica knows about the records in its database.
+#[derive(Default)]
+pub(crate) struct Journal {
+    /// The last entry of the durable snapshot. Records that end before it are obsolete.
+    pub(crate) snapshot_index: LogIndex,
+    /// The kind of the snapshot with which the node has started.
+    pub(crate) kind_at_start: SnapshotKind,
+    /// The size of the records written since the last reset of this field, and of what the start has replayed.
+    pub(crate) new_bytes: u64,
+    /// No record has a lower key.
+    lowest_key: u64,
+}
+
+/// Describes the entries from `first` through `last`, which is the record's key. The record of a restored snapshot has
+/// no entries.
+#[derive(Serialize, Deserialize)]
+pub(super) struct BatchRecord {
+    pub(super) first: u64,
+    pub(super) last: u64,
+    /// The timer's deadline before the batch.
+    pub(super) deadline_ms: Option<u64>,
+    /// The ledger's digest after the batch.
+    pub(super) digest: u128,
+    pub(super) results: Vec<CallResult>,
+}
+
+/// What a [`MachineCall`] has returned, and the deadline after it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CallResult {
+    is_refusal: bool,
+    response: ByteBuf,
+    deadline_ms: Option<u64>,
+}
+
+/// Returns the next few records whose keys are at least `from`.
+pub(super) fn read_records(disk: &dyn DiskHook, from: u64) -> Result<Vec<BatchRecord>, Fatal> {
+    let mut lowest = from;
+    let decode = |value: Vec<u8>| {
+        let body = value.strip_prefix(&[RECORD_FORMAT]);
+        let record = body.and_then(|body| rmp_serde::from_slice::<BatchRecord>(body).ok());
+        let record = record.ok_or("a record is damaged, or comes from a newer program")?;
+        if std::mem::replace(&mut lowest, record.last.saturating_add(1)) > record.last {
+            return Err(
+                "`records` must begin at `from`, and follow the numerical order of the keys".into(),
+            );
+        }
+        Ok(record)
+    };
+    disk.records(from)?.into_iter().map(decode).collect()
+}
+
+/// What answers the calls to the state machine while a batch of entries is applied.
+pub(crate) enum Batch<'t> {
+    /// The state machine itself.
+    InMemory,
+    /// A transaction, whose results are collected for its record.
+    Recording {
+        transaction: &'t mut dyn DiskTransaction,
+        results: &'t mut Vec<CallResult>,
+        bytes: usize,
+    },
+    /// The record of a batch that the database already contains.
+    Replaying(std::vec::IntoIter<CallResult>),
+}
+
+impl Batch<'_> {
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self, Self::Recording { bytes, .. } if *bytes >= MAX_RECORD_BYTES)
+    }
+
+    /// Makes a call, and sets `deadline_ms` to the deadline after it.
+    #[inline]
+    pub(super) fn call(
+        &mut self,
+        machine: Option<&mut dyn Machine>,
+        call: MachineCall<'_>,
+        deadline_ms: &mut Option<u64>,
+    ) -> Result<Bytes, ApplyError> {
+        let mut answer = Ok(Bytes::new());
+        match (self, machine) {
+            (Self::InMemory, None) => {}
+            (Self::InMemory, Some(machine)) => {
+                match call {
+                    MachineCall::Apply(at, command) => answer = machine.apply(at, command),
+                    MachineCall::Deadline(at) => machine.on_deadline(at),
+                    MachineCall::VersionChanged(from, to) => machine.version_changed(from, to),
+                }
+                *deadline_ms = machine.next_deadline();
+            }
+            (
+                Self::Recording {
+                    transaction,
+                    results,
+                    bytes,
+                },
+                _,
+            ) => {
+                answer = transaction.call(call);
+                let response = match &answer {
+                    Ok(response) => response.to_vec(),
+                    Err(error) if error.is_fatal => return answer,
+                    Err(refusal) => refusal.reason().into(),
+                };
+                *deadline_ms = transaction.next_deadline().map_err(ApplyError::fatal)?;
+                *bytes += response.len() + size_of::<CallResult>();
+                results.push(CallResult {
+                    is_refusal: answer.is_err(),
+                    response: ByteBuf::from(response),
+                    deadline_ms: *deadline_ms,
+                });
+            }
+            (Self::Replaying(results), _) => {
+                let result = results
+                    .next()
+                    .ok_or_else(|| ApplyError::fatal("no record"))?;
+                *deadline_ms = result.deadline_ms;
+                answer = match result.is_refusal {
+                    true => Err(ApplyError::new(String::from_utf8_lossy(&result.response))),
+                    false => Ok(result.response.into_vec().into()),
+                };
+            }
+        }
+        answer
+    }
+}
+
+impl Replica {
+    /// Calls `call` with the database. A panic becomes an error.
+    pub(super) fn with_database<T>(
+        &mut self,
+        call: impl FnOnce(&mut Self, &mut dyn DiskHook) -> Result<T, Fatal>,
+    ) -> Result<T, String> {
+        let (mut machine, library) = (self.machine.take(), self.ledger.versions().library);
+        let disk = machine.as_mut().and_then(|machine| machine.disk_hook());
+        let run = || call(self, disk.ok_or("the state machine has no database")?);
+        let result = call_catching_panic(|| codec::with_library_version(library, run));
+        self.machine = machine;
+        result?.map_err(|error| error.to_string())
+    }
+
+    /// Implements [`apply_batch`](Self::apply_batch) for a database.
+    pub(super) fn apply_in_transaction(
+        &mut self,
+        sync: bool,
+        apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
+    ) -> Result<(), NodeFailure> {
+        let (index, mut record) = (self.last_applied().index.next(), self.empty_record());
+        let committed = self.with_database(|replica, disk| {
+            let obsolete = replica.find_obsolete_records(disk)?;
+            let mut transaction = disk.begin(sync)?;
+            let mut batch = Batch::Recording {
+                transaction: transaction.as_mut(),
+                results: &mut record.results,
+                bytes: 0,
+            };
+            let applied = apply(replica, &mut batch);
+            (record.last, record.digest) =
+                (replica.last_applied().index.0, replica.ledger.digest());
+            if applied.is_ok() && record.last >= record.first {
+                replica.commit(transaction, &record, obsolete)?;
+            }
+            Ok(applied)
+        });
+        committed.map_err(|message| NodeFailure::StateMachine { index, message })?
+    }
+
+    fn empty_record(&self) -> BatchRecord {
+        let last = self.last_applied().index.0;
+        BatchRecord {
+            first: last + 1,
+            last,
+            deadline_ms: self.deadline_ms,
+            digest: self.ledger.digest(),
+            results: Vec::new(),
+        }
+    }
+
+    /// Returns the keys of a few records that end before the snapshot.
+    fn find_obsolete_records(&mut self, disk: &dyn DiskHook) -> Result<Vec<u64>, Fatal> {
+        let Some(journal) =
+            (self.journal.as_mut()).filter(|it| it.lowest_key < it.snapshot_index.0)
+        else {
+            return Ok(Vec::new());
+        };
+        let keys = read_records(disk, journal.lowest_key)?
+            .into_iter()
+            .map(|record| record.last);
+        let keys: Vec<_> = keys.filter(|key| *key < journal.snapshot_index.0).collect();
+        if keys.is_empty() {
+            journal.lowest_key = journal.snapshot_index.0;
+        }
+        Ok(keys)
+    }
+
+    fn commit(
+        &mut self,
+        transaction: Box<dyn DiskTransaction + '_>,
+        record: &BatchRecord,
+        obsolete: Vec<u64>,
+    ) -> Result<(), Fatal> {
+        let (key, mut value) = (record.last, vec![RECORD_FORMAT]);
+        rmp_serde::encode::write(&mut value, record)?;
+        if let Some(journal) = &mut self.journal {
+            journal.new_bytes += value.len() as u64;
+            journal.lowest_key = obsolete.last().map_or(journal.lowest_key, |key| key + 1);
+        }
+        transaction.commit(&Record {
+            key,
+            value,
+            obsolete,
+        })
+    }
+
+    /// Checks the records of a database that was just restored, and makes one of them end at the snapshot.
+    pub(super) fn adopt_restored_database(&mut self) -> Result<(), String> {
+        let empty = self.empty_record();
+        if let Some(journal) = &mut self.journal {
+            (journal.snapshot_index.0, journal.lowest_key) = (empty.last, 0);
+        }
+        self.with_database(|replica, disk| {
+            match read_records(disk, empty.last)?.as_slice() {
+                [] => replica.commit(disk.begin(true)?, &empty, Vec::new())?,
+                [own] if (own.last, own.digest) == (empty.last, empty.digest) => {}
+                _ => {
+                    disk.clear()?;
+                    return Err(match empty.last {
+                        1 => "it contains the records of a cluster: delete them first",
+                        _ => "it contains later transactions: `snapshot` must pin the state before it returns",
+                    }
+                    .into());
+                }
+            }
+            replica.read_deadline(disk)
+        })
+    }
+
+    /// Asks the database for its deadline, without which an idle cluster would fire no timer.
+    pub(super) fn read_deadline(&mut self, disk: &mut dyn DiskHook) -> Result<(), Fatal> {
+        self.deadline_ms = disk.begin(false)?.next_deadline()?;
+        Ok(())
+    }
+}

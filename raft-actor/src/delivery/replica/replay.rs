@@ -1,0 +1,159 @@
+//! Checks a state machine's database at the start, and rebuilds the ledger from its [records](super::journal).
+//!
+//! Only records prove what a database contains, because opening a deleted database creates an empty one. The digest
+//! exposes the database of another cluster.
+//!
+//! Invariants:
+//! - The state machine applies nothing during a replay: the database already has the effects.
+//! - A database that is refused is not changed.
+
+use std::path::Path;
+
+use raft_core::LogIndex;
+use raft_storage::{LogReader, OpenedStore};
+
+use super::journal::{Batch, read_records};
+use super::{RecoverError, Replica, Stall};
+use crate::Fatal;
+use crate::ledger::{EntryOutcome, Ledger};
+use crate::machine::disk::hook::DiskHook;
+use crate::snapshots::file::{self, SnapshotKind};
+
+/// The maximum number of bytes to read from the log at a time.
+const MAX_READ_BYTES: usize = 1 << 20;
+
+impl Replica {
+    /// Continues with the database if its records reach the snapshot. Otherwise rebuilds it, if that is possible.
+    ///
+    /// # Errors
+    /// The database does not belong to this log, or is the only copy of the state and is incomplete.
+    pub(crate) fn recover_database(
+        &mut self,
+        store: &OpenedStore,
+        data_dir: Option<&Path>,
+    ) -> Result<(), RecoverError> {
+        let snapshots = store.store.snapshots();
+        let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
+        let mut kind = SnapshotKind::Full;
+        if let Some(last) = snapshot {
+            let opened = file::open(snapshots.as_ref(), last);
+            let opened = opened.map_err(|reason| RecoverError::Snapshot { last, reason })?;
+            (self.ledger, self.snapshot_cluster_id) = (opened.ledger, opened.cluster);
+            kind = opened.kind;
+        }
+        if let Some(journal) = &mut self.journal {
+            journal.snapshot_index = self.ledger.last_applied().index;
+            journal.kind_at_start = kind;
+        }
+        if !self.supported.supports(self.ledger.versions()) {
+            self.stall_until_upgrade(Stall::StateNotRestored, self.ledger.versions());
+            return Ok(());
+        }
+        let refuse = |why: String| {
+            let remedy = match kind {
+                SnapshotKind::Checkpoint => {
+                    "if `raftctl status` shows that a majority of the voters is healthy without this node, move \
+                         its data folder away and let it join again. If not, restore a backup"
+                }
+                SnapshotKind::Full => {
+                    "move `state` out of the data folder and keep it: the node then rebuilds the database from \
+                          its own snapshot and log, or from the other nodes"
+                }
+            };
+            RecoverError::MachineStorage(format!(
+                "{why}. Check that this is the right data folder, that its volumes are mounted, and that its folder \
+                 `state` belongs to it. If so, {remedy}"
+            ))
+        };
+        let (log, log_end) = (store.store.reader(), store.recovered.last.index);
+        let is_complete = self.with_database(|replica, disk| {
+            Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
+        });
+        match (is_complete.map_err(refuse)?, snapshot) {
+            (true, _) => Ok(()),
+            (false, Some(last)) if kind == SnapshotKind::Checkpoint => Err(refuse(format!(
+                "the database is missing, outdated or from another node, and only it had the state up to entry {last}"
+            ))),
+            (false, Some(last)) => {
+                tracing::info!(%last, "restoring the database from the snapshot");
+                let restored = self.restore(snapshots.as_ref(), last);
+                restored.map_err(|reason| RecoverError::Snapshot { last, reason })
+            }
+            (false, None) => {
+                self.ledger = Ledger::new();
+                let cleared = self.with_database(|replica, disk| {
+                    disk.clear().and_then(|()| replica.read_deadline(disk))
+                });
+                cleared.map_err(RecoverError::MachineStorage)
+            }
+        }
+    }
+
+    /// Advances the ledger to the last record. Returns `false` if records are missing.
+    fn replay(
+        &mut self,
+        disk: &mut dyn DiskHook,
+        log: &dyn LogReader,
+        log_end: LogIndex,
+    ) -> Result<bool, Fatal> {
+        // An interrupted founding with a first state leaves one record without entries.
+        let beyond = read_records(disk, log_end.0 + 1)?;
+        if let Some(record) = beyond.iter().rfind(|it| (it.first, it.last) != (2, 1)) {
+            let last = record.last;
+            return Err(format!(
+                "the database contains entry {last}, but the log ends at entry {log_end}"
+            )
+            .into());
+        }
+        let foreign = |last| {
+            format!(
+                "at entry {last}, the database differs from the log, as one of another cluster would"
+            )
+        };
+        let (mut from, mut is_connected) = (self.last_applied().index.0, false);
+        let (mut entries, mut bytes) = (Vec::new().into_iter(), 0);
+        while let records = read_records(disk, from)?
+            && !records.is_empty()
+        {
+            for record in records {
+                let applied = self.last_applied().index.0;
+                let follows = record.first == applied + 1 && (is_connected || applied == 0);
+                if !follows && record.last != applied {
+                    return Ok(false);
+                }
+                (from, is_connected) = (record.last + 1, true);
+                self.deadline_ms = record.deadline_ms;
+                let mut batch = Batch::Replaying(record.results.into_iter());
+                for index in applied + 1..=record.last {
+                    if entries.len() == 0 {
+                        entries = log
+                            .read(LogIndex(index), log_end, MAX_READ_BYTES)?
+                            .into_iter();
+                    }
+                    let entry = entries.next().ok_or("the log has a gap")?;
+                    if self.check_stall(&entry) {
+                        self.upgrade_stall = Stall::StateNotRestored;
+                        return Ok(true);
+                    }
+                    let outcome = self.apply(&entry, &mut batch).map_err(|_| foreign(index))?;
+                    bytes += entry.size_bytes() as u64;
+                    if let Some(EntryOutcome::Applied {
+                        response: Ok(response),
+                        ..
+                    }) = outcome
+                    {
+                        bytes += response.len() as u64;
+                    }
+                }
+                if record.digest != self.ledger.digest() {
+                    return Err(foreign(record.last).into());
+                }
+            }
+        }
+        if is_connected {
+            self.journal.get_or_insert_default().new_bytes = bytes;
+            self.read_deadline(disk)?;
+        }
+        Ok(is_connected)
+    }
+}

@@ -1,0 +1,201 @@
+//! A state machine that keeps its state in a transactional database of the application's choice.
+
+pub(crate) mod hook;
+
+use std::io::{self, Read};
+use std::ops::Deref;
+use std::path::Path;
+
+use raft_storage::StateFolders;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{ApplyError, EntryContext, SnapshotWriter};
+
+/// An error of one node's own database, such as a full disk. It stops only this node, and the outcomes of the commands
+/// in its transaction are unknown to their callers. `?` converts other errors and strings into it.
+///
+/// **It must not depend on the command.** With `?` on a constraint violation, the same command stops every node, and
+/// again after each restart. Return such an error as an [`ApplyError`].
+pub type Fatal = Box<dyn std::error::Error + Send + Sync>;
+
+/// A state machine whose state is in a transactional database, such as SQLite, RocksDB or redb. Start a node with
+/// [`OnDisk`].
+///
+/// The node applies each batch of commands in one transaction, and adds a [`Record`] to it. The records tell the node
+/// which log entries the database contains. So the state can be larger than memory, a restart applies no command again,
+/// and the database is copied only when another node or a backup needs it. `docs/database.md` has an example.
+///
+/// The database must keep two promises. A transaction is atomic. A power failure loses only the newest transactions,
+/// and none up to the last one that was [begun](Self::begin) with `sync`.
+pub trait DiskStateMachine: Sized + Send + 'static {
+    /// The commands that clients propose; see [`StateMachine::Command`](crate::StateMachine::Command).
+    type Command: Serialize + DeserializeOwned;
+    /// The response to a command; see [`StateMachine::Response`](crate::StateMachine::Response).
+    type Response: Serialize + DeserializeOwned;
+    /// A transaction that sees its own writes, and is rolled back when it is dropped. It can be a struct of your own.
+    type Transaction<'a>;
+
+    /// Opens the database in `folder`, or creates an empty one. It must not change replicated data. The folder exists,
+    /// and is inside the node's data folder. To pass options, use [`OnDisk::with`].
+    fn open(folder: &Path) -> Result<Self, Fatal>;
+
+    /// Returns the [values](Record::value) of the next few records whose keys are at least `from`, in the order of their
+    /// keys. 16 is a good number. The result is empty only if there is no such record.
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
+
+    /// Begins a transaction. With `sync`, its commit must make it and all earlier transactions durable. That is rare, so
+    /// let other commits return without a sync.
+    fn begin(&mut self, sync: bool) -> Result<Self::Transaction<'_>, Fatal>;
+
+    /// Applies a command. It must be deterministic, as [`StateMachine::apply`](crate::StateMachine::apply) is.
+    ///
+    /// # Errors
+    /// `Ok(Err(_))` refuses the command on all nodes, and must change nothing: check first, or use a savepoint.
+    /// `Err(_)` is [`Fatal`].
+    fn apply(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        command: Self::Command,
+    ) -> Result<Result<Self::Response, ApplyError>, Fatal>;
+
+    /// Stores `record`, deletes the [obsolete](Record::obsolete) records, and commits the transaction.
+    fn commit(tx: Self::Transaction<'_>, record: &Record) -> Result<(), Fatal>;
+
+    /// Returns a function that writes the whole state, with or without the records. That function runs later, on another
+    /// thread, so this method must pin the current state before it returns, for example with a read transaction.
+    ///
+    /// # Errors
+    /// An error from either fails only this snapshot, and the node tries again later.
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal>;
+
+    /// Creates a database in the folder `empty` from what a [snapshot](Self::snapshot) has written, and closes it.
+    /// `version` is the state's [version](Self::supported_version). The node then syncs the files, renames the folder,
+    /// and [opens](Self::open) it.
+    fn restore(empty: &Path, version: u32, from: &mut dyn Read) -> Result<(), Fatal>;
+
+    /// Returns the log time of the next timer; see [`StateMachine::next_deadline`](crate::StateMachine::next_deadline).
+    /// It is called after each command, and must not write.
+    fn next_deadline(tx: &mut Self::Transaction<'_>) -> Result<Option<u64>, Fatal> {
+        let _ = tx;
+        Ok(None)
+    }
+
+    /// Called when the next deadline is due; see [`StateMachine::on_deadline`](crate::StateMachine::on_deadline).
+    fn on_deadline(tx: &mut Self::Transaction<'_>, at: EntryContext) -> Result<(), Fatal> {
+        let _ = (tx, at);
+        Ok(())
+    }
+
+    /// Returns the highest supported version; see
+    /// [`StateMachine::supported_version`](crate::StateMachine::supported_version).
+    #[must_use]
+    fn supported_version() -> u32 {
+        0
+    }
+
+    /// Called once when the cluster switches to a higher version, to migrate the state. It is not called at a start or a
+    /// restore, so store the version in the database if you need it.
+    fn version_changed(tx: &mut Self::Transaction<'_>, from: u32, to: u32) -> Result<(), Fatal> {
+        let _ = (tx, from, to);
+        Ok(())
+    }
+}
+
+/// What the library adds to a transaction of a [`DiskStateMachine`]. Store it apart from the application's data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The key of the new record. It is higher than all stored keys, and below 2⁶³.
+    pub key: u64,
+    /// The value of the new record, which only the library reads. It contains the responses to the commands.
+    pub value: Vec<u8>,
+    /// The keys of the records to delete.
+    pub obsolete: Vec<u64>,
+}
+
+/// Makes a [`DiskStateMachine`] a [`StateMachine`](crate::StateMachine):
+/// `Raft::start_with(config, OnDisk::<Bank>::new())`. The node needs a [data folder](crate::Config::data_dir), in which
+/// it opens the database.
+///
+/// The closure of a [read](crate::Raft::read) runs between two transactions, and can take `&D` or `&OnDisk<D>`. For a
+/// long query, let it return a handle that pins the current state, and use that handle on another thread.
+pub struct OnDisk<D> {
+    open: Box<OpenFn<D>>,
+    folders: Option<StateFolders>,
+    database: Option<D>,
+    /// The version of the state that is restored next.
+    version: u32,
+}
+
+type OpenFn<D> = dyn FnMut(&Path) -> Result<D, Fatal> + Send;
+
+const NOT_OPEN: &str =
+    "only a node can use `OnDisk`: pass it to the node directly, not inside another state machine";
+
+impl<D: DiskStateMachine> OnDisk<D> {
+    /// Creates a state machine that the node opens with [`DiskStateMachine::open`].
+    #[must_use]
+    pub fn new() -> Self {
+        Self::with(D::open)
+    }
+
+    /// Like [`new`](Self::new), but the node calls `open` instead, at its start and after each restore.
+    #[must_use]
+    pub fn with(open: impl FnMut(&Path) -> Result<D, Fatal> + Send + 'static) -> Self {
+        Self {
+            open: Box::new(open),
+            folders: None,
+            database: None,
+            version: 0,
+        }
+    }
+
+    /// Replaces the database with the one in a snapshot, or with an empty one.
+    fn replace(&mut self, snapshot: Option<&mut dyn Read>) -> Result<(), Fatal> {
+        let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
+        self.database = None;
+        let empty = folders.begin()?;
+        if let Some(from) = snapshot {
+            D::restore(&empty, self.version, &mut io::BufReader::new(from))?;
+        }
+        self.database = Some((self.open)(&folders.finish(&empty)?)?);
+        Ok(())
+    }
+
+    /// Begins a snapshot, unless it could fill the disk: that would stop one leader after another.
+    fn begin_snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
+        folders.remove_old();
+        if let (used, Some(free)) = folders.used_and_free_bytes()
+            && free < 2 * used
+        {
+            let why = format!(
+                "{free} bytes are free, but a snapshot needs twice the database's {used} bytes"
+            );
+            return Err(why.into());
+        }
+        self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
+    }
+}
+
+impl<D: DiskStateMachine> Default for OnDisk<D> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Gives reads access to the database. Outside of a read, the database is not open, and this panics.
+impl<D> Deref for OnDisk<D> {
+    type Target = D;
+
+    fn deref(&self) -> &D {
+        self.database.as_ref().expect(NOT_OPEN)
+    }
+}
+
+impl<D> std::fmt::Debug for OnDisk<D> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OnDisk").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,143 @@
+//! The interface through which a replica uses a [`DiskStateMachine`] without knowing its types.
+//!
+//! Snapshots and restores use the methods of [`StateMachine`]. Everything else goes through [`DiskHook`].
+
+use std::any::Any;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use raft_storage::StateFolders;
+
+use super::{DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record};
+use crate::machine::{
+    ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
+};
+
+/// A call with which a log entry changes the state.
+#[derive(Clone, Copy, Debug)]
+pub enum MachineCall<'c> {
+    /// Applies an encoded command.
+    Apply(EntryContext, &'c Bytes),
+    /// Fires the timer.
+    Deadline(EntryContext),
+    /// Switches from the first version to the second.
+    VersionChanged(u32, u32),
+}
+
+/// The database of a state machine.
+pub trait DiskHook {
+    /// Opens the database of the node with this data folder. Returns `false` if there is no database.
+    fn open(&mut self, data_dir: Option<&Path>) -> Result<bool, Fatal>;
+    /// Replaces the database with an empty one.
+    fn clear(&mut self) -> Result<(), Fatal>;
+    /// Closes the database, so that another node can open it.
+    fn close(&mut self);
+    /// See [`DiskStateMachine::records`].
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
+    /// See [`DiskStateMachine::begin`].
+    fn begin(&mut self, sync: bool) -> Result<Box<dyn DiskTransaction + '_>, Fatal>;
+}
+
+/// A transaction, which is rolled back when it is dropped.
+pub trait DiskTransaction {
+    /// Returns the encoded response, which is empty except for a command. A local error is [`ApplyError::fatal`].
+    fn call(&mut self, call: MachineCall<'_>) -> Result<Bytes, ApplyError>;
+    /// See [`DiskStateMachine::next_deadline`].
+    fn next_deadline(&mut self) -> Result<Option<u64>, Fatal>;
+    /// See [`DiskStateMachine::commit`].
+    fn commit(self: Box<Self>, record: &Record) -> Result<(), Fatal>;
+}
+
+impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
+    type Command = D::Command;
+    type Response = D::Response;
+
+    fn apply(&mut self, _: EntryContext, _: D::Command) -> Result<D::Response, ApplyError> {
+        Err(ApplyError::fatal(NOT_OPEN))
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let fail = |error| -> SnapshotWriter { Box::new(|_| Err(io::Error::other(error))) };
+        self.begin_snapshot().unwrap_or_else(fail)
+    }
+
+    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        self.replace(Some(from)).map_err(io::Error::other)
+    }
+
+    fn supported_version(&self) -> u32 {
+        D::supported_version()
+    }
+
+    fn version_changed(&mut self, _: u32, to: u32) {
+        self.version = to;
+    }
+
+    fn snapshot_check(&self) -> SnapshotCheck {
+        SnapshotCheck::none()
+    }
+
+    fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
+        Some(self)
+    }
+
+    fn disk_machine(&self) -> Option<&dyn Any> {
+        Some(self.database.as_ref()?)
+    }
+}
+
+impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
+    fn open(&mut self, data_dir: Option<&Path>) -> Result<bool, Fatal> {
+        let folders = self
+            .folders
+            .insert(StateFolders::new(data_dir.ok_or(NOT_OPEN)?));
+        let Some(folder) = folders.current()? else {
+            return Ok(false);
+        };
+        self.database = Some((self.open)(&folder)?);
+        Ok(true)
+    }
+
+    fn clear(&mut self) -> Result<(), Fatal> {
+        self.replace(None)
+    }
+
+    fn close(&mut self) {
+        self.database = None;
+    }
+
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        self.database.as_ref().ok_or(NOT_OPEN)?.records(from)
+    }
+
+    fn begin(&mut self, sync: bool) -> Result<Box<dyn DiskTransaction + '_>, Fatal> {
+        let database = self.database.as_mut().ok_or(NOT_OPEN)?;
+        Ok(Box::new(TypedTransaction::<D>(database.begin(sync)?)))
+    }
+}
+
+struct TypedTransaction<'a, D: DiskStateMachine>(D::Transaction<'a>);
+
+impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
+    fn call(&mut self, call: MachineCall<'_>) -> Result<Bytes, ApplyError> {
+        let called = match call {
+            MachineCall::Apply(at, command) => {
+                let apply =
+                    |command| D::apply(&mut self.0, at, command).map_err(ApplyError::fatal)?;
+                return apply_encoded(at, command, apply);
+            }
+            MachineCall::Deadline(at) => D::on_deadline(&mut self.0, at),
+            MachineCall::VersionChanged(from, to) => D::version_changed(&mut self.0, from, to),
+        };
+        called.map(|()| Bytes::new()).map_err(ApplyError::fatal)
+    }
+
+    fn next_deadline(&mut self) -> Result<Option<u64>, Fatal> {
+        D::next_deadline(&mut self.0)
+    }
+
+    fn commit(self: Box<Self>, record: &Record) -> Result<(), Fatal> {
+        D::commit(self.0, record)
+    }
+}

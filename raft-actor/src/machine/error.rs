@@ -1,0 +1,91 @@
+//! The error with which a state machine refuses a command, or stops its node.
+
+use std::sync::Arc;
+
+/// Why a state machine refused a command. The text must be the same on every node, because nodes compare it.
+///
+/// `?` converts every [`Error`](std::error::Error) into a refusal, so use it only for errors that depend on nothing but
+/// the command and the state. For an error of this node alone, such as a full disk, return [`fatal`](Self::fatal).
+#[derive(Clone, PartialEq, Eq)]
+pub struct ApplyError {
+    reason: Arc<str>,
+    pub(crate) is_fatal: bool,
+}
+
+/// The maximum length of an [`ApplyError`] message, in bytes. Longer messages are truncated.
+const MAX_APPLY_ERROR_BYTES: usize = 1024;
+
+/// The start of the error for a command that was applied, but whose response cannot be encoded. Snapshots and frames
+/// contain only the text of an error, so the text must identify this case.
+pub(super) const RESPONSE_NOT_ENCODED_PREFIX: &str = "its response cannot be encoded: ";
+
+impl ApplyError {
+    /// Creates an error with this reason. Only the first 1,024 bytes are kept.
+    #[must_use]
+    pub fn new(reason: impl Into<String>) -> Self {
+        let mut reason = reason.into();
+        if reason.len() > MAX_APPLY_ERROR_BYTES {
+            let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
+            reason.truncate(end.unwrap_or(0));
+        }
+        let (reason, is_fatal) = (reason.into(), false);
+        Self { reason, is_fatal }
+    }
+
+    /// Creates an error that stops this node with [`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine),
+    /// instead of refusing the command: `write().map_err(ApplyError::fatal)?`. The other nodes apply the command, so its
+    /// proposer gets either their response or an unknown outcome. After a restart, this node applies it again.
+    #[must_use]
+    pub fn fatal(reason: impl std::fmt::Display) -> Self {
+        Self {
+            is_fatal: true,
+            ..Self::new(reason.to_string())
+        }
+    }
+
+    /// Creates the error that nodes return for a command that they cannot decode.
+    ///
+    /// Return it for commands of a version that the cluster does not use yet: nodes that run the old version cannot
+    /// decode them, and all nodes must return the same error. See
+    /// [`StateMachine::version_changed`](crate::StateMachine::version_changed).
+    #[must_use]
+    pub fn unknown_command() -> Self {
+        Self::new("it is no command of this program")
+    }
+
+    /// Returns the error message, which is at most 1,024 bytes long.
+    #[must_use]
+    pub fn reason(&self) -> &str {
+        &self.reason
+    }
+
+    /// Whether the command has changed the state despite this error.
+    pub(crate) fn was_command_applied(&self) -> bool {
+        self.reason.starts_with(RESPONSE_NOT_ENCODED_PREFIX)
+    }
+}
+
+impl From<ApplyError> for Arc<str> {
+    fn from(error: ApplyError) -> Self {
+        error.reason
+    }
+}
+
+impl std::fmt::Debug for ApplyError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ApplyError").field(&self.reason).finish()
+    }
+}
+
+impl std::fmt::Display for ApplyError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.reason)
+    }
+}
+
+// Because of this conversion, `ApplyError` cannot implement `Error`: it would conflict with `impl From<T> for T`.
+impl<E: std::error::Error> From<E> for ApplyError {
+    fn from(error: E) -> Self {
+        Self::new(error.to_string())
+    }
+}

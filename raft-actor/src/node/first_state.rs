@@ -1,0 +1,105 @@
+//! Founds a cluster with existing data, which becomes the snapshot of the first entry. So every node that joins
+//! receives it.
+//!
+//! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and `lead` completes it.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use raft_core::membership::Configuration;
+use raft_core::{
+    ClusterId, Entry, EntryKind, HardState, LogId, LogIndex, SnapshotMeta, SnapshotWrite, Term,
+};
+use raft_storage::Batch;
+
+use super::spawn::{PreparedNode, random_cluster_id};
+use crate::ledger::Ledger;
+use crate::machine::stack::DropOnLargeStack;
+use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
+use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
+
+const FIRST_ENTRY: LogId = LogId {
+    term: Term(1),
+    index: LogIndex(1),
+};
+
+fn first_state_error(why: String) -> StartError {
+    let last = FIRST_ENTRY;
+    StartError::Restore { last, why }
+}
+
+impl PreparedNode {
+    /// Fails if a node that is not about to `lead` has a first state, which the cluster would never get.
+    pub(super) fn check_no_first_state(&self) -> Result<(), StartError> {
+        let has_first_state =
+            self.config.first_state.is_some() || self.store.recovered.snapshot.is_some();
+        if has_first_state && self.store.identity.known.is_none() {
+            return Err(first_state_error(
+                "the settings or the data folder have a first state, which only `lead` can use. Start the first node \
+                 with `lead`, and let the others join without `first_state`"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Stores and restores the first state, if there is one, and returns the id of its cluster.
+    pub(super) fn store_first_state(
+        &mut self,
+        members: &Configuration,
+    ) -> Result<Option<ClusterId>, StartError> {
+        let (Some(path), None) = (&self.config.first_state, &self.store.recovered.snapshot) else {
+            return Ok(self.replica.snapshot_cluster_id);
+        };
+        let failed = |why| first_state_error(format!("first state {}: {why}", path.display()));
+        if !self.replica.has_machine() {
+            return Err(failed("this program has no state machine".to_owned()));
+        }
+        let mut file = File::open(path).map_err(|error| failed(error.to_string()))?;
+        let writer: SnapshotWriter = Box::new(move |to| io::copy(&mut file, to).map(drop));
+        let (cluster, last) = (random_cluster_id()?, FIRST_ENTRY);
+        let formation = ClusterFormation {
+            cluster,
+            members: members.folders(),
+        };
+        let entry = Entry::new(last.term, last.index, EntryKind::Birth, formation.encode());
+        let state = CapturedState {
+            kind: SnapshotKind::Full,
+            cluster: Some(cluster),
+            ledger: Ledger::after_first_entry(&entry, self.replica.progress().supported),
+            machine: Some(CapturedMachine {
+                writer: DropOnLargeStack(Some(writer)),
+                check: SnapshotCheck::none(),
+            }),
+        };
+        let configuration = Arc::new(members.clone());
+        let (snapshot, snapshots) = (
+            SnapshotMeta {
+                last,
+                configuration,
+            },
+            self.store.store.snapshots(),
+        );
+        state.write(snapshots.as_ref(), &snapshot).map_err(failed)?;
+        self.replica
+            .restore(snapshots.as_ref(), last)
+            .map_err(failed)?;
+
+        let recovered = &mut self.store.recovered;
+        let (term, voted_for) = (last.term, None);
+        (recovered.hard_state, recovered.snapshot) =
+            (HardState { term, voted_for }, Some(snapshot.clone()));
+        (recovered.log_start, recovered.last) = (last, last);
+        let mut batch = Batch::new();
+        batch.push_snapshot(SnapshotWrite {
+            snapshot,
+            log_start: last,
+            replaces_log: true,
+        });
+        batch.push(Some(recovered.hard_state), None, [].into());
+        self.store.store.write(&batch).map_err(NodeFailure::from)?;
+        tracing::info!(%cluster, "formed a new cluster with the state in {}", path.display());
+        Ok(Some(cluster))
+    }
+}

@@ -1,0 +1,195 @@
+//! Compacts the log of a node whose state is in a database, and copies that database only on demand.
+//!
+//! A *checkpoint* is a snapshot with only the ledger. The applier captures it before a batch, and syncs that batch. A
+//! follower, a backup or a subscriber needs a *full snapshot* instead, which replaces the checkpoint. The next checkpoint
+//! would delete that file, so checkpoints pause while it may be needed again.
+//!
+//! Invariants:
+//! - The database is durably ahead of the checkpoint. Raft accepts only a newer snapshot than the current one, so even
+//!   a node without a leader can always take a full snapshot.
+//! - A checkpoint is never sent.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use raft_core::{Input, LogId, LogIndex, NodeId};
+
+use super::file::SnapshotKind;
+use super::{SnapshotSchedule, SnapshotStage};
+use crate::group::Group;
+use crate::group::ports::{Ports, WakeReason};
+use crate::message::reply::Reply;
+use crate::{CloseSession, SessionId, SnapshotError};
+
+/// With a database, the log keeps this many times the configured margin, so that a short outage costs no copy.
+pub(crate) const MARGIN_FACTOR: u64 = 100;
+/// A pause ends early when the log has grown by this many bytes, and by the size of the snapshot.
+const MAX_GROWTH_BYTES: u64 = 1 << 30;
+/// The minimum time between two empty entries.
+const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Who needs a full snapshot, and until when checkpoints pause. See the [module documentation](self).
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    /// The last entry of the newest checkpoint.
+    pub(super) newest: Option<LogIndex>,
+    /// Set while a full snapshot is needed that covers at least this index.
+    pub(super) wanted_index: Option<LogIndex>,
+    /// The peers for which Raft has requested a transfer that has not begun.
+    waiting_peers: Vec<NodeId>,
+    /// The peers to which the snapshot is being sent.
+    pub(super) transfers: BTreeSet<NodeId>,
+    /// When the current snapshot was last taken on demand, requested or sent, or when the node started.
+    pub(super) last_used_at: Option<Instant>,
+    next_empty_entry_at: Option<Instant>,
+}
+
+impl SnapshotSchedule {
+    fn has_checkpoint(&self) -> bool {
+        self.checkpoints.newest == Some(self.snapshot_index)
+    }
+
+    /// Whether the snapshot, if there is one, has the whole state and covers `index`.
+    pub(super) fn is_full_through(&self, index: LogIndex) -> bool {
+        !self.has_checkpoint() && self.snapshot_index >= index
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Makes sure that the snapshot and the log contain the whole state, and that the snapshot covers `index`.
+    pub(crate) fn request_full_snapshot(
+        &mut self,
+        index: LogIndex,
+        caller: Option<Reply<Result<LogId, SnapshotError>>>,
+    ) {
+        let schedule = &mut self.snapshots;
+        let refusal = match self.view.life.running() {
+            _ if !schedule.is_on_disk => SnapshotError::NothingNew,
+            None => SnapshotError::NodeEnded,
+            Some(_) => {
+                schedule.checkpoints.wanted_index =
+                    schedule.checkpoints.wanted_index.max(Some(index));
+                schedule.waiting_callers.extend(caller);
+                return self.take_wanted_snapshot();
+            }
+        };
+        if let Some(caller) = caller {
+            caller.send(Err(refusal));
+        }
+    }
+
+    /// Delays the transfer of the snapshot that ends at `last` if it is a checkpoint, and returns whether it is one.
+    pub(super) fn delays_transfer(&mut self, to: NodeId, last: LogId) -> bool {
+        let is_connected = self.view.peers.get(&to).is_some_and(|peer| peer.connected);
+        let checkpoints = &mut self.snapshots.checkpoints;
+        if checkpoints.newest != Some(last.index) {
+            checkpoints.transfers.extend(is_connected.then_some(to));
+            return false;
+        }
+        checkpoints.waiting_peers.push(to);
+        if is_connected {
+            checkpoints.wanted_index.get_or_insert_default();
+        }
+        true
+    }
+
+    fn take_wanted_snapshot(&mut self) {
+        let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
+        let Some(index) = schedule.checkpoints.wanted_index else {
+            return;
+        };
+        // A checkpoint that waits for the next batch is given up.
+        let is_free = matches!(
+            (&schedule.stage, schedule.kind),
+            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
+        );
+        if !is_free || schedule.has_pending_write() {
+            return;
+        }
+        if schedule.is_full_through(index) {
+            (schedule.kind, schedule.checkpoints.last_used_at) = (SnapshotKind::Full, Some(now));
+            schedule.finish(&Err(SnapshotError::NothingNew));
+        } else if schedule.may_try(SnapshotKind::Full, now) || !schedule.waiting_callers.is_empty()
+        {
+            self.capture_state(SnapshotKind::Full);
+        }
+    }
+
+    /// Takes a full snapshot if one is wanted, or a checkpoint if one is due. Called on every tick.
+    pub(super) fn take_due_checkpoint(&mut self) {
+        self.take_wanted_snapshot();
+        if self.snapshots.checkpoints.wanted_index.is_none() {
+            // Raft then asks again, for the new snapshot.
+            for to in std::mem::take(&mut self.snapshots.checkpoints.waiting_peers) {
+                self.step(Input::SnapshotSent { to, arrived: false });
+            }
+        }
+        let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
+        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
+        if !schedule.checkpoints.transfers.is_empty() {
+            schedule.checkpoints.last_used_at = Some(now);
+        }
+        let is_recent = |at| now < at + self.view.config.snapshot_pause;
+        let is_paused = !schedule.has_checkpoint()
+            && schedule.checkpoints.last_used_at.is_some_and(is_recent)
+            && schedule.growth_bytes(bytes) < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES);
+        if is_paused
+            || progress.is_waiting_for_upgrade
+            || !schedule.may_try(SnapshotKind::Checkpoint, now)
+        {
+            return;
+        }
+        // A full snapshot is replaced at once, to free its space. That needs one batch to pass it, and one to sync.
+        let must_replace = schedule.is_full_through(LogIndex(1));
+        match (&schedule.stage, schedule.kind) {
+            (SnapshotStage::Idle, _) if progress.index > schedule.snapshot_index => {
+                if must_replace || schedule.is_due(progress.index, bytes, now) {
+                    self.capture_state(SnapshotKind::Checkpoint);
+                }
+            }
+            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
+                if must_replace && progress.index >= schedule.snapshot_index =>
+            {
+                self.propose_empty_entry();
+            }
+            _ => {}
+        }
+    }
+
+    /// Proposes an entry without effect, as for the [timer](crate::timer), unless other entries wait to be applied.
+    fn propose_empty_entry(&mut self) {
+        let (now, applied) = (self.view.now.instant, self.ports.applied().index);
+        let next_at = &mut self.snapshots.checkpoints.next_empty_entry_at;
+        let is_idle = self
+            .view
+            .raft()
+            .is_some_and(|raft| raft.last().index == applied);
+        if is_idle
+            && self.view.leader().is_some()
+            && self.queue.waiting_count() == 0
+            && *next_at <= Some(now)
+        {
+            *next_at = Some(now + EMPTY_ENTRY_INTERVAL);
+            if self
+                .queue
+                .close_session(CloseSession(SessionId(0)), || now)
+                .1
+            {
+                self.ports.wake(WakeReason::Proposals);
+            }
+        }
+    }
+
+    /// Lets another voter lead, if a follower waits for a snapshot that this leader cannot take.
+    pub(super) fn hand_over_if_peers_wait(&mut self) {
+        if !self.snapshots.checkpoints.waiting_peers.is_empty()
+            && let Some(raft) = self.view.as_leader()
+            && let Some(to) = self.view.best_successor(raft, |_| true)
+            && self
+                .step(Input::TransferLeadership { to: Some(to) })
+                .is_none()
+        {
+            tracing::warn!(%to, "transferring the leadership to node {to}, because a follower needs a snapshot");
+        }
+    }
+}

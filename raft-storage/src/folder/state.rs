@@ -1,0 +1,118 @@
+//! The folders of a state machine's own database: `state/N` inside the data folder.
+//!
+//! Each new database gets the next number, and only the highest number counts. It is filled as `N.part`.
+//!
+//! Invariants:
+//! - A folder without the suffix was complete and durable when it got its name.
+//! - No folder is renamed after it was opened, and no path is used twice. Queries can outlive their database: their
+//!   handles would block a rename on Windows, and a closing SQLite connection deletes files by their path.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    create_private_folder,
+    files::{list_folder, private_file_options},
+    parent, sync_folder,
+};
+use crate::{StorageError, platform};
+
+pub(crate) const STATE_FOLDER: &str = "state";
+const PARTIAL_SUFFIX: &str = ".part";
+
+/// The folders of a state machine's own database.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct StateFolders(PathBuf);
+
+impl StateFolders {
+    #[must_use]
+    pub fn new(data_dir: &Path) -> Self {
+        Self(data_dir.join(STATE_FOLDER))
+    }
+
+    /// Returns the number, the completeness and the path of each folder, in ascending order.
+    fn list(&self) -> Result<Vec<(u64, bool, PathBuf)>, StorageError> {
+        let parse = |file: fs::DirEntry| {
+            let name = file.file_name().into_string().ok()?;
+            let number = name.trim_end_matches(PARTIAL_SUFFIX).parse().ok()?;
+            Some((number, !name.ends_with(PARTIAL_SUFFIX), file.path()))
+        };
+        let mut folders: Vec<_> = list_folder(&self.0)?
+            .into_iter()
+            .filter_map(parse)
+            .collect();
+        folders.sort();
+        Ok(folders)
+    }
+
+    /// Returns the current folder, or `None` if there is none or it is incomplete.
+    pub fn current(&self) -> Result<Option<PathBuf>, StorageError> {
+        let newest = self.list()?.pop();
+        Ok(newest.and_then(|(_, is_complete, path)| is_complete.then_some(path)))
+    }
+
+    /// Deletes all folders except the newest. A folder that cannot be deleted stays until the next call.
+    pub fn remove_old(&self) {
+        for (_, _, old) in self.list().unwrap_or_default().iter().rev().skip(1) {
+            if let Err(error) = fs::remove_dir_all(old) {
+                tracing::warn!("cannot delete {} yet: {error}", old.display());
+            }
+        }
+    }
+
+    /// Gives up the current database, and returns an empty folder for the next one.
+    pub fn begin(&self) -> Result<PathBuf, StorageError> {
+        let number = self.list()?.pop().map_or(1, |(number, ..)| number + 1);
+        let part = self.0.join(format!("{number}{PARTIAL_SUFFIX}"));
+        for dir in [&self.0, &part] {
+            create_private_folder(dir).map_err(StorageError::io("create", dir))?;
+            sync_folder(parent(dir).unwrap_or(dir))?;
+        }
+        self.remove_old();
+        Ok(part)
+    }
+
+    /// Makes the folder from [`begin`](Self::begin) durable and current. Returns its new path.
+    pub fn finish(&self, part: &Path) -> Result<PathBuf, StorageError> {
+        visit(part, &mut |path, metadata| match metadata.is_dir() {
+            true => sync_folder(path),
+            // Windows syncs only files that are open for writing.
+            false => (private_file_options().open(path))
+                .or_else(|_| fs::File::open(path))
+                .and_then(|file| platform::sync_all(&file, path))
+                .map_err(StorageError::io("sync", path)),
+        })?;
+        let complete = part.with_extension("");
+        platform::rename_folder(part, &complete).map_err(StorageError::io("rename", part))?;
+        sync_folder(&self.0).map(|()| complete)
+    }
+
+    /// Returns the total size of the files, and the free space on their disk if that is known.
+    #[must_use]
+    pub fn used_and_free_bytes(&self) -> (u64, Option<u64>) {
+        let mut used = 0;
+        // An error, such as a file that the database has just deleted, only makes the total too low.
+        let _ = visit(&self.0, &mut |_, metadata| {
+            used += metadata.len();
+            Ok(())
+        });
+        (used, platform::free_bytes(&self.0))
+    }
+}
+
+/// Calls `each` for everything in the folder `path`, and then for `path` itself.
+pub(crate) fn visit(
+    path: &Path,
+    each: &mut dyn FnMut(&Path, &fs::Metadata) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let metadata = fs::metadata(path).map_err(StorageError::io("access", path))?;
+    if metadata.is_dir() {
+        for file in list_folder(path)? {
+            visit(&file.path(), each)?;
+        }
+    }
+    each(path, &metadata)
+}
