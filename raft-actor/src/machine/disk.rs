@@ -103,7 +103,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
 }
 
 /// What the library adds to a transaction of a [`DiskStateMachine`]. Store it apart from the application's data.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
     /// The key of the new record. It is higher than all stored keys, and below 2⁶³.
