@@ -7,10 +7,14 @@ use axum::Router;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raft_actor::{
-    Committed, Consistency, Delivered, Propose, Raft, Read, ReadError, ReadValue, StateMachine,
+    Committed, Consistency, Delivered, Fatal, Propose, Raft, Read, ReadError, ReadValue,
+    StateMachine,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::Right;
 use super::dashboard::Dashboard;
@@ -89,6 +93,23 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 type QueryFuture = BoxFuture<'static, Result<ReadValue<Json>, Problem>>;
 type QueryFn = dyn Fn(&Raft, &Json, Consistency) -> Result<QueryFuture, Problem> + Send + Sync;
 
+/// How many queries of [`Api::blocking_queries`] can have a pinned state at the same time.
+const MAX_BLOCKING_QUERIES: usize = 16;
+
+fn parse_query<Q: DeserializeOwned>(query: &Json) -> Result<Q, Problem> {
+    let invalid = |why| Problem::new(Code::Invalid, format_args!("the query is invalid: {why}"));
+    query.parse().map_err(invalid)
+}
+
+fn answer_to_json(answer: &impl Serialize) -> Result<Json, Problem> {
+    let failed = |why| Problem::new(Code::Internal, format!("the answer is not JSON: {why}"));
+    Json::new(answer).map_err(failed)
+}
+
+fn query_failed(why: impl std::fmt::Display) -> Problem {
+    Problem::new(Code::Internal, format_args!("the query failed: {why}"))
+}
+
 /// The commands and queries of your application.
 ///
 /// A request with the content type `application/octet-stream` is always proposed as it is. This type decides what
@@ -141,7 +162,8 @@ impl Api {
     }
 
     /// Answers `POST /v1/queries` with `answer`, which receives the state machine and the body of the request. No
-    /// commands are applied during the call, so it should be fast.
+    /// commands are applied during the call, so it should be fast. For queries that are slow or can fail, use
+    /// [`blocking_queries`](Self::blocking_queries).
     #[must_use]
     pub fn queries<S, Q, A>(mut self, answer: impl Fn(&S, Q) -> A + Send + Sync + 'static) -> Self
     where
@@ -151,20 +173,62 @@ impl Api {
     {
         let answer = Arc::new(answer);
         self.query = Some(Box::new(move |raft, query, consistency| {
-            let invalid =
-                |error| Problem::new(Code::Invalid, format_args!("the query is invalid: {error}"));
-            let (query, answer) = (query.parse().map_err(invalid)?, Arc::clone(&answer));
+            let (query, answer) = (parse_query(query)?, Arc::clone(&answer));
             let read = Read::new(move |machine| answer(machine, query)).consistency(consistency);
             let sent = raft.addr().send(read);
             Ok(Box::pin(async move {
                 let ReadValue { value, index } = sent.await.unwrap_or(Err(ReadError::NodeEnded))?;
-                let failed = |error| {
-                    Problem::new(
-                        Code::Internal,
-                        format_args!("the answer is not JSON: {error}"),
-                    )
+                let value = answer_to_json(&value)?;
+                Ok(ReadValue { value, index })
+            }))
+        }));
+        self
+    }
+
+    /// Answers `POST /v1/queries` on other threads, so that long queries do not delay commands. It replaces
+    /// [`queries`](Self::queries).
+    ///
+    /// `pin` receives the state machine between two commands, so it should be fast. It returns a handle that keeps
+    /// seeing this state, such as a read transaction. `answer` may block. It receives the handle, the body of the
+    /// request, and the log time in milliseconds. If either function fails or panics, the client receives the message
+    /// with the status 500.
+    ///
+    /// At most 16 handles exist at a time. A further query waits for up to `propose_timeout`, and then gets the status
+    /// 503. A query runs to its end even if its client disconnects.
+    #[must_use]
+    pub fn blocking_queries<S, P, Q, A>(
+        mut self,
+        pin: impl Fn(&S) -> Result<P, Fatal> + Send + Sync + 'static,
+        answer: impl Fn(P, Q, u64) -> Result<A, Fatal> + Send + Sync + 'static,
+    ) -> Self
+    where
+        S: 'static,
+        P: Send + 'static,
+        Q: DeserializeOwned + Send + 'static,
+        A: Serialize,
+    {
+        let (pin, answer) = (Arc::new(pin), Arc::new(answer));
+        let permits = Arc::new(Semaphore::new(MAX_BLOCKING_QUERIES));
+        self.query = Some(Box::new(move |raft, query, consistency| {
+            let (query, raft) = (parse_query(query)?, raft.clone());
+            let (pin, answer) = (Arc::clone(&pin), Arc::clone(&answer));
+            let permit = Arc::clone(&permits).acquire_owned();
+            Ok(Box::pin(async move {
+                let Ok(Ok(permit)) = timeout(raft.propose_timeout(), permit).await else {
+                    let detail = format!("{MAX_BLOCKING_QUERIES} queries are already running");
+                    return Err(Problem::new(Code::Busy, detail));
                 };
-                let value = Json::new(&value).map_err(failed)?;
+                // The permit stays with the handle, because this future is dropped if the client disconnects.
+                let read = Read::with_time(move |machine, now_ms| {
+                    (pin(machine).map_err(query_failed), now_ms, permit)
+                });
+                let sent = raft.addr().send(read.consistency(consistency));
+                let ReadValue { value, index } = sent.await.unwrap_or(Err(ReadError::NodeEnded))?;
+                let running = spawn_blocking(move || {
+                    let (pinned, now_ms, _permit) = value;
+                    answer_to_json(&answer(pinned?, query, now_ms).map_err(query_failed)?)
+                });
+                let value = running.await.map_err(query_failed)??;
                 Ok(ReadValue { value, index })
             }))
         }));

@@ -10,4 +10,5 @@ mod commands;
 mod dashboard;
 mod limits;
 mod log;
+mod queries;
 mod support;
