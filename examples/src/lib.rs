@@ -1,7 +1,11 @@
 //! Code that several examples share: free ports for their nodes, child processes, and what differs between systems.
+//! [`sqlite`] and `rocks` turn these databases into state machines, and can be copied into other programs.
 
 mod platform;
 mod processes;
+#[cfg(feature = "rocksdb")]
+pub mod rocks;
+pub mod sqlite;
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};

@@ -1,0 +1,174 @@
+//! JSON documents in RocksDB, with an HTTP server on every node.
+//!
+//! This file is the application. What every user of RocksDB needs is in `../rocks.rs`.
+
+use std::io;
+
+use anyhow::Context as _;
+use clap::Parser;
+use examples::rocks::{Application, Pinned, Rocks, Transaction};
+use raft_actor::{ApplyError, ConfigArgs, EntryContext, Fatal, OnDisk, Raft};
+use raft_http::{Api, HttpArgs, Server};
+use rocksdb::{Direction, IteratorMode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+/// The most documents that one search returns.
+const MAX_FOUND: usize = 100;
+
+/// Runs one node of a document store, with an HTTP server.
+#[derive(Parser)]
+#[command(name = "documents", next_line_help = true)]
+#[command(mut_arg("http", |flag| flag.required(true)))]
+struct Args {
+    #[command(flatten)]
+    node: ConfigArgs,
+    #[command(flatten)]
+    server: HttpArgs,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    /// With `if_revision`, the command is refused unless the document has this revision. A missing document has 0.
+    Put {
+        id: String,
+        document: Value,
+        if_revision: Option<u64>,
+    },
+    Delete {
+        id: String,
+    },
+}
+
+#[derive(Deserialize)]
+enum Query {
+    Get {
+        id: String,
+    },
+    /// Scans the documents in the order of their ids. To continue a search, pass the last id as `after`.
+    Find {
+        field: String,
+        equals: Value,
+        after: Option<String>,
+    },
+}
+
+/// The value in the database. Its key is the id.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    revision: u64,
+    /// The log time of the last change.
+    changed_ms: u64,
+    /// The document stays text, so that no content can make `apply` fail.
+    json: String,
+}
+
+struct Documents;
+
+impl Application for Documents {
+    type Command = Command;
+    /// The new revision of the document, which is 0 if it was deleted.
+    type Response = u64;
+
+    fn apply(
+        tx: &Transaction<'_>,
+        at: EntryContext,
+        command: Command,
+    ) -> Result<Result<u64, ApplyError>, Fatal> {
+        match command {
+            Command::Put {
+                id,
+                document,
+                if_revision,
+            } => {
+                let revision = match tx.get(&id)? {
+                    Some(bytes) => rmp_serde::from_slice::<Stored>(&bytes)?.revision,
+                    None => 0,
+                };
+                if if_revision.is_some_and(|expected| expected != revision) {
+                    return Ok(Err(ApplyError::new(format!("the revision is {revision}"))));
+                }
+                let stored = Stored {
+                    revision: revision + 1,
+                    changed_ms: at.log_time_ms,
+                    json: document.to_string(),
+                };
+                tx.put(&id, rmp_serde::to_vec(&stored)?)?;
+                Ok(Ok(stored.revision))
+            }
+            Command::Delete { id } => {
+                tx.delete(id)?;
+                Ok(Ok(0))
+            }
+        }
+    }
+}
+
+/// Answers a query on a thread of the server, while the node applies further commands. An error becomes the status 500.
+fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
+    let describe = |id: &str, bytes: &[u8]| -> Result<Value, Fatal> {
+        let stored: Stored = rmp_serde::from_slice(bytes)?;
+        let document: Value = serde_json::from_str(&stored.json)?;
+        let age_ms = now_ms.saturating_sub(stored.changed_ms);
+        Ok(json!({ "id": id, "revision": stored.revision, "age_ms": age_ms, "document": document }))
+    };
+    match query {
+        Query::Get { id } => match pinned.view().get(&id)? {
+            Some(bytes) => describe(&id, &bytes),
+            None => Ok(Value::Null),
+        },
+        Query::Find {
+            field,
+            equals,
+            after,
+        } => {
+            // No key lies between an id and the same id with a zero byte.
+            let first = after.map(|id| id + "\0").unwrap_or_default();
+            let start = IteratorMode::From(first.as_bytes(), Direction::Forward);
+            let mut found = Vec::new();
+            for item in pinned.view().iterator(start) {
+                let (id, bytes) = item?;
+                let described = describe(str::from_utf8(&id)?, &bytes)?;
+                if described["document"].get(&field) == Some(&equals) {
+                    found.push(described);
+                }
+                if found.len() == MAX_FOUND {
+                    break;
+                }
+            }
+            Ok(found.into())
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
+    let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
+    let log = tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .with_ansi(io::IsTerminal::is_terminal(&io::stderr()));
+    log.with_env_filter(filter.from_env_lossy()).init();
+    let mut signal = Box::pin(examples::shutdown_signal()?);
+    let config = args.node.config()?;
+
+    // The server comes first, so that it answers `/livez` while the node starts.
+    let server = Server::bind(args.server.config()?.context("--http is missing")?)?;
+    let raft = tokio::select! {
+        raft = Raft::start_with(config, OnDisk::<Rocks<Documents>>::new()) => raft?,
+        () = &mut signal => return Ok(()),
+    };
+    let api = Api::of::<OnDisk<Rocks<Documents>>>()
+        .blocking_queries(|db: &Rocks<Documents>| Ok(db.pin()), answer);
+    server.attach(&raft, api).await?;
+    println!("serving {}/v1/", server.url());
+
+    let result = tokio::select! {
+        () = signal => raft.shutdown().await,
+        result = raft.ended() => result,
+    };
+    server.shutdown().await;
+    Ok(result?)
+}

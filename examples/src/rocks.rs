@@ -1,0 +1,315 @@
+//! RocksDB as a state machine. Copy this file unchanged, and implement [`Application`]; `bin/documents.rs` shows how.
+//!
+//! It needs the crates `raft-actor`, `rocksdb`, `self_cell`, `serde` and `tempfile`.
+//!
+//! - The database is the folder `db` in the node's state folder. The default column family belongs to the application,
+//!   and `raft_records` to the library.
+//! - Each command runs after a savepoint, so a refusal changes nothing.
+//! - A snapshot consists of the files of a RocksDB checkpoint, which are mostly hard links. Each file is written as the
+//!   length of its name (1 byte), the name, its size (8 bytes, big-endian) and its content. A zero byte ends the list.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter};
+use rocksdb::checkpoint::{Checkpoint, TransactionDBCheckpoint};
+use rocksdb::{
+    ColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction,
+    IteratorMode, Options, SingleThreaded, SnapshotWithThreadMode, TransactionDB,
+    TransactionDBOptions, TransactionOptions, WriteOptions,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const DATABASE: &str = "db";
+/// The folder for the RocksDB checkpoints that snapshots need.
+const COPIES: &str = "copies";
+const RECORDS: &str = "raft_records";
+
+/// The database. Only the state machine may write to it.
+pub type Database = TransactionDB<SingleThreaded>;
+/// A transaction. Unlike a `WriteBatch`, it reads its own writes.
+pub type Transaction<'a> = rocksdb::Transaction<'a, Database>;
+/// The state of the database at one moment.
+pub type View<'a> = SnapshotWithThreadMode<'a, Database>;
+
+/// The commands of an application. Its methods must be deterministic, and must not use savepoints or `rollback`.
+pub trait Application: 'static {
+    /// The commands that clients propose.
+    type Command: Serialize + DeserializeOwned;
+    /// The response to a command.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Returns options such as caches and compression. The options for recovery are overwritten.
+    #[must_use]
+    fn options() -> Options {
+        Options::default()
+    }
+
+    /// Applies a command. The inner error refuses it, and undoes its changes.
+    ///
+    /// # Errors
+    /// The outer error stops this node. Use it only for failures that other nodes do not share, such as a full disk.
+    fn apply(
+        tx: &Transaction<'_>,
+        at: EntryContext,
+        command: Self::Command,
+    ) -> Result<Result<Self::Response, ApplyError>, Fatal>;
+
+    /// Returns the log time of the next timer.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn next_deadline(_tx: &Transaction<'_>) -> Result<Option<u64>, Fatal> {
+        Ok(None)
+    }
+
+    /// Handles the timers that are due.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn on_deadline(_tx: &Transaction<'_>, _at: EntryContext) -> Result<(), Fatal> {
+        Ok(())
+    }
+
+    /// Returns the highest version that this program supports.
+    #[must_use]
+    fn supported_version() -> u32 {
+        0
+    }
+
+    /// Called when the cluster switches versions, but not at a restart. Store the version if you need it.
+    ///
+    /// # Errors
+    /// An error stops this node.
+    fn version_changed(_tx: &Transaction<'_>, _from: u32, _to: u32) -> Result<(), Fatal> {
+        Ok(())
+    }
+}
+
+/// The state machine of the application `A`. Start a node with `OnDisk::<Rocks<A>>::new()`.
+pub struct Rocks<A> {
+    db: Arc<Database>,
+    folder: PathBuf,
+    application: PhantomData<fn() -> A>,
+}
+
+/// The transaction for one batch of commands.
+pub struct Batch<'a> {
+    tx: Transaction<'a>,
+    records: &'a ColumnFamily,
+}
+
+self_cell::self_cell!(
+    /// A [`View`] that can move to another thread. It keeps the database open, so drop it before you restart the node
+    /// in the same process.
+    pub struct Pinned {
+        owner: Arc<Database>,
+        #[covariant]
+        dependent: View,
+    }
+);
+
+impl Pinned {
+    /// Returns the state at the time of [`Rocks::pin`].
+    #[must_use]
+    pub fn view(&self) -> &View<'_> {
+        self.borrow_dependent()
+    }
+}
+
+impl<A> Rocks<A> {
+    /// Returns the database, for short queries inside a read. Never write to it.
+    #[must_use]
+    pub fn database(&self) -> &Database {
+        &self.db
+    }
+
+    /// Returns a handle that keeps seeing the current state, for a long query on another thread.
+    #[must_use]
+    pub fn pin(&self) -> Pinned {
+        Pinned::new(Arc::clone(&self.db), |db| db.snapshot())
+    }
+
+    fn record_family(&self) -> Result<&ColumnFamily, Fatal> {
+        let family = self.db.cf_handle(RECORDS);
+        Ok(family.ok_or("the column family for records is missing")?)
+    }
+}
+
+impl<A: Application> DiskStateMachine for Rocks<A> {
+    type Command = A::Command;
+    type Response = A::Response;
+    type Transaction<'a> = Batch<'a>;
+
+    fn open(folder: &Path) -> Result<Self, Fatal> {
+        let copies = folder.join(COPIES);
+        // If a copy cannot be deleted now, the next start tries again.
+        let _ = fs::remove_dir_all(&copies);
+        fs::create_dir_all(&copies)?;
+        Ok(Self {
+            db: Arc::new(open_database(&folder.join(DATABASE), A::options())?),
+            folder: folder.into(),
+            application: PhantomData,
+        })
+    }
+
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        // Big-endian keys have the same order as their numbers.
+        let from = from.to_be_bytes();
+        let start = IteratorMode::From(&from, Direction::Forward);
+        let records = self.db.iterator_cf(self.record_family()?, start).take(16);
+        records.map(|record| Ok(record?.1.into_vec())).collect()
+    }
+
+    fn begin(&mut self, sync: bool) -> Result<Batch<'_>, Fatal> {
+        let mut write = WriteOptions::default();
+        write.set_sync(sync);
+        Ok(Batch {
+            tx: self.db.transaction_opt(&write, &TransactionOptions::new()),
+            records: self.record_family()?,
+        })
+    }
+
+    fn apply(
+        batch: &mut Batch<'_>,
+        at: EntryContext,
+        command: A::Command,
+    ) -> Result<Result<A::Response, ApplyError>, Fatal> {
+        batch.tx.set_savepoint();
+        let outcome = A::apply(&batch.tx, at, command)?;
+        if outcome.is_err() {
+            batch.tx.rollback_to_savepoint()?;
+        }
+        Ok(outcome)
+    }
+
+    fn commit(Batch { tx, records }: Batch<'_>, record: &Record) -> Result<(), Fatal> {
+        tx.put_cf(records, record.key.to_be_bytes(), &record.value)?;
+        for key in &record.obsolete {
+            tx.delete_cf(records, key.to_be_bytes())?;
+        }
+        Ok(tx.commit()?)
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        // Dropping the folder deletes it: after an error, and also if the writer never runs.
+        let copy = tempfile::tempdir_in(self.folder.join(COPIES))?;
+        TransactionDBCheckpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
+        Ok(Box::new(move |to| {
+            write_files(&copy.path().join(DATABASE), to)
+        }))
+    }
+
+    fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
+        let folder = empty.join(DATABASE);
+        fs::create_dir(&folder)?;
+        while let Some(name) = read_name(from)? {
+            let mut size = [0; 8];
+            from.read_exact(&mut size)?;
+            let mut file = File::create_new(folder.join(name))?;
+            copy_exactly(from, &mut file, u64::from_be_bytes(size))?;
+        }
+        // Without this file, `open` would create an empty database.
+        match folder.join("CURRENT").try_exists()? {
+            true => Ok(()),
+            false => Err("the snapshot contains no RocksDB database".into()),
+        }
+    }
+
+    fn next_deadline(batch: &mut Batch<'_>) -> Result<Option<u64>, Fatal> {
+        A::next_deadline(&batch.tx)
+    }
+
+    fn on_deadline(batch: &mut Batch<'_>, at: EntryContext) -> Result<(), Fatal> {
+        A::on_deadline(&batch.tx, at)
+    }
+
+    fn supported_version() -> u32 {
+        A::supported_version()
+    }
+
+    fn version_changed(batch: &mut Batch<'_>, from: u32, to: u32) -> Result<(), Fatal> {
+        A::version_changed(&batch.tx, from, to)
+    }
+}
+
+/// Writes an existing database to a new `file` for `Config::first_state`. It must have only the default column family.
+///
+/// # Errors
+/// The database cannot be read, or `file` exists or cannot be written.
+pub fn write_first_state(database: &rocksdb::DB, file: &Path) -> Result<(), Fatal> {
+    let folder = file.parent().ok_or("the file has no name")?;
+    let copy = tempfile::tempdir_in(folder)?;
+    Checkpoint::new(database)?.create_checkpoint(copy.path().join(DATABASE))?;
+    let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
+    write_files(&copy.path().join(DATABASE), &mut temporary)?;
+    temporary.as_file().sync_all()?;
+    temporary.persist_noclobber(file).map_err(io::Error::from)?;
+    Ok(())
+}
+
+fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal> {
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    options.set_manual_wal_flush(false);
+    // The records are small, and would otherwise keep old files of that log for a long time.
+    options.set_max_total_wal_size(128 << 20);
+    let open = |database: &Options| {
+        let families = [
+            ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
+            ColumnFamilyDescriptor::new(RECORDS, Options::default()),
+        ];
+        Database::open_cf_descriptors(database, &TransactionDBOptions::new(), folder, families)
+    };
+    // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
+    // refuses a database without a log file, such as a restored one, so opening it once must create that file.
+    fs::create_dir_all(folder)?;
+    let mut files = fs::read_dir(folder)?.flatten();
+    if !files.any(|file| file.path().extension().is_some_and(|end| end == "log")) {
+        open(&options)?;
+    }
+    let mut tracking = options.clone();
+    Ok(open(
+        &tracking.get_options_from_string("track_and_verify_wals=true")?,
+    )?)
+}
+
+fn write_files(folder: &Path, to: &mut dyn Write) -> io::Result<()> {
+    // The list comes first, so that a folder that is deleted meanwhile causes an error instead of a shorter snapshot.
+    for entry in fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()? {
+        let (name, mut file) = (entry.file_name(), File::open(entry.path())?);
+        let size = file.metadata()?.len();
+        to.write_all(&[u8::try_from(name.len()).map_err(io::Error::other)?])?;
+        to.write_all(name.as_encoded_bytes())?;
+        to.write_all(&size.to_be_bytes())?;
+        copy_exactly(&mut file, to, size)?;
+    }
+    to.write_all(&[0])
+}
+
+/// Reads the name of the next file, or `None` at the end. It cannot name a file in another folder.
+fn read_name(from: &mut dyn Read) -> Result<Option<String>, Fatal> {
+    let mut length = [0];
+    from.read_exact(&mut length)?;
+    let mut name = vec![0; length[0].into()];
+    from.read_exact(&mut name)?;
+    let name = String::from_utf8(name)?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    if name.starts_with('.') || !name.chars().all(is_plain) {
+        return Err(format!("the snapshot contains the invalid file name {name:?}").into());
+    }
+    Ok(Some(name).filter(|name| !name.is_empty()))
+}
+
+fn copy_exactly(from: &mut dyn Read, to: &mut dyn Write, size: u64) -> io::Result<()> {
+    match io::copy(&mut from.take(size), to)? == size {
+        true => Ok(()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}

@@ -1,0 +1,169 @@
+//! Runs three processes of `bank` on top of an existing database, and tests the SQLite part without a cluster.
+
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{ChildStdin, Stdio};
+use std::time::Duration;
+
+use examples::sqlite::{Application, Sqlite};
+use processes::{Capture, Process, command, wait_for};
+use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};
+use rusqlite::Connection;
+
+const BANK: &str = env!("CARGO_BIN_EXE_bank");
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A process of `bank`, which is killed when this value is dropped.
+struct Node {
+    process: Process,
+    input: ChildStdin,
+    output: Capture,
+}
+
+impl Node {
+    fn start(folder: &Path, port: u16, flags: &[&str]) -> Self {
+        let mut command = command(BANK);
+        command.current_dir(folder).args(flags);
+        command.args([format!("--at=127.0.0.1:{port}"), format!("--data={port}")]);
+        let output = Capture::in_memory().unwrap();
+        command
+            .stdin(Stdio::piped())
+            .stdout(output.stdio().unwrap());
+        let process = Process::start("bank", command, Capture::in_memory().ok()).unwrap();
+        let mut node = Self {
+            input: process.stdin().unwrap(),
+            process,
+            output,
+        };
+        assert!(node.next_line().starts_with("commands: "));
+        node
+    }
+
+    fn next_line(&mut self) -> String {
+        let line = wait_for(TIMEOUT, || self.output.take_new_lines().pop());
+        line.unwrap_or_else(|| panic!("{}", self.process.error_with_log("does not answer")))
+    }
+
+    fn ask(&mut self, line: &str) -> String {
+        writeln!(self.input, "{line}").unwrap();
+        self.next_line()
+    }
+
+    /// Repeats a query, which can time out while the node catches up, until it has this answer.
+    #[track_caller]
+    fn expect(&mut self, query: &str, expected: &str) {
+        let answer = || Some(self.ask(query)).filter(|answer| !answer.starts_with("error: "));
+        assert_eq!(wait_for(TIMEOUT, answer).as_deref(), Some(expected));
+    }
+}
+
+#[test]
+fn imported_rows_and_transfers_reach_all_nodes_and_survive_kills() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    // The connection stays open, so the row is only in the WAL.
+    let existing = Connection::open(folder.join("old.db")).unwrap();
+    let sql = "PRAGMA journal_mode = WAL;
+        CREATE TABLE accounts (name TEXT PRIMARY KEY, balance INTEGER CHECK (balance >= 0));
+        INSERT INTO accounts VALUES ('ann', 100)";
+    existing.execute_batch(sql).unwrap();
+    let write_first_state = |database| {
+        let mut command = command(BANK);
+        command.current_dir(folder);
+        command.args(["--write-first-state", database, "first"]);
+        processes::run("bank", command, TIMEOUT).unwrap()
+    };
+    assert!(!write_first_state("missing.db").status.success());
+    assert_eq!(write_first_state("old.db").stderr, "");
+    assert!(!write_first_state("old.db").status.success());
+
+    let port = examples::free_ports().unwrap();
+    let lead = ["--cluster-start=lead", "--first-state=first"];
+    let join = format!("--cluster-start=join=127.0.0.1:{port}");
+    let start = |n: u16| match n {
+        0 => Node::start(folder, port, &lead),
+        _ => Node::start(folder, port + n, &[&join]),
+    };
+    let mut nodes = [0, 1, 2].map(start);
+    for node in &mut nodes {
+        node.expect("balance ann", "ann has 100");
+    }
+    assert_eq!(nodes[1].ask("transfer ann bob 30"), "bob has 30");
+    assert_eq!(nodes[2].ask("deposit bob 5"), "bob has 35");
+    for (line, reason) in [
+        ("transfer ann bob 71", "a balance would be out of range"),
+        ("transfer eve bob 1", "the sender has no account"),
+        ("deposit bob -1", "invalid digit"),
+    ] {
+        let answer = nodes[0].ask(line);
+        assert!(answer.contains(reason), "{answer}");
+    }
+
+    drop(nodes);
+    for node in &mut [0, 1, 2].map(start) {
+        node.expect("balance ann", "ann has 70");
+        // The refused commands have left no rows.
+        node.expect("report", "accounts: 2, total: 105, transfers: 2");
+    }
+}
+
+struct Numbers;
+
+impl Application for Numbers {
+    type Command = i64;
+    type Response = ();
+
+    const SCHEMA: &'static str = "CREATE TABLE IF NOT EXISTS numbers (n INTEGER)";
+
+    fn apply(db: &Connection, _: EntryContext, n: i64) -> Result<Result<(), ApplyError>, Fatal> {
+        db.execute("INSERT INTO numbers VALUES (?1)", [n])?;
+        Ok(Ok(()))
+    }
+}
+
+fn add(machine: &mut Sqlite<Numbers>, n: i64) {
+    let at = EntryContext {
+        index: LogIndex(n.unsigned_abs()),
+        term: Term(1),
+        log_time_ms: 0,
+    };
+    let mut tx = machine.begin(false).unwrap();
+    Sqlite::<Numbers>::apply(&mut tx, at, n).unwrap().unwrap();
+    let mut record = Record::default();
+    (record.key, record.value) = (at.index.0, vec![1]);
+    Sqlite::<Numbers>::commit(tx, &record).unwrap();
+}
+
+fn sum(db: &Connection) -> i64 {
+    let sql = "SELECT sum(n) FROM numbers";
+    db.query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
+#[test]
+fn snapshots_and_queries_are_pinned_and_leave_no_copies() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let copies = first.path().join("copies");
+    fs::create_dir_all(copies.join("left by a crash")).unwrap();
+    let mut machine = Sqlite::<Numbers>::open(first.path()).unwrap();
+    add(&mut machine, 1);
+    let [failing, writer] = [(); 2].map(|()| machine.snapshot().unwrap());
+    let pinned = machine.pin().unwrap();
+    add(&mut machine, 2);
+    assert_eq!(sum(machine.connection()), 3);
+    drop(machine);
+
+    assert_eq!(sum(&pinned), 1);
+    assert!(pinned.execute("DELETE FROM numbers", []).is_err());
+    assert!(failing(&mut [0; 100].as_mut_slice()).is_err());
+    let mut bytes = Vec::new();
+    writer(&mut bytes).unwrap();
+    assert_eq!(fs::read_dir(copies).unwrap().count(), 0);
+
+    Sqlite::<Numbers>::restore(second.path(), 0, &mut bytes.as_slice()).unwrap();
+    let restored = Sqlite::<Numbers>::open(second.path()).unwrap();
+    assert_eq!(sum(restored.connection()), 1);
+    assert_eq!(restored.records(0).unwrap().len(), 1);
+}

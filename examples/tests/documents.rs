@@ -1,0 +1,232 @@
+//! Runs three processes of `documents`, and tests the RocksDB part without a cluster.
+
+#![cfg(feature = "rocksdb")]
+#![allow(clippy::unwrap_used)]
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use examples::rocks::{Application, Rocks, Transaction, write_first_state};
+use processes::{Capture, Process, command, wait_for};
+use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};
+use serde_json::{Value, json};
+
+const DOCUMENTS: &str = env!("CARGO_BIN_EXE_documents");
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A process of `documents`, which is killed when this value is dropped.
+struct Node {
+    process: Process,
+    output: Capture,
+}
+
+impl Node {
+    fn start(folder: &Path, port: u16, start: &str) -> Self {
+        let mut command = command(DOCUMENTS);
+        command.current_dir(folder);
+        command.args(["--http=127.0.0.1:0", "--cluster-start", start]);
+        command.args([format!("--at=127.0.0.1:{port}"), format!("--data={port}")]);
+        let output = Capture::in_memory().unwrap();
+        command.stdout(output.stdio().unwrap());
+        let process = Process::start("documents", command, Capture::in_memory().ok()).unwrap();
+        Self { process, output }
+    }
+
+    /// Repeats a request while its status is 503, which means that it had no effect. Returns the body of the response.
+    fn post(&self, route: &str, body: &Value) -> Value {
+        let body = body.to_string();
+        let attempt = || {
+            let line = self.output.text();
+            let (host, _) = line.split_once("http://")?.1.split_once('/')?;
+            let mut stream = TcpStream::connect(host).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+            let request = format!(
+                "POST /v1/{route} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\
+                 content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            stream.write_all(request.as_bytes()).unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            let (_, body) = response.split_once("\r\n\r\n").unwrap();
+            Some(serde_json::from_str::<Value>(body).unwrap()).filter(|body| body["status"] != 503)
+        };
+        wait_for(TIMEOUT, attempt)
+            .unwrap_or_else(|| panic!("{}", self.process.error_with_log("does not answer")))
+    }
+
+    fn put(&self, id: &str, colour: &str, if_revision: Option<u64>) -> Value {
+        let put = json!({"id": id, "document": {"colour": colour}, "if_revision": if_revision});
+        self.post("commands", &json!({"Put": put}))
+    }
+
+    /// Returns the ids of the blue documents.
+    fn find(&self, after: Option<&str>) -> Vec<Value> {
+        let find = json!({"Find": {"field": "colour", "equals": "blue", "after": after}});
+        let answer = self.post("queries", &find);
+        let found = answer["value"].as_array().unwrap().iter();
+        found.map(|document| document["id"].clone()).collect()
+    }
+}
+
+#[test]
+fn documents_reach_all_nodes_and_survive_kills() {
+    let folder = tempfile::tempdir().unwrap();
+    let port = examples::free_ports().unwrap();
+    let join = format!("join=127.0.0.1:{port}");
+    let start = |n: u16| Node::start(folder.path(), port + n, if n == 0 { "lead" } else { &join });
+    let first = start(0);
+    assert_eq!(first.put("sky", "grey", Some(0))["response"], 1);
+    let nodes = [first, start(1), start(2)];
+    assert_eq!(nodes[1].put("sky", "blue", Some(1))["response"], 2);
+    let refused = nodes[2].put("sky", "red", Some(1));
+    assert_eq!(refused["reason"], "the revision is 2");
+    for (id, colour) in [("sea", "blue"), ("ink", "blue"), ("sun", "yellow")] {
+        assert_eq!(nodes[2].put(id, colour, None)["response"], 1);
+    }
+    let deleted = nodes[0].post("commands", &json!({"Delete": {"id": "ink"}}));
+    assert_eq!(deleted["response"], 0);
+
+    drop(nodes);
+    for node in &[0, 1, 2].map(start) {
+        let sky = node.post("queries", &json!({"Get": {"id": "sky"}}));
+        assert_eq!(sky["value"]["document"], json!({"colour": "blue"}));
+        assert_eq!(sky["value"]["revision"], 2);
+        assert_eq!(node.find(None), ["sea", "sky"]);
+        assert_eq!(node.find(Some("sea")), ["sky"]);
+    }
+}
+
+/// Appends bytes to the key `k`. The byte 0 is refused after it was written.
+struct Append;
+
+impl Application for Append {
+    type Command = u8;
+    type Response = ();
+
+    fn apply(
+        tx: &Transaction<'_>,
+        _: EntryContext,
+        byte: u8,
+    ) -> Result<Result<(), ApplyError>, Fatal> {
+        tx.put("k", [tx.get("k")?.unwrap_or_default(), vec![byte]].concat())?;
+        Ok(match byte {
+            0 => Err(ApplyError::new("zero")),
+            _ => Ok(()),
+        })
+    }
+}
+
+type Machine = Rocks<Append>;
+
+fn append(machine: &mut Machine, key: u64, bytes: &[u8]) {
+    let at = EntryContext {
+        index: LogIndex(key),
+        term: Term(1),
+        log_time_ms: 0,
+    };
+    let mut tx = machine.begin(false).unwrap();
+    for byte in bytes {
+        let outcome = Machine::apply(&mut tx, at, *byte).unwrap();
+        assert_eq!(outcome.is_err(), *byte == 0);
+    }
+    let mut record = Record::default();
+    (record.key, record.value) = (key, bytes.to_vec());
+    Machine::commit(tx, &record).unwrap();
+}
+
+fn value(machine: &Machine) -> Vec<u8> {
+    machine.database().get("k").unwrap().unwrap()
+}
+
+#[test]
+fn snapshots_and_queries_are_pinned_and_leave_no_copies() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let copies = first.path().join("copies");
+    fs::create_dir_all(copies.join("left by a crash")).unwrap();
+    let mut machine = Machine::open(first.path()).unwrap();
+    append(&mut machine, 255, &[1, 0, 2]);
+    let [unused, failing, writer] = [(); 3].map(|()| machine.snapshot().unwrap());
+    let pinned = machine.pin();
+    append(&mut machine, 256, &[3]);
+    assert_eq!(value(&machine), [1, 2, 3]);
+    assert_eq!(machine.records(0).unwrap(), [vec![1, 0, 2], vec![3]]);
+    assert_eq!(machine.records(256).unwrap(), [[3]]);
+    drop((machine, unused));
+
+    assert_eq!(pinned.view().get("k").unwrap().unwrap(), [1, 2]);
+    assert!(failing(&mut [0; 100].as_mut_slice()).is_err());
+    let mut bytes = Vec::new();
+    writer(&mut bytes).unwrap();
+    assert_eq!(fs::read_dir(copies).unwrap().count(), 0);
+
+    Machine::restore(second.path(), 0, &mut bytes.as_slice()).unwrap();
+    let restored = Machine::open(second.path()).unwrap();
+    assert_eq!(value(&restored), [1, 2]);
+    assert_eq!(restored.records(0).unwrap().len(), 1);
+}
+
+#[test]
+fn restore_refuses_paths_and_incomplete_snapshots() {
+    let restore = |name: &str, size: u64, rest: &[u8]| {
+        let folder = tempfile::tempdir().unwrap();
+        let length = [u8::try_from(name.len()).unwrap()];
+        let bytes = [&length, name.as_bytes(), &size.to_be_bytes(), rest].concat();
+        Machine::restore(folder.path(), 0, &mut bytes.as_slice()).map_err(|error| error.to_string())
+    };
+    assert_eq!(restore("CURRENT", 1, b"x\0"), Ok(()));
+    for name in ["../x", "..", "a/b", "a\\b", "c:x"] {
+        let error = restore(name, 1, b"x\0").unwrap_err();
+        assert!(error.contains("invalid file name"), "{error}");
+    }
+    assert!(restore("CURRENT", 1, b"x").is_err());
+    assert!(restore("CURRENT", 9, b"x\0").is_err());
+    assert!(restore("other", 1, b"x\0").is_err());
+}
+
+#[test]
+fn an_existing_database_becomes_a_first_state() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let existing = rocksdb::DB::open_default(first.path().join("old")).unwrap();
+    existing.put("k", [7]).unwrap();
+    let file = first.path().join("first");
+    write_first_state(&existing, &file).unwrap();
+    Machine::restore(second.path(), 0, &mut fs::File::open(file).unwrap()).unwrap();
+    let restored = Machine::open(second.path()).unwrap();
+    assert_eq!(value(&restored), [7]);
+    assert!(restored.records(0).unwrap().is_empty());
+}
+
+/// Makes the files of a power cut just after RocksDB has begun a new write-ahead log: the old one has lost its last
+/// transaction, and the new one is complete.
+#[test]
+fn recovery_stops_at_the_first_lost_transaction() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (db, crashed) = (first.path().join("db"), second.path().join("db"));
+    let files = |are_logs: bool| -> Vec<PathBuf> {
+        let all = fs::read_dir(&db).unwrap().map(|file| file.unwrap().path());
+        let is_log = |file: &PathBuf| file.extension().is_some_and(|end| end == "log");
+        all.filter(|file| is_log(file) == are_logs).collect()
+    };
+    let copy = |file: &PathBuf| fs::copy(file, crashed.join(file.file_name().unwrap())).unwrap();
+    fs::create_dir(&crashed).unwrap();
+    let mut machine = Machine::open(first.path()).unwrap();
+    append(&mut machine, 1, &[1]);
+    let old_logs = files(true);
+    for file in old_logs.iter().chain(&files(false)) {
+        copy(file);
+    }
+    append(&mut machine, 2, &[2]);
+    // A checkpoint begins a new log.
+    drop(machine.snapshot().unwrap());
+    append(&mut machine, 3, &[3]);
+    let new_log = files(true).into_iter().max().unwrap();
+    assert!(!old_logs.contains(&new_log) && copy(&new_log) > 0);
+
+    let recovered = Machine::open(second.path()).unwrap();
+    assert_eq!(recovered.records(0).unwrap(), [[1]]);
+    assert_eq!(value(&recovered), [1]);
+}
