@@ -44,6 +44,7 @@ use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::proposals::queue::ProposalQueue;
 use crate::reads::ReadLimiter;
 use crate::serving::LeaderState;
+use crate::snapshots::file::{self, SnapshotKind};
 use crate::view::Lifecycle;
 use crate::view::Now;
 use crate::view::members::add_configured_addresses;
@@ -146,7 +147,7 @@ pub enum Output {
     Ended,
 }
 
-/// An entry whose only purpose is to fire the state machine's timer.
+/// An entry without effect. It fires the state machine's timer, or lets a node with a database take a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct TimerEntry {
     /// The index and term of the entry.
@@ -181,6 +182,8 @@ pub enum Bug {
     LateRead,
     /// A node counts as lagging under a backlog, even if it keeps up with the other nodes.
     BacklogIsLag,
+    /// A database ignores `sync`. This bug is in the state machine, so it changes nothing in the node.
+    IgnoredSync,
 }
 
 /// A simulated node. See the [module documentation](self).
@@ -614,6 +617,19 @@ impl Node {
     pub fn role(&self) -> Option<(Role, Term)> {
         let raft = self.group.view.raft()?;
         Some((raft.role(), raft.term()))
+    }
+
+    /// The last entry that the node's snapshot covers. `None` unless Raft is running and has a snapshot.
+    #[must_use]
+    pub fn last_snapshot(&self) -> Option<LogId> {
+        Some(self.group.view.raft()?.snapshot()?.last)
+    }
+
+    /// Whether the snapshot that ends at `last` exists and has only the ledger.
+    #[must_use]
+    pub fn is_checkpoint(&self, last: LogId) -> bool {
+        file::open(self.snapshots.as_ref(), last)
+            .is_ok_and(|it| it.kind == SnapshotKind::Checkpoint)
     }
 
     /// Why the node has failed, if it has.

@@ -43,6 +43,8 @@ pub(crate) struct History {
     pub(crate) log_time: LogTimeChecker,
     pub(crate) order: OrderChecker,
     pub(crate) timers: TimerChecker,
+    /// Until this time, nodes with a database may cause empty entries, which look like those for the timer.
+    pub(crate) empty_entries_until: Duration,
     /// The events that the checks of the history have counted.
     pub(crate) counts: Counts,
     /// The highest version that a state machine has used.
@@ -191,7 +193,11 @@ impl History {
 
     /// Checks an entry that a node writes for the timer.
     pub(crate) fn record_timer_entry(&mut self, entry: TimerEntry) {
-        if let Err(what) = self.timers.check_entry(entry, &mut self.counts) {
+        let may_be_empty = self.now < self.empty_entries_until;
+        if let Err(what) = self
+            .timers
+            .check_entry(entry, may_be_empty, &mut self.counts)
+        {
             self.record_violation(what);
         }
     }

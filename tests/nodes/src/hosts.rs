@@ -12,6 +12,7 @@ use raft_actor::{
 use crate::callers::PendingRequest;
 use crate::events::Event;
 use crate::machine::{ApplyDelay, CountingMachine};
+use crate::on_disk::DiskState;
 use crate::simulation::{SimEvent, TIMEOUT, World, find_host, host_address, trace};
 use crate::subscribers::Subscriber;
 
@@ -24,6 +25,8 @@ pub(crate) struct Host {
     pub(crate) is_used: bool,
     pub(crate) node_id: Option<NodeId>,
     pub(crate) disk: MemoryDisk,
+    /// Set if the node keeps its state in a database.
+    pub(crate) on_disk: Option<DiskState>,
     /// Identifies the disk. A wiped disk gets a new number.
     disk_id: u64,
     pub(crate) node: Option<Node>,
@@ -99,11 +102,15 @@ impl World {
         if let Some(old) = host.replaced_node {
             config = config.replacing(old);
         }
-        let snapshots = SnapshotPolicy {
+        let mut snapshots = SnapshotPolicy {
             every_entries: 60,
             margin_entries: 20,
             ..SnapshotPolicy::default()
         };
+        if let Some(on_disk) = &host.on_disk {
+            snapshots = on_disk.policy;
+            config = config.snapshot_pause(on_disk.snapshot_pause);
+        }
         config
             .insecure()
             .heartbeat_interval(Duration::from_millis(50))
@@ -119,6 +126,7 @@ impl World {
     }
 
     pub(crate) fn start_node(&mut self, at: usize) {
+        self.prepare_database(at);
         let config = self.node_config(at);
         let host = &mut self.hosts[at];
         (host.process_id, host.starting) = (host.process_id + 1, None);
@@ -129,17 +137,38 @@ impl World {
             self.history.clone(),
             Arc::clone(&host.apply_delay),
             host.supported_version,
+            host.on_disk.as_ref().map(|it| it.database.clone()),
         );
+        let count_restores = || self.history.lock().counts.of(Event::DatabaseRestored);
+        let restores = count_restores();
         let times = (self.start_instant, self.queue.now());
         let cluster = u128::from(self.random.next_u64());
-        let mut node = match Node::start(config, &host.disk, machine, times, cluster) {
+        let started = Node::start(config, &host.disk, machine, times, cluster);
+        self.counts
+            .add_if(count_restores() > restores, Event::RestoredAtStart);
+        let mut node = match started {
             Ok(node) => node,
             Err(StartError::Departed { .. }) => {
                 self.check_removal_committed(at);
                 return self.wipe_host(at);
             }
+            Err(error) if self.has_database_failed(at) => {
+                trace!(self, "n{at} has failed at its start: {error}");
+                return self.schedule_restart(at);
+            }
+            // The database contains an entry that the log has lost.
+            Err(StartError::OwnDisk(_)) if self.hosts[at].has_lost_entries => {
+                self.counts.add(Event::LossNoticed);
+                return self.lose_disk(at);
+            }
             Err(error) => return self.fail(format!("starts: n{at} does not start: {error}")),
         };
+        let host = &mut self.hosts[at];
+        if host.on_disk.is_some() {
+            let status = node.status();
+            self.counts
+                .add_if(status.applied > status.snapshot, Event::Replayed);
+        }
         if let Some(bug) = self.bug {
             node.break_with(bug);
         }
@@ -170,6 +199,9 @@ impl World {
             return;
         };
         host.disk.crash();
+        if let Some(on_disk) = &host.on_disk {
+            on_disk.database.lock().end_process();
+        }
         host.paused_until = Duration::ZERO;
         for subscriber in &mut host.subscribers {
             subscriber.events = None;
@@ -333,6 +365,7 @@ impl World {
         }
         self.check_versions(at);
         self.check_cluster_id(at);
+        self.watch_snapshot(at);
         match role {
             Some((Role::Leader, term)) if term.0 > self.highest_leader_term => {
                 trace!(self, "n{at} leads term {term}");
@@ -371,6 +404,10 @@ impl World {
         match failure {
             NodeFailure::Storage(_) if host.expects_disk_failure => {
                 self.counts.add(Event::DiskFailed);
+                self.kill_node(at);
+            }
+            NodeFailure::StateMachine { .. } if self.has_database_failed(at) => {
+                self.check_applied_is_stored(at);
                 self.kill_node(at);
             }
             NodeFailure::LostAcknowledged { .. } if host.has_lost_entries => {

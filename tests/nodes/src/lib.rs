@@ -5,12 +5,13 @@
 //!
 //! Read the modules in this order: `simulation` and `hosts` (a run and its nodes); `faults`, `members`, `list_start`,
 //! `recovery`, `trials` and `busy` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order`, `timers`
-//! and `log_time` (what is checked); `connections`, `links` and `queue` (the network and the time); `events` (what must
-//! occur).
+//! and `log_time` (what is checked); `machine`, `database` and `on_disk` (the state machines); `connections`, `links`
+//! and `queue` (the network and the time); `events` (what must occur).
 
 mod busy;
 mod callers;
 mod connections;
+mod database;
 mod events;
 mod faults;
 mod history;
@@ -20,6 +21,7 @@ mod list_start;
 mod log_time;
 mod machine;
 mod members;
+mod on_disk;
 mod order;
 mod queue;
 mod recovery;

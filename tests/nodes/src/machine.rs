@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_actor::simulation::spend;
+use raft_actor::simulation::{DiskHook, spend};
 use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
 
+use crate::database::SharedDatabase;
 use crate::events::Event;
 use crate::history::{AppliedCommand, CommandId, SharedHistory, extend_digest};
 use crate::timers::{DeadlineChange, Deadlines};
@@ -38,15 +39,23 @@ impl ApplyDelay {
     }
 }
 
+/// The replicated state.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct State {
+    active_version: u32,
+    applied_count: u64,
+    digest: u64,
+    pub(crate) deadlines: Deadlines,
+}
+
 /// A state machine that counts the commands and records them in the shared history.
 pub(crate) struct CountingMachine {
     history: SharedHistory,
     apply_delay: Arc<ApplyDelay>,
     max_supported_version: u32,
-    active_version: u32,
-    applied_count: u64,
-    digest: u64,
-    deadlines: Deadlines,
+    pub(crate) state: State,
+    /// Set if the state is in a database.
+    pub(crate) database: Option<SharedDatabase>,
 }
 
 impl CountingMachine {
@@ -54,21 +63,20 @@ impl CountingMachine {
         history: SharedHistory,
         apply_delay: Arc<ApplyDelay>,
         max_version: u32,
+        database: Option<SharedDatabase>,
     ) -> Self {
         Self {
             history,
             apply_delay,
             max_supported_version: max_version,
-            active_version: 0,
-            applied_count: 0,
-            digest: 0,
-            deadlines: Deadlines::default(),
+            state: State::default(),
+            database,
         }
     }
 
     /// Returns the number of applied commands.
     pub(crate) fn applied_count(&self) -> u64 {
-        self.applied_count
+        self.state.applied_count
     }
 }
 
@@ -102,13 +110,13 @@ impl Command {
     }
 }
 
-fn read_numbers<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
+pub(crate) fn read_numbers<const N: usize>(from: &mut dyn Read) -> io::Result<[u64; N]> {
     let mut bytes = [[0; 8]; N];
     from.read_exact(bytes.as_flattened_mut())?;
     Ok(bytes.map(u64::from_be_bytes))
 }
 
-/// Decodes a snapshot: the number of commands, their digest, and the deadlines.
+/// Decodes the beginning of a snapshot: the number of commands, their digest, and the deadlines.
 pub(crate) fn read_state(from: &mut dyn Read) -> io::Result<(u64, u64, Deadlines)> {
     let [count, digest] = read_numbers(from)?;
     Ok((count, digest, Deadlines::from_numbers(read_numbers(from)?)))
@@ -121,56 +129,79 @@ impl BytesStateMachine for CountingMachine {
         let applied = AppliedCommand {
             command: command.id,
             context,
-            machine_version: self.active_version,
+            machine_version: self.state.active_version,
             is_refused: command.is_refused,
-            deadlines: self.deadlines,
+            deadlines: self.state.deadlines,
         };
         let mut history = self.history.lock();
-        let is_first_node = history.len() == self.applied_count;
-        history.record_applied(self.applied_count, applied);
+        let is_first_node = history.len() == self.state.applied_count;
+        history.record_applied(self.state.applied_count, applied);
         if let Some(change) = command.change {
-            let event = self.deadlines.change(change, context.log_time_ms);
+            let event = self.state.deadlines.change(change, context.log_time_ms);
             if is_first_node {
                 history
                     .timers
-                    .record_deadlines(context.index, self.deadlines);
+                    .record_deadlines(context.index, self.state.deadlines);
                 event
                     .into_iter()
                     .for_each(|event| history.counts.add(event));
             }
         }
-        self.applied_count += 1;
-        self.digest = extend_digest(self.digest, command.id);
+        self.state.applied_count += 1;
+        self.state.digest = extend_digest(self.state.digest, command.id);
         match command.is_refused {
             true => Err(ApplyError::new("refused on request")),
-            false => Ok(Bytes::copy_from_slice(&self.applied_count.to_be_bytes())),
+            false => Ok(Bytes::copy_from_slice(
+                &self.state.applied_count.to_be_bytes(),
+            )),
         }
     }
 
     fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.next()
+        // A database reports its deadline only in a transaction.
+        self.state
+            .deadlines
+            .next()
+            .filter(|_| self.database.is_none())
     }
 
     fn on_deadline(&mut self, at: EntryContext) {
-        let before = self.deadlines;
-        self.deadlines.fire(at.log_time_ms);
-        self.history.lock().record_timer(at, before, self.deadlines);
+        let before = self.state.deadlines;
+        self.state.deadlines.fire(at.log_time_ms);
+        self.history
+            .lock()
+            .record_timer(at, before, self.state.deadlines);
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let numbers = [self.applied_count, self.digest].into_iter();
-        let numbers = numbers.chain(self.deadlines.to_numbers());
+        let numbers = [self.state.applied_count, self.state.digest].into_iter();
+        let numbers = numbers.chain(self.state.deadlines.to_numbers());
         let state: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
-        Box::new(move |to: &mut dyn Write| to.write_all(&state))
+        let records = self.database.as_ref().map(|it| it.lock().snapshot());
+        Box::new(move |to: &mut dyn Write| {
+            to.write_all(&state)?;
+            to.write_all(&records.transpose()?.unwrap_or_default())
+        })
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        (self.applied_count, self.digest, self.deadlines) = read_state(from)?;
+        (
+            self.state.applied_count,
+            self.state.digest,
+            self.state.deadlines,
+        ) = read_state(from)?;
+        if let Some(database) = &self.database {
+            database.lock().restore(self.state, from)?;
+        }
         let mut history = self.history.lock();
-        history.check_snapshot(self.applied_count, self.digest);
-        let has_deadline = self.deadlines.next().is_some();
+        history.check_snapshot(self.state.applied_count, self.state.digest);
+        let has_deadline = self.state.deadlines.next().is_some();
         history.counts.add_if(has_deadline, Event::DeadlineRestored);
         Ok(())
+    }
+
+    fn disk_hook(&mut self) -> Option<&mut dyn DiskHook> {
+        self.database.is_some().then_some(self)
     }
 
     fn supported_version(&self) -> u32 {
@@ -178,7 +209,7 @@ impl BytesStateMachine for CountingMachine {
     }
 
     fn version_changed(&mut self, _: u32, to: u32) {
-        self.active_version = to;
+        self.state.active_version = to;
         let mut history = self.history.lock();
         history.highest_version = history.highest_version.max(to);
         if to > self.max_supported_version {

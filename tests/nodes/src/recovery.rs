@@ -24,6 +24,9 @@ impl World {
             host.apply_delay.set_per_command(0);
             host.apply_delay.delay_next_command(0);
             host.disk.fail_write(u64::MAX);
+            if let Some(on_disk) = &host.on_disk {
+                on_disk.database.lock().is_faulty = false;
+            }
         }
         let began = self.queue.now();
         self.every_ms(100, move |world| {
@@ -127,6 +130,8 @@ impl World {
             .any(|one| one.is_behind(&self.history.lock()))
         {
             "has a subscriber that is behind".to_owned()
+        } else if host.on_disk.as_ref().is_some_and(|it| it.has_full_snapshot) {
+            "keeps a full snapshot beside its database".to_owned()
         } else if !host.pending_requests.is_empty()
             || now < host.paused_until.max(host.disk_stalled_until)
         {

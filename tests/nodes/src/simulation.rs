@@ -71,6 +71,8 @@ pub(crate) enum SimEvent {
 /// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) random: Random,
+    /// Makes the choices that concern databases.
+    pub(crate) database_random: Random,
     pub(crate) start_instant: Instant,
     pub(crate) queue: EventQueue<SimEvent>,
     pub(crate) hosts: Vec<Host>,
@@ -89,6 +91,8 @@ pub(crate) struct World {
     pub(crate) expendable_hosts: Vec<usize>,
     /// How many of 1,000 random commands change a deadline.
     pub(crate) deadline_permille: u64,
+    /// In how many of 1,000 starts a node without a database gets one.
+    pub(crate) database_permille: u64,
     pub(crate) uses_lease_reads: bool,
     /// Selects how this run loses members. If `true`, operators demote and remove voters. If `false`, a member may lose
     /// its disk instead. A run never does both, because that could destroy the quorum.
@@ -187,6 +191,7 @@ pub(crate) fn find_host(address: &str) -> usize {
 impl World {
     fn new(seed: u64, bug: Option<Bug>, prints_trace: bool) -> Self {
         let mut random = Random::new(seed);
+        let mut database_random = Random::new(!seed);
         let is_upgrade_automatic = random.permille(850);
         let starts_from_list = random.permille(250);
         Self {
@@ -197,6 +202,7 @@ impl World {
             starts_from_list,
             expendable_hosts: Vec::new(),
             deadline_permille: random.pick(&[0, 30, 100, 300]),
+            database_permille: database_random.pick(&[0, 0, 300, 1_000]),
             uses_lease_reads: random.permille(300),
             // An operator who removed all listed nodes would allow them to found a second cluster.
             removes_voters: !starts_from_list && random.permille(750),
@@ -205,6 +211,7 @@ impl World {
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,
             random,
+            database_random,
             start_instant: Instant::now(),
             queue: EventQueue::new(),
             hosts: (0..HOST_COUNT).map(|_| Host::default()).collect(),

@@ -5,7 +5,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use raft_actor::simulation::{Received, SubscriberKind};
-use raft_actor::{CommandOutcome, Compacted, LogIndex, Update};
+use raft_actor::{CommandOutcome, Compacted, LogId, LogIndex, Update};
 
 use crate::events::Event;
 use crate::history::History;
@@ -15,6 +15,9 @@ use crate::simulation::World;
 /// A lagging subscriber resubscribes if it receives nothing for this long. A subscription uses timers to wait for a
 /// snapshot, and those timers never fire in the simulation.
 const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if a database has been copied since the subscription began. The subscriber may have asked for that
+/// snapshot, and must return before a checkpoint replaces it.
+const RESUBSCRIBE_TIMEOUT_AFTER_COPY: Duration = Duration::from_millis(100);
 
 /// A subscriber on one host. It keeps its position when the node restarts.
 #[derive(Default)]
@@ -26,6 +29,8 @@ pub(crate) struct Subscriber {
     kind: SubscriberKind,
     pub(crate) events: Option<Receiver<Received>>,
     last_received_at: Duration,
+    /// The node's snapshot when the subscription began.
+    snapshot_at_start: Option<LogId>,
 }
 
 impl Subscriber {
@@ -155,6 +160,8 @@ impl World {
         if history.library_switched_by.is_none() && node.versions().library >= 2 {
             history.library_switched_by = Some(self.commit);
         }
+        let has_copy = host.on_disk.as_ref().is_some_and(|it| it.has_full_snapshot);
+        let snapshot = node.last_snapshot();
         for subscriber in &mut host.subscribers {
             while let Some(Ok(received)) = subscriber.events.as_ref().map(Receiver::try_recv) {
                 subscriber.last_received_at = now;
@@ -174,14 +181,17 @@ impl World {
                     .saturating_sub(self.random.below(100));
                 subscriber.events = None;
             }
-            if subscriber.events.is_none()
-                || subscriber.last_received_at + RESUBSCRIBE_TIMEOUT < now
-            {
+            let timeout = match has_copy && snapshot != subscriber.snapshot_at_start {
+                true => RESUBSCRIBE_TIMEOUT_AFTER_COPY,
+                false => RESUBSCRIBE_TIMEOUT,
+            };
+            if subscriber.events.is_none() || subscriber.last_received_at + timeout < now {
                 use SubscriberKind::{Batched, Single, Updates};
                 subscriber.kind = self.random.pick(&[Single, Batched, Updates, Updates]);
                 subscriber.skip_to(subscriber.last_index);
                 subscriber.events =
                     Some(node.subscribe(subscriber.last_index.next(), subscriber.kind));
+                subscriber.snapshot_at_start = snapshot;
                 subscriber.last_received_at = now;
             }
         }

@@ -39,6 +39,11 @@ fn detects_nodes_that_are_not_ready_under_a_backlog() {
 }
 
 #[test]
+fn detects_a_database_that_ignores_sync() {
+    assert_bug_is_detected(Bug::IgnoredSync, "starts:");
+}
+
+#[test]
 fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run_seed(seed, &Options::default()));

@@ -5,7 +5,8 @@
 //! - `timer-first`: no command is applied while the timer is due.
 //! - `timer-same`: on every node, the timer fires at the same entries and for the same deadlines.
 //! - `timer-entry`: a leader writes an entry for the timer only if the timer is due, and if it has applied its previous
-//!   such entry and those of earlier leaders.
+//!   such entry and those of earlier leaders. The empty entries with which a database replaces a full snapshot look the
+//!   same, so this is not checked while there is such a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -209,6 +210,7 @@ impl TimerChecker {
     pub(crate) fn check_entry(
         &mut self,
         entry: TimerEntry,
+        may_be_empty: bool,
         counts: &mut Counts,
     ) -> Result<(), String> {
         let last_index = self.last_entries.entry(entry.id.term).or_default();
@@ -216,14 +218,17 @@ impl TimerChecker {
             return Ok(());
         }
         let previous = std::mem::replace(last_index, entry.id.index);
-        counts.add(Event::TimerEntryWritten);
         let deadlines = self.deadlines_at(entry.applied.index);
         let is_current = entry.applied.term == entry.id.term && entry.applied.index >= previous;
-        match is_current && deadlines.is_due(entry.timestamp_ms) {
-            true => Ok(()),
-            false => Err(format!(
+        if is_current && deadlines.is_due(entry.timestamp_ms) {
+            counts.add(Event::TimerEntryWritten);
+        } else if may_be_empty {
+            counts.add(Event::EmptyEntryWritten);
+        } else {
+            return Err(format!(
                 "timer-entry: {entry:?} follows entry {previous}, with {deadlines:?}"
-            )),
+            ));
         }
+        Ok(())
     }
 }
