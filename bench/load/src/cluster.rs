@@ -1,4 +1,8 @@
 //! Starts a cluster of child processes and measures its performance.
+//!
+//! - [`database`] compares clusters whose databases differ in size
+
+pub(crate) mod database;
 
 use std::path::Path;
 use std::thread;
@@ -77,6 +81,8 @@ pub(crate) struct Setup {
     pub(crate) subscribers: usize,
     /// Whether the nodes run a state machine that counts commands. Snapshots are then disabled.
     pub(crate) tally: bool,
+    /// Whether the nodes keep their state in SQLite.
+    pub(crate) database: bool,
     /// Whether each node runs on the same thread as its clients and subscribers. This is always the case if `memory` is
     /// set.
     pub(crate) here: bool,
@@ -224,6 +230,7 @@ impl Cluster {
         ];
         arguments.extend(own_arguments);
         arguments.extend(setup.http_batch_size.map(|_| "--http".to_owned()));
+        arguments.extend(setup.database.then(|| "--database".to_owned()));
         arguments.extend(setup.here.then(|| "--here".to_owned()));
         arguments.extend((setup.sync_inline == Some(true)).then(|| "--sync-inline=on".to_owned()));
         if let Some(authority) = authority {

@@ -9,6 +9,7 @@
 //! - [`node`] a child: runs a node, and clients on request
 //! - [`subscribers`] subscribers that count deliveries
 //! - [`command_counter`] a minimal state machine
+//! - [`metered_sqlite`] a state machine on SQLite that records what the database costs
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
 //! - [`child`] the parent's handle to a child
@@ -25,6 +26,7 @@ mod clusters;
 mod command_counter;
 mod hardware;
 mod matrix;
+mod metered_sqlite;
 mod node;
 mod protocol;
 mod report;

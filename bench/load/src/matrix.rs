@@ -21,7 +21,7 @@ use bench_common::{
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
-use crate::cluster::Setup;
+use crate::cluster::{Setup, database};
 use crate::clusters::ClusterCache;
 use crate::hardware::HardwareLatency;
 use plan::{BenchmarkGroup, Experiment, WorkloadSpec};
@@ -44,6 +44,9 @@ pub(crate) struct Options {
     /// Measure only the groups whose name contains one of these strings.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// The number of commands for the largest database [default: 3000000; 300000 with --quick].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
+    database_commands: Option<u64>,
     /// Where to create the nodes' data folders, which are removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
@@ -58,6 +61,11 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
     ensure!(!groups.is_empty(), "there is no such group");
     let mut matrix = MatrixRunner {
         window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000,
+        database_commands: options.database_commands.unwrap_or(if options.quick {
+            300_000
+        } else {
+            3_000_000
+        }),
         data_folder: create_data_folder(options.data.as_deref())?,
         retry_policy: RetryPolicy {
             max_unrelated_cpu_share: 0.1,
@@ -65,7 +73,10 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
             pause_budget: Duration::from_secs(if options.quick { 20 } else { 600 }),
         },
     };
-    let settings = format!("{} {} {}", options.quick, options.rounds, matrix.window_ms);
+    let settings = format!(
+        "{} {} {} {}",
+        options.quick, options.rounds, matrix.window_ms, matrix.database_commands
+    );
     let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
     let machine = Machine::detect(&matrix.data_folder)?;
     println!("{machine}");
@@ -118,6 +129,7 @@ fn series_of_group(group: &BenchmarkGroup, rounds: &Rounds) -> Vec<Series> {
 /// The settings that all experiments of a run share.
 struct MatrixRunner {
     window_ms: u64,
+    database_commands: u64,
     /// The folder in which the clusters store their data.
     data_folder: PathBuf,
     retry_policy: RetryPolicy,
@@ -137,6 +149,9 @@ impl MatrixRunner {
             }
             Experiment::OpenLog { store, entry_count } => {
                 logs::time_open(store, entry_count, &self.data_folder)?
+            }
+            Experiment::Database(store) => {
+                database::compare_sizes(store, self.database_commands, &self.data_folder)?
             }
             Experiment::LogLength {
                 store,

@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
-    Config, ConfigArgs, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, RaftActor, Role,
-    Shutdown, TransferLeadership,
+    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, OnDisk, Phase,
+    RaftActor, Role, Shutdown, TransferLeadership,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use crate::clients;
 use crate::cluster::SecondThreadNodes;
 use crate::command_counter::CommandCounter;
+use crate::metered_sqlite::{MeteredSqlite, Usage, propose_rows};
 use crate::protocol::{NodeState, Request, Response, WriteCounts};
 use crate::subscribers;
 
@@ -48,6 +49,9 @@ pub(crate) struct NodeOptions {
     /// Run a state machine.
     #[arg(long)]
     tally: bool,
+    /// Run a state machine on SQLite.
+    #[arg(long)]
+    database: bool,
     /// Run the node on the same thread as its clients and subscribers.
     #[arg(long)]
     here: bool,
@@ -80,6 +84,8 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
     System::new().block_on(async {
         let raft = if !options.join.is_empty() {
             RaftActor::join(config, options.join.clone()).await?
+        } else if options.database {
+            RaftActor::spawn_with(config, OnDisk::<MeteredSqlite>::new())?
         } else if options.tally {
             RaftActor::spawn_with(config, CommandCounter::default())?
         } else {
@@ -188,14 +194,18 @@ impl LocalNode {
 
     async fn state(&self) -> Result<NodeState> {
         let status = self.raft.send(GetStatus).await.context(NO_RESPONSE)?;
+        let health = self.raft.send(GetHealth).await.context(NO_RESPONSE)?;
         let delivered = self.delivery_counts.iter();
         Ok(NodeState {
             id: status.id.0,
             running: status.phase == Phase::Running,
+            ready: health.ready,
             is_leader: status.role == Role::Leader,
             leader: status.leader.map(|id| id.0),
             term: status.term.0,
             applied: status.applied.0,
+            log_entries: status.last.index.0.saturating_sub(status.log_start.0),
+            since_snapshot: status.applied.0.saturating_sub(status.snapshot.0),
             delivered: delivered.map(|count| count.load(Ordering::Relaxed)).min(),
             http: self.http,
         })
@@ -239,6 +249,11 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 let seconds = subscribers::measure_replay(&raft, commands).await;
                 seconds.map(|seconds| Response::Replayed { seconds })
             }
+            Request::ProposeRows { count } => {
+                let proposed = propose_rows(&raft(0).context("no such node")?, count).await;
+                proposed.map(|()| Response::Proposed)
+            }
+            Request::Usage => Usage::read().map(Response::Usage),
             Request::Stop => {
                 for member in &members {
                     let stopped = member.raft.send(Shutdown).await.context(NO_RESPONSE)?;

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use bench_common::{Measurement, Workload};
 use serde::{Deserialize, Serialize};
 
+use crate::metered_sqlite::Usage;
+
 /// A message from the parent to a child.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -26,6 +28,10 @@ pub(crate) enum Request {
     },
     /// Replays a log of `commands` commands to a new subscriber. The child responds with [`Response::Replayed`].
     Replay { node: usize, commands: u64 },
+    /// Adds `count` rows to the database. The child responds with [`Response::Proposed`].
+    ProposeRows { count: u64 },
+    /// Asks what a node with a database has used. The child responds with [`Response::Usage`].
+    Usage,
     /// Shuts the nodes down cleanly. The child responds with [`Response::Stopped`] and exits.
     Stop,
 }
@@ -41,6 +47,8 @@ pub(crate) enum Response {
     Replayed {
         seconds: f64,
     },
+    Proposed,
+    Usage(Usage),
     Stopped,
     /// The request failed with this error message.
     Failed(String),
@@ -52,11 +60,17 @@ pub(crate) struct NodeState {
     pub(crate) id: u64,
     /// Whether the node has finished starting and has not failed.
     pub(crate) running: bool,
+    /// Whether the node knows the leader and has recent data.
+    pub(crate) ready: bool,
     pub(crate) is_leader: bool,
     pub(crate) leader: Option<u64>,
     pub(crate) term: u64,
     /// The index of the last applied entry.
     pub(crate) applied: u64,
+    /// The number of entries in the log.
+    pub(crate) log_entries: u64,
+    /// The number of applied entries that the latest snapshot or checkpoint does not cover.
+    pub(crate) since_snapshot: u64,
     /// The number of commands that the slowest subscriber has received; `None` if there are no subscribers.
     pub(crate) delivered: Option<u64>,
     /// The address of the node's HTTP server, if it has one.

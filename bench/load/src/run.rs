@@ -102,6 +102,7 @@ impl Options {
             tls: self.tls,
             subscribers: self.subscribers,
             tally: false,
+            database: false,
             here: self.here,
             sync_inline: self.sync_inline,
         }

@@ -24,7 +24,7 @@ use processes::{Measurements, Outcome, write_measurements};
 use raft_storage::StoreKind;
 
 pub(crate) use opening::{FillOptions, fill_store, measure_growth, open_and_print_cost};
-pub(crate) use volume::{VolumeOptions, write_and_compact};
+pub(crate) use volume::{VolumeOptions, folder_size, write_and_compact};
 
 /// The size of each command in bytes.
 const PAYLOAD_BYTES: usize = 256;

@@ -45,6 +45,8 @@ pub(super) enum Experiment {
     },
     /// Measures opening a log of `entry_count` entries, and opening a log that is ten times as long.
     OpenLog { store: StoreKind, entry_count: u64 },
+    /// Compares clusters whose state machines are SQLite databases of different sizes.
+    Database(StoreKind),
 }
 
 /// A short description of a workload, with only the parameters that vary within `bench matrix`.
@@ -117,6 +119,7 @@ pub(super) const IN_MEMORY_GROUP: &str = "memory";
 pub(super) const REPLAY_GROUP: &str = "log";
 pub(super) const LOG_LENGTH_GROUP: &str = "length";
 pub(super) const OPEN_LOG_GROUP: &str = "opening";
+pub(super) const DATABASE_GROUP: &str = "database";
 
 pub(super) fn group_name(group: &str, store: StoreKind) -> String {
     format!("{group}, {store}")
@@ -224,6 +227,7 @@ fn groups_for_store(quick: bool, store: StoreKind) -> Vec<BenchmarkGroup> {
                 entry_count: entries,
             },
         ),
+        (DATABASE_GROUP, Experiment::Database(store)),
     ];
     if !quick {
         let (short_entries, long_entries) = (entries, 5 * entries);

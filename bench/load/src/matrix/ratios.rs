@@ -10,10 +10,11 @@ use processes::Measurements;
 use raft_storage::StoreKind;
 
 use super::plan::{
-    CURRENT_THREAD_GROUP, FIVE_NODES_GROUP, LOG_LENGTH_GROUP, ONE_NODE_GROUP, OPEN_LOG_GROUP,
-    REPLAY_GROUP, SEPARATE_CLIENTS_GROUP, SUBSCRIBERS_GROUP, THREE_NODES_GROUP, TLS_GROUP,
-    WorkloadSpec, group_name,
+    CURRENT_THREAD_GROUP, DATABASE_GROUP, FIVE_NODES_GROUP, LOG_LENGTH_GROUP, ONE_NODE_GROUP,
+    OPEN_LOG_GROUP, REPLAY_GROUP, SEPARATE_CLIENTS_GROUP, SUBSCRIBERS_GROUP, THREE_NODES_GROUP,
+    TLS_GROUP, WorkloadSpec, group_name,
 };
+use crate::cluster::database;
 
 // The keys under which additional measured values are stored in `Trial::numbers`.
 pub(super) const HARDWARE_LATENCY_KEY: &str = "disk_and_wire_us";
@@ -37,6 +38,7 @@ pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurem
         all.add_latency_metrics();
         all.add_throughput_metrics();
         all.add_log_metrics();
+        all.add_database_metrics();
     }
     all.store = None;
     all.compare_stores();
@@ -184,6 +186,19 @@ impl MetricsBuilder<'_> {
                 self.add_with_target("index_memory", memory, "MB/GB", 2.0, 1.0)
             }
             _ => self.add("index_memory", memory, "MB/GB"),
+        }
+    }
+
+    fn add_database_metrics(&mut self) {
+        for (name, unit, limit) in database::FIGURES {
+            let value = self.median_named_value(DATABASE_GROUP, name);
+            match value.zip(limit) {
+                Some((value, limit)) => {
+                    let name = self.name_with_store(name);
+                    self.metrics.add_at_most(&name, value, unit, limit);
+                }
+                None => self.add(name, value, unit),
+            }
         }
     }
 

@@ -116,7 +116,7 @@ pub(crate) fn write_and_compact(options: &VolumeOptions) -> Result<()> {
 }
 
 /// Returns the total size of the files in a folder and its subfolders.
-fn folder_size(folder: &Path) -> Result<u64> {
+pub(crate) fn folder_size(folder: &Path) -> Result<u64> {
     let mut bytes = 0;
     for file in fs::read_dir(folder)? {
         let file = file?;
