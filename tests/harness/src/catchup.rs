@@ -260,7 +260,7 @@ fn print_latencies(report: &Report, when: &str, stats: LoadStats, started: Insta
 }
 
 /// Returns the bytes sent on each of this host's connections to `port`, by the connection's local address.
-fn bytes_sent_by_connection(port: u16) -> Result<BTreeMap<String, u64>> {
+pub(crate) fn bytes_sent_by_connection(port: u16) -> Result<BTreeMap<String, u64>> {
     let output = run_ss_command(&["-tinOH"], port)?;
     let mut found = BTreeMap::new();
     for line in output.lines() {
@@ -279,14 +279,14 @@ fn bytes_sent_by_connection(port: u16) -> Result<BTreeMap<String, u64>> {
 }
 
 /// Resets all connections to `port`.
-fn reset_connections(port: u16) -> Result<()> {
+pub(crate) fn reset_connections(port: u16) -> Result<()> {
     let broken = run_ss_command(&["-tnHK"], port)?;
     ensure!(!broken.trim().is_empty(), "ss did not reset any connection");
     Ok(())
 }
 
 fn run_ss_command(flags: &[&str], port: u16) -> Result<String> {
-    let filter = format!("( dport = :{port} )");
+    let filter = format!("( dst 127.0.0.1 and dport = :{port} )");
     let mut ss = Process::new("ss");
     ss.args(flags).args(["state", "established", &filter]);
     let output = ss.output().context("run ss (from iproute2)")?;

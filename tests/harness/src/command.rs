@@ -11,7 +11,8 @@ use raft_storage::StoreKind;
 
 use crate::report::RunOptions;
 use crate::{
-    api, catchup, chat, crash, docs, failover, hostile, http, membership, replicas, upgrade,
+    api, catchup, chat, crash, database, docs, failover, hostile, http, membership, replicas,
+    upgrade,
 };
 
 /// Checks the guarantees of clusters of real processes while they are killed, partitioned, attacked and upgraded.
@@ -64,6 +65,19 @@ enum Command {
         /// The number of rounds [default: depends on the part and on --quick].
         #[arg(long)]
         rounds: Option<u64>,
+        #[command(flatten)]
+        options: RunOptions,
+    },
+    /// Kills nodes whose state is in a database, cuts their power, and interrupts the transfers of their snapshots.
+    Database {
+        /// Runs only this part [default: all].
+        part: Option<database::Scenario>,
+        /// Tests only this database [default: both].
+        #[arg(long)]
+        database: Option<replicas::program::Database>,
+        /// With `faults`: the state machines never sync a transaction. The run must detect this and fail.
+        #[arg(long)]
+        ignore_sync: bool,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -197,6 +211,7 @@ fn check_system(command: &Command) -> Result<()> {
     use {api::ApiScenario as Api, http::HttpScenario as Http};
     let (tool, needs) = match command {
         Command::Crash { .. } => ("crash", "FUSE, tmpfs, prlimit and strace"),
+        Command::Database { .. } => ("database", "FUSE and ss"),
         Command::Failover { .. } => ("failover", "network namespaces"),
         Command::Kubernetes { .. } => ("kubernetes", "network namespaces"),
         Command::Catchup { .. } => ("catchup", "/proc"),
@@ -233,6 +248,12 @@ fn run_subcommand(command: Command) -> Result<bool> {
             rounds,
             options,
         } => crash::run_crash_tests(part, &stores_to_test(store), lie, rounds, options),
+        Command::Database {
+            part,
+            database,
+            ignore_sync,
+            options,
+        } => database::run_database_tests(part, database, ignore_sync, options),
         Command::Api { part, options } => api::run_api_tests(part, options),
         Command::Cluster {
             part,

@@ -10,6 +10,7 @@
 //! - [`http`] clients, probes and proxies that reach the nodes over HTTP; also `kubernetes`
 //! - [`upgrade`] a released version and this one in one cluster
 //! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
+//! - [`database`] nodes whose state is in SQLite or RocksDB
 //! - [`docs`] the commands in the documents
 //!
 //! All of them share [`report`], [`programs`], [`random`] and [`workers`]; the crate `processes` starts and ends
@@ -26,6 +27,7 @@ pub mod catchup;
 pub mod chat;
 pub mod command;
 pub mod crash;
+pub mod database;
 pub mod docs;
 pub mod failover;
 pub mod hostile;
@@ -56,4 +58,6 @@ mod documents {
     struct MigratingDoctests;
     #[doc = include_str!("../../../docs/http.md")]
     struct HttpDoctests;
+    #[doc = include_str!("../../../docs/database.md")]
+    struct DatabaseDoctests;
 }

@@ -93,6 +93,18 @@ pub struct ExactlyOnceCheck {
     pub all: u64,
 }
 
+impl ExactlyOnceCheck {
+    pub(super) fn new(count_by_number: &BTreeMap<u64, u64>, bound: u64) -> Self {
+        let is_missing = |number: &u64| !count_by_number.contains_key(number);
+        let twice = count_by_number.iter().filter(|(_, times)| **times > 1);
+        Self {
+            missing: (0..bound).filter(is_missing).collect(),
+            twice: twice.map(|(number, _)| *number).collect(),
+            all: count_by_number.len() as u64,
+        }
+    }
+}
+
 impl Machine {
     /// Creates an empty state. Setting `corrupt_next` makes the next response wrong, which clears the flag.
     #[must_use]
@@ -118,13 +130,7 @@ impl Machine {
     /// Checks that [`Command::Mark`] was applied for each number below `bound`, and never twice for the same number.
     #[must_use]
     pub fn check_exactly_once(&self, bound: u64) -> ExactlyOnceCheck {
-        let is_missing = |number: &u64| !self.count_by_number.contains_key(number);
-        let twice = self.count_by_number.iter().filter(|(_, times)| **times > 1);
-        ExactlyOnceCheck {
-            missing: (0..bound).filter(is_missing).collect(),
-            twice: twice.map(|(number, _)| *number).collect(),
-            all: self.count_by_number.len() as u64,
-        }
+        ExactlyOnceCheck::new(&self.count_by_number, bound)
     }
 
     /// A hash of the bulk data, for comparing nodes.
@@ -242,7 +248,7 @@ pub fn summarize_snapshot(from: &mut dyn Read) -> io::Result<(usize, u64, u64)> 
 }
 
 /// Generates chunk `n` of the bulk data for `seed`. Replicas of released versions must generate the same bytes.
-fn generate_chunk(seed: u64, n: u32) -> Arc<[u8]> {
+pub(super) fn generate_chunk(seed: u64, n: u32) -> Arc<[u8]> {
     let mut random = Random::from_state(seed ^ u64::from(n) << 32);
     let mut bytes = Vec::with_capacity(CHUNK_BYTES);
     while bytes.len() < CHUNK_BYTES {

@@ -3,6 +3,7 @@
 //! Read in this order:
 //!
 //! - [`machine`] the state machine: registers, a counter, and bulk data of any size;
+//! - `database` a state machine for the same commands, in SQLite or RocksDB;
 //! - [`protocol`] the requests and responses on a replica's control connection;
 //! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
@@ -15,6 +16,8 @@
 
 pub mod client;
 pub mod cluster;
+#[cfg(feature = "rocksdb")]
+mod database;
 pub mod faults;
 pub mod load;
 pub mod machine;

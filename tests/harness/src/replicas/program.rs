@@ -17,12 +17,13 @@ use actix::prelude::*;
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 use raft_actor::{
-    AllowUpgrade, ChangeMembership, Config, Consistency, DeliveredBatch, GetMembers, GetMetrics,
-    GetStatus, GetVersions, Leave, MemberRole, MemberStatus, NodeFailure, NodeId, OpenSession,
-    Phase, ProposalId, Propose, ProposeError, RaftActor, Read, ReadError, Role, SessionId,
-    Shutdown, SnapshotPolicy, StartError, Step, Subscribe, TakeSnapshot, TransferLeadership,
-    WaitForEnd,
+    AllowUpgrade, BytesStateMachine, ChangeMembership, Config, Consistency, DeliveredBatch,
+    GetMembers, GetMetrics, GetStatus, GetVersions, Leave, MemberRole, MemberStatus, NodeFailure,
+    NodeId, OpenSession, Phase, ProposalId, Propose, ProposeError, RaftActor, Read, ReadError,
+    Role, SessionId, Shutdown, SnapshotPolicy, StartError, Step, Subscribe, TakeSnapshot,
+    TransferLeadership, WaitForEnd,
 };
+use raft_storage::StoreKind;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -100,6 +101,38 @@ pub struct ReplicaArgs {
     /// Enables mutual TLS with the files in this folder: `ca.pem`, `node-ID.pem`, `node-ID.key`.
     #[arg(long)]
     pub tls: Option<PathBuf>,
+    /// The log store of a new folder [default: the library's default].
+    #[arg(long)]
+    pub store: Option<StoreKind>,
+    /// Keeps the state in this database instead of in memory, and prints the library's log.
+    #[arg(long)]
+    pub database: Option<Database>,
+    /// Makes the state machine faulty: it never syncs a transaction.
+    #[arg(long, requires = "database")]
+    pub ignore_sync: bool,
+    /// How long checkpoints pause after a full snapshot [default: the library's default].
+    #[arg(long, requires = "database")]
+    pub snapshot_pause_ms: Option<u64>,
+}
+
+/// A database in which a replica can keep its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Database {
+    /// SQLite, through `examples::sqlite`.
+    Sqlite,
+    /// RocksDB, through `examples::rocks`.
+    Rocksdb,
+}
+
+impl Database {
+    /// The value of `--database` that selects this database.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sqlite => "sqlite",
+            Self::Rocksdb => "rocksdb",
+        }
+    }
 }
 
 /// The exit code of the replica if the node could not start.
@@ -115,6 +148,8 @@ const EXIT_DELAY: Duration = Duration::from_millis(100);
 
 struct Replica {
     raft: Addr<RaftActor>,
+    #[cfg(feature = "rocksdb")]
+    database: Option<Database>,
     corrupt_next_response: Arc<AtomicBool>,
     subscriptions: RefCell<HashMap<String, ActiveSubscription>>,
 }
@@ -179,6 +214,12 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
     if let Some(rate) = arguments.snapshot_bytes_per_s {
         config = config.max_snapshot_bytes_per_second(rate);
     }
+    if let Some(store) = arguments.store {
+        config = config.store(store);
+    }
+    if let Some(pause) = arguments.snapshot_pause_ms {
+        config = config.snapshot_pause(Duration::from_millis(pause));
+    }
     if let Some(address) = &arguments.listen {
         config = config.listen(address);
     }
@@ -215,20 +256,35 @@ fn kill_self_if_at_step(step: Step) {
     }
 }
 
+pub(super) async fn start_node(
+    arguments: &ReplicaArgs,
+    machine: impl BytesStateMachine,
+) -> Result<Addr<RaftActor>> {
+    let config = build_config(arguments)?;
+    Ok(match &arguments.join {
+        Some(members) => RaftActor::join_with(config, members.clone(), machine).await?,
+        None if arguments.lead => RaftActor::lead_with(config, machine).await?,
+        None => RaftActor::spawn_with(config, machine)?,
+    })
+}
+
 async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
     if let Some(step) = &arguments.die_at {
         set_kill_step(step)?;
     }
     let corrupt_next_response = Arc::new(AtomicBool::new(false));
     let machine = Machine::new(Arc::clone(&corrupt_next_response));
-    let config = build_config(arguments)?;
-    let raft = match &arguments.join {
-        Some(members) => RaftActor::join_with(config, members.clone(), machine).await?,
-        None if arguments.lead => RaftActor::lead_with(config, machine).await?,
-        None => RaftActor::spawn_with(config, machine)?,
+    let raft = match arguments.database {
+        None => start_node(arguments, machine).await?,
+        #[cfg(feature = "rocksdb")]
+        Some(database) => super::database::start(arguments, database).await?,
+        #[cfg(not(feature = "rocksdb"))]
+        Some(_) => bail!("--database needs the feature rocksdb"),
     };
     let replica = Rc::new(Replica {
         raft: raft.clone(),
+        #[cfg(feature = "rocksdb")]
+        database: arguments.database,
         corrupt_next_response,
         subscriptions: RefCell::default(),
     });
@@ -312,6 +368,12 @@ type ReplyResult = Result<Reply, ErrorReply>;
 
 impl Replica {
     async fn handle_request(&self, ask: Request) -> ReplyResult {
+        #[cfg(feature = "rocksdb")]
+        if let Some(database) = self.database
+            && let Some(read) = super::database::read(&self.raft, database, &ask).await
+        {
+            return read.map_err(refusal);
+        }
         match ask {
             Request::OpenSession => {
                 let session = self.raft.send(OpenSession::new()).await??;

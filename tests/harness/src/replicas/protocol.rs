@@ -82,7 +82,7 @@ pub enum Request {
     },
     /// Takes a snapshot, and returns the last index that it covers.
     Snapshot,
-    /// Returns a hash of this node's bulk data.
+    /// Returns a hash of this node's bulk data, or of all rows if its state is in a database.
     BulkHash,
     /// Returns the node's metrics.
     Metrics,

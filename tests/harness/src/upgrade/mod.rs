@@ -6,10 +6,12 @@
 //! - [`converted`]: that folder is converted to segments, and back.
 //! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
 //! - [`rolled_back`]: a voter that is rolled back to the second release after the switch must not stop the cluster.
+//! - [`checkpoint`]: the third release refuses the folder of a node whose state is in a database.
 //!
 //! `scripts/released` builds the released programs.
 
 mod chat;
+mod checkpoint;
 mod converted;
 mod folder;
 mod left_behind;
@@ -161,7 +163,7 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
         match release {
             Release::First => left_behind::test_rollback_before_switch(&run)?,
             Release::Second => rolled_back::test_rollback_after_switch(&run)?,
-            Release::Third => {}
+            Release::Third => checkpoint::test_checkpoint_is_refused(&run)?,
         }
         folder
             .join()

@@ -1,0 +1,324 @@
+//! Kills nodes and cuts their power under load, while checkpoints, full snapshots and restores are frequent.
+//!
+//! Each node has its own simulated disk. A fault hits one node, all nodes at once, or a node that is restoring a
+//! snapshot. One proposal is recorded before each fault, and its retries must return the first response.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use processes::{lock, wait_for};
+
+use super::{
+    RESTORED, TOOK_CHECKPOINT, TOOK_FULL_SNAPSHOT, count_in_log, has_applied, tables, wait_applied,
+    wait_compacted,
+};
+use crate::crash::disk::{DataLoss, Disk, ROOT_INODE};
+use crate::crash::fuse::MountedDisk;
+use crate::crash::mounts;
+use crate::random::Random;
+use crate::replicas::client::Session;
+use crate::replicas::cluster::{Network, Replicas, WAIT_TIMEOUT};
+use crate::replicas::machine::Command;
+use crate::replicas::marks::with_exactly_once_load;
+use crate::replicas::program::Database;
+use crate::replicas::protocol::{Reply, Request};
+use crate::replicas::slot::Slot;
+use crate::report::Report;
+
+const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 100";
+/// A power loss comes within this many calls that change or sync the disk.
+const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
+/// How many times a fault is aimed at a restore again, if no fault of its kind has hit one yet.
+const MAX_EXTRA_ROUNDS: u64 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Kill,
+    PowerLoss,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target {
+    OneNode,
+    RestoringNode,
+    AllNodes,
+}
+
+/// The rounds of each kind of fault cycle through these targets.
+const TARGETS: [Target; 3] = [Target::AllNodes, Target::RestoringNode, Target::OneNode];
+
+/// The number of rounds with one kind of fault, and how many of them interrupted a restore.
+#[derive(Clone, Copy, Debug, Default)]
+struct FaultCount {
+    all: u64,
+    in_restore: u64,
+}
+
+pub(super) fn run(
+    report: &mut Report,
+    mut random: Random,
+    database: Database,
+    ignore_sync: bool,
+) -> Result<()> {
+    if let Some(missing) = mounts::unavailable_reason(true) {
+        report.record_skip(&format!("needs {missing}"));
+        return Ok(());
+    }
+    let mut args = vec!["--database", database.name()];
+    args.extend(ARGS.split(' '));
+    args.extend(ignore_sync.then_some("--ignore-sync"));
+    let folder = report.dir().join("nodes");
+    let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
+    let nodes = replicas.ids().map(|id| Node::mount(replicas.replica(id)));
+    let nodes = nodes.collect::<Result<Vec<_>>>()?;
+    replicas.start_all()?;
+    let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
+    // While the first sequence number is reserved, the cluster must keep all responses of the session.
+    let _first = session.reserve();
+    let mut test = FaultTest {
+        replicas: &replicas,
+        session: &session,
+        nodes,
+        recorded: Vec::new(),
+        counts: Default::default(),
+    };
+    let seed = report.seed;
+    test.record_proposal(Command::Fill { chunks: 1, seed })?;
+    let (kills, losses) = report.full_or_quick((100, 30), (3, 3));
+    let stats = with_exactly_once_load(&replicas, &mut random, |_, random| {
+        for round in 0..kills + losses {
+            // Spread the power losses evenly among the kills.
+            let is_loss = round * losses % (kills + losses) < losses;
+            let fault = if is_loss {
+                Fault::PowerLoss
+            } else {
+                Fault::Kill
+            };
+            let target = TARGETS[test.counts[fault as usize].all as usize % TARGETS.len()];
+            test.run_round(report, fault, target, random)?;
+        }
+        for fault in [Fault::Kill, Fault::PowerLoss] {
+            for _ in 0..MAX_EXTRA_ROUNDS {
+                if test.counts[fault as usize].in_restore == 0 {
+                    test.run_round(report, fault, Target::RestoringNode, random)?;
+                }
+            }
+        }
+        Ok(())
+    })?;
+    for node in &test.nodes {
+        test.expect_first_responses(&node.slot, &test.recorded)?;
+        let counter = Request::Counter { stale: false };
+        let counter = replicas.retry_request(&node.slot, &counter)?;
+        let added = Reply::Value(test.recorded.len() as u64 - 1);
+        ensure!(
+            counter == added,
+            "the counter is {counter:?}, not {added:?}"
+        );
+    }
+    tables::compare_and_stop(report, &replicas, database)?;
+
+    let figures = &mut report.metrics;
+    let [killed, lost_power] = test.counts;
+    figures.add_at_least("kills", killed.all, "count", kills);
+    figures.add_at_least("kills_in_restores", killed.in_restore, "count", 1);
+    figures.add_at_least("power_losses", lost_power.all, "count", losses);
+    figures.add_at_least(
+        "power_losses_in_restores",
+        lost_power.in_restore,
+        "count",
+        1,
+    );
+    for (name, line) in [
+        ("checkpoints", TOOK_CHECKPOINT),
+        ("full_snapshots", TOOK_FULL_SNAPSHOT),
+        ("restores", RESTORED),
+    ] {
+        let counts = test.nodes.iter().map(|node| count_in_log(&node.slot, line));
+        figures.add_at_least(name, counts.sum::<u64>(), "count", 2);
+    }
+    figures.add_at_least("commands", stats.proposed_count, "count", 10 * kills);
+    figures.add_exactly("lost", stats.lost_count, "count", 0);
+    figures.add_exactly("twice", stats.twice, "count", 0);
+    Ok(())
+}
+
+/// A replica whose data folder is a simulated disk.
+struct Node {
+    slot: Arc<Slot>,
+    disk: Arc<Mutex<Disk>>,
+    mounted: Option<MountedDisk>,
+}
+
+impl Node {
+    fn mount(slot: Arc<Slot>) -> Result<Self> {
+        fs::create_dir(&slot.data_dir)?;
+        let disk = Arc::new(Mutex::new(match slot.number {
+            1 => Disk::default(),
+            _ => Disk::with_unordered_names(),
+        }));
+        let mounted = Some(MountedDisk::mount(Arc::clone(&disk), &slot.data_dir)?);
+        Ok(Self {
+            slot,
+            disk,
+            mounted,
+        })
+    }
+
+    /// Whether the disk has the folder into which a snapshot is restored.
+    fn has_partial_database(&self) -> bool {
+        let disk = lock(&self.disk);
+        let state = disk.lookup(ROOT_INODE, "state");
+        let names = state.and_then(|state| disk.list_folder(state));
+        names.is_ok_and(|names| names.iter().any(|(name, _)| name.ends_with(".part")))
+    }
+
+    /// Discards unsynced data of the stopped node. Mounting the disk again also empties the kernel's cache.
+    fn lose_unsynced_data(&mut self, random: &mut Random) -> Result<String> {
+        self.mounted.take().context("mounted")?.unmount()?;
+        let loss = match random.below(2) {
+            0 => DataLoss::All,
+            _ => random.pick(&[
+                DataLoss::TrailingPages,
+                DataLoss::RandomPages,
+                DataLoss::RandomSectors,
+            ]),
+        };
+        let lost = lock(&self.disk).apply_power_loss(loss, random);
+        self.mounted = Some(MountedDisk::mount(
+            Arc::clone(&self.disk),
+            &self.slot.data_dir,
+        )?);
+        Ok(lost)
+    }
+}
+
+struct FaultTest<'a> {
+    replicas: &'a Replicas,
+    session: &'a Session,
+    nodes: Vec<Node>,
+    /// The recorded proposals, each with its first response.
+    recorded: Vec<(Request, Reply)>,
+    /// The counts for each [`Fault`].
+    counts: [FaultCount; 2],
+}
+
+impl FaultTest<'_> {
+    /// Injects one fault, restarts the nodes that it has hit, and waits until they have caught up.
+    fn run_round(
+        &mut self,
+        report: &Report,
+        fault: Fault,
+        target: Target,
+        random: &mut Random,
+    ) -> Result<()> {
+        self.record_proposal(Command::Add(1))?;
+        let one = random.below(3) as usize;
+        let victims = match target {
+            Target::AllNodes => 0..3,
+            Target::OneNode | Target::RestoringNode => one..one + 1,
+        };
+        let restores_before = match target {
+            Target::RestoringNode => self.start_restore(&self.nodes[one])?,
+            Target::OneNode | Target::AllNodes => {
+                thread::sleep(Duration::from_millis(random.below(200)));
+                None
+            }
+        };
+        inject(fault, &self.nodes[victims.clone()], random)?;
+        let restores = || count_in_log(&self.nodes[one].slot, RESTORED);
+        let in_restore = restores_before.is_some_and(|before| before == restores());
+        let count = &mut self.counts[fault as usize];
+        count.all += 1;
+        count.in_restore += u64::from(in_restore);
+        let mut what = format!("{fault:?} {}, {target:?}", count.all);
+        for node in &mut self.nodes[victims.clone()] {
+            what += &format!("; {}", node.slot);
+            if in_restore {
+                what += " during a restore";
+            }
+            if fault == Fault::PowerLoss {
+                what += &format!(" ({})", node.lose_unsynced_data(random)?);
+            }
+            self.replicas.start(&node.slot, &[])?;
+        }
+        report.print_progress(&what);
+        let newest = &self.recorded[self.recorded.len() - 1..];
+        let Reply::Applied { index, .. } = newest[0].1 else {
+            bail!("a proposal was answered with {:?}", newest[0].1);
+        };
+        for node in &self.nodes {
+            wait_applied(self.replicas, &node.slot, index)?;
+        }
+        let mut victims = self.nodes[victims].iter();
+        victims.try_for_each(|node| self.expect_first_responses(&node.slot, newest))
+    }
+
+    /// Keeps `node` offline until it needs a snapshot, and starts it. Returns as soon as the node restores one, with the
+    /// number of restores that it has completed before. Returns `None` if the restore ended before it was noticed.
+    fn start_restore(&self, node: &Node) -> Result<Option<u64>> {
+        node.slot.kill()?;
+        let needed = self.replicas.wait_leader()?.link.metrics()?;
+        let needed = needed.get("raft_last_index").context("no last index")? + 1;
+        wait_compacted(self.replicas, needed)?;
+        let before = count_in_log(&node.slot, RESTORED);
+        self.replicas.start(&node.slot, &[])?;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
+            // A restore can take less time than a request for the status, so the disk is checked more often.
+            for _ in 0..100 {
+                if node.has_partial_database() {
+                    return Ok(Some(before));
+                }
+                thread::sleep(Duration::from_millis(1));
+            }
+            if has_applied(&node.slot, needed)? {
+                return Ok(None);
+            }
+        }
+        bail!("{} restores nothing:\n{}", node.slot, node.slot.log_tail())
+    }
+
+    fn record_proposal(&mut self, command: Command) -> Result<()> {
+        let proposal = Request::Propose {
+            command,
+            name: self.session.reserve().to_id(),
+            timeout_ms: 2000,
+        };
+        let leader = self.replicas.wait_leader()?;
+        let response = self.replicas.retry_request(&leader, &proposal)?;
+        self.recorded.push((proposal, response));
+        Ok(())
+    }
+
+    fn expect_first_responses(&self, slot: &Slot, recorded: &[(Request, Reply)]) -> Result<()> {
+        for (proposal, first) in recorded {
+            let again = self.replicas.retry_request(slot, proposal)?;
+            ensure!(
+                again == *first,
+                "{slot} answers {proposal:?} with {again:?}, but the first response was {first:?}"
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Stops `victims` a random moment from now.
+fn inject(fault: Fault, victims: &[Node], random: &mut Random) -> Result<()> {
+    match fault {
+        Fault::Kill => thread::sleep(Duration::from_millis(random.below(20))),
+        Fault::PowerLoss => {
+            let first = &victims[random.below(victims.len() as u64) as usize].disk;
+            lock(first).power_off_after_calls(random.between(1, MAX_CALLS_TO_POWER_LOSS));
+            // If the node is idle, the power is cut without reaching that call.
+            wait_for(Duration::from_secs(1), || {
+                lock(first).is_powered_off().then_some(())
+            });
+            victims.iter().for_each(|node| lock(&node.disk).power_off());
+        }
+    }
+    victims.iter().try_for_each(|node| node.slot.kill())
+}

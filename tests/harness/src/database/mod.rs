@@ -1,0 +1,95 @@
+//! Tests clusters whose state is in SQLite or RocksDB, through the modules that users copy from the examples.
+//!
+//! - [`faults`]: nodes are killed and lose power, also while they restore a snapshot.
+//! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
+//! - [`tables`]: compares the application's tables at the end of each scenario.
+
+mod faults;
+mod tables;
+mod transfer;
+
+use anyhow::{Result, bail};
+use clap::ValueEnum;
+
+use crate::crash::mounts;
+use crate::replicas::cluster::Replicas;
+use crate::replicas::program::Database;
+use crate::replicas::slot::Slot;
+use crate::report::{self, RunOptions};
+
+/// The log lines that the scenarios count.
+pub(crate) const TOOK_CHECKPOINT: &str = "took a checkpoint in";
+const TOOK_FULL_SNAPSHOT: &str = "took a snapshot in";
+const RESTORED: &str = "restored a snapshot in";
+
+/// A test scenario of `harness database`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Scenario {
+    /// Kills and power losses under load.
+    Faults,
+    /// A node whose folder was deleted rejoins under load.
+    Emptied,
+    /// A new node joins an idle cluster.
+    Late,
+}
+
+pub(crate) fn run_database_tests(
+    part: Option<Scenario>,
+    database: Option<Database>,
+    ignore_sync: bool,
+    options: RunOptions,
+) -> Result<bool> {
+    let parts = part.map_or(Scenario::value_variants().to_vec(), |part| vec![part]);
+    let databases = database.map_or(Database::value_variants().to_vec(), |one| vec![one]);
+    let mut passed = true;
+    for database in databases {
+        let name = format!("database_{}", database.name());
+        passed &= report::run(&name, options, |report| {
+            let _sweeper = mounts::start_unmounter(&report.dir())?;
+            report.run_scenarios(&parts, |part, report, random| match part {
+                Scenario::Faults => faults::run(report, random, database, ignore_sync),
+                Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),
+            })
+        })?;
+    }
+    Ok(passed)
+}
+
+/// Counts the lines that contain `text` in the log of all runs of a replica.
+fn count_in_log(slot: &Slot, text: &str) -> u64 {
+    slot.read_log().matches(text).count() as u64
+}
+
+/// Waits until the log of every running node has lost the entry at `index`. Only a full snapshot can then replace it.
+fn wait_compacted(replicas: &Replicas, index: u64) -> Result<()> {
+    replicas.wait_until(&format!("the compaction of entry {index}"), || {
+        let starts = replicas.running().into_iter().map(|slot| {
+            let metrics = slot.link.metrics().ok()?;
+            metrics.get("raft_log_start_index").copied()
+        });
+        starts.min()?.filter(|start| *start >= index).map(drop)
+    })
+}
+
+/// Waits until the node in `slot` has applied the entry at `index`. Fails at once if the node exits or fails.
+fn wait_applied(replicas: &Replicas, slot: &Slot, index: u64) -> Result<()> {
+    replicas.wait_until(&format!("{slot} to apply entry {index}"), || {
+        has_applied(slot, index)
+            .map(|has| has.then_some(()))
+            .transpose()
+    })?
+}
+
+/// Returns whether the node in `slot` has applied the entry at `index`, or an error if it has exited or failed.
+fn has_applied(slot: &Slot, index: u64) -> Result<bool> {
+    if let Some(status) = slot.poll_exit() {
+        bail!("{slot} exited with {status}:\n{}", slot.log_tail());
+    }
+    let Ok(status) = slot.link.status() else {
+        return Ok(false);
+    };
+    match status.failure {
+        Some(failure) => bail!("{slot} failed: {failure}\n{}", slot.log_tail()),
+        None => Ok(status.is_running && status.applied >= index),
+    }
+}

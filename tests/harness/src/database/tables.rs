@@ -1,0 +1,67 @@
+//! Compares the application's tables of all nodes.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use processes::command;
+
+use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
+use crate::replicas::machine::FnvHasher;
+use crate::replicas::program::Database;
+use crate::replicas::protocol::Request;
+use crate::replicas::slot::Slot;
+use crate::report::Report;
+
+/// Checks that all nodes have the same rows, and kills them. SQLite's files are then also compared by `sqlite3`.
+pub(super) fn compare_and_stop(
+    report: &mut Report,
+    replicas: &Replicas,
+    database: Database,
+) -> Result<()> {
+    replicas.wait_all_applied(WAIT_TIMEOUT)?;
+    let slots = replicas.running();
+    ensure!(slots.len() == 3, "only {} nodes are running", slots.len());
+    let hash = |slot: &Slot| slot.link.call_u64(Request::BulkHash, WAIT_TIMEOUT);
+    let hashes = slots.iter().map(|slot| hash(slot));
+    let hashes = hashes.collect::<Result<Vec<_>, _>>()?;
+    ensure!(
+        hashes.iter().all(|hash| *hash == hashes[0]),
+        "the nodes have different rows, with the hashes {hashes:?}"
+    );
+    slots.iter().try_for_each(|slot| slot.kill())?;
+    if database != Database::Sqlite {
+        return Ok(());
+    }
+    if command("sqlite3").arg("-version").output().is_err() {
+        report.record_skip("comparing the files needs the program sqlite3");
+        return Ok(());
+    }
+    let dumps = slots.iter().map(|slot| summarize_with_sqlite3(slot));
+    let dumps = dumps.collect::<Result<Vec<_>>>()?;
+    let (rows, _) = dumps[0];
+    ensure!(
+        rows > 0 && dumps.iter().all(|dump| *dump == dumps[0]),
+        "sqlite3 finds different or empty tables; their rows and hashes are {dumps:?}"
+    );
+    report.print_progress(&format!("sqlite3 finds the same {rows} rows on all nodes"));
+    Ok(())
+}
+
+/// Checks the integrity of a stopped node's database, and returns the number and the hash of the application's rows.
+fn summarize_with_sqlite3(slot: &Slot) -> Result<(usize, u64)> {
+    let state = slot.data_dir.join("state");
+    let numbers = fs::read_dir(&state)?.flatten();
+    let numbers = numbers.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
+    let newest = numbers.max().context("the node has no database")?;
+    let mut sqlite3 = command("sqlite3");
+    sqlite3.args(["-init", "/dev/null", "-bail"]);
+    sqlite3.arg(state.join(newest.to_string()).join("db"));
+    sqlite3.arg("PRAGMA integrity_check; SELECT key, hex(value) FROM items ORDER BY key");
+    let ended = processes::run("sqlite3", sqlite3, WAIT_TIMEOUT)?;
+    let rows = ended.stdout.strip_prefix("ok\n");
+    let rows = rows.filter(|_| ended.status.success()).with_context(|| {
+        let (stdout, stderr) = (&ended.stdout, &ended.stderr);
+        format!("sqlite3 rejects the database of {slot}: {stdout:.500} {stderr}")
+    })?;
+    Ok((rows.lines().count(), FnvHasher::hash_bytes(rows.as_bytes())))
+}
