@@ -159,8 +159,13 @@ impl<D: DiskStateMachine> OnDisk<D> {
         if let Some(from) = snapshot {
             D::restore(&empty, self.version, &mut io::BufReader::new(from))?;
         }
-        self.database = Some((self.open)(&folders.finish(&empty)?)?);
-        Ok(())
+        let complete = folders.finish(&empty)?;
+        self.open_in(&complete)
+    }
+
+    fn open_in(&mut self, folder: &Path) -> Result<(), Fatal> {
+        self.database = Some((self.open)(folder)?);
+        Ok(StateFolders::sync_names(folder)?)
     }
 
     /// Begins a snapshot, unless it could fill the disk: that would stop one leader after another.

@@ -90,6 +90,20 @@ impl StateFolders {
         sync_folder(&self.0).map(|()| complete)
     }
 
+    /// Syncs `folder` and the folders in it. A database that was just opened there may have created a folder of its
+    /// own without making the name durable, as RocksDB does.
+    ///
+    /// # Errors
+    /// A folder cannot be listed or synced.
+    pub fn sync_names(folder: &Path) -> Result<(), StorageError> {
+        for file in list_folder(folder)? {
+            if file.file_type().is_ok_and(|kind| kind.is_dir()) {
+                Self::sync_names(&file.path())?;
+            }
+        }
+        sync_folder(folder)
+    }
+
     /// Returns the total size of the files, and the free space on their disk if that is known.
     #[must_use]
     pub fn used_and_free_bytes(&self) -> (u64, Option<u64>) {

@@ -95,7 +95,7 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         let Some(folder) = folders.current()? else {
             return Ok(false);
         };
-        self.database = Some((self.open)(&folder)?);
+        self.open_in(&folder)?;
         Ok(true)
     }
 
