@@ -28,7 +28,9 @@ use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
-const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 100";
+/// The pause must outlast Raft's delay after failed transfers. Otherwise a checkpoint replaces each full snapshot before
+/// it is sent.
+const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000";
 /// A power loss comes within this many calls that change or sync the disk.
 const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
 /// How many times a fault is aimed at a restore again, if no fault of its kind has hit one yet.
