@@ -267,11 +267,20 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
         ];
         Database::open_cf_descriptors(database, &TransactionDBOptions::new(), folder, families)
     };
+    fs::create_dir_all(folder)?;
+    let mut has_log = false;
+    for file in fs::read_dir(folder)? {
+        let path = file?.path();
+        if path.extension().is_some_and(|end| end == "log") {
+            // RocksDB keeps the log of a killed process without syncing it. If a later power cut tore that file,
+            // the database would not open.
+            File::options().write(true).open(path)?.sync_all()?;
+            has_log = true;
+        }
+    }
     // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
     // refuses a database without a log file, such as a restored one, so opening it once must create that file.
-    fs::create_dir_all(folder)?;
-    let mut files = fs::read_dir(folder)?.flatten();
-    if !files.any(|file| file.path().extension().is_some_and(|end| end == "log")) {
+    if !has_log {
         open(&options)?;
     }
     let mut tracking = options.clone();
