@@ -46,6 +46,15 @@ pub(crate) fn run_database_tests(
         let name = format!("database_{}", database.name());
         passed &= report::run(&name, options, |report| {
             let _sweeper = mounts::start_unmounter(&report.dir())?;
+            let mut parts = parts.clone();
+            if report.is_quick && part.is_none() {
+                // The short form has time for only one transfer with each database.
+                let omitted = match database {
+                    Database::Sqlite => Scenario::Late,
+                    Database::Rocksdb => Scenario::Emptied,
+                };
+                parts.retain(|part| *part != omitted);
+            }
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
                 Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),
