@@ -8,6 +8,7 @@
 mod bounds;
 mod changes;
 mod command_limits;
+mod database;
 mod delivery;
 mod disks;
 mod elections;
@@ -17,6 +18,7 @@ mod handle;
 mod identity;
 mod leader_task;
 mod leaving;
+mod local_errors;
 mod log_lines;
 mod machine;
 mod membership;

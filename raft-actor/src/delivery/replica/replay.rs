@@ -52,12 +52,12 @@ impl Replica {
         let refuse = |why: String| {
             let remedy = match kind {
                 SnapshotKind::Checkpoint => {
-                    "if `raftctl status` shows that a majority of the voters is healthy without this node, move \
-                         its data folder away and let it join again. If not, restore a backup"
+                    "replace the node: once `raftctl status` shows a healthy majority without it, move its data \
+                     folder away and let it join again. Without such a majority, restore a backup"
                 }
                 SnapshotKind::Full => {
-                    "move `state` out of the data folder and keep it: the node then rebuilds the database from \
-                          its own snapshot and log, or from the other nodes"
+                    "move `state` out of the data folder, and the node rebuilds the database from its snapshot and \
+                     log, or from other nodes. Keep the old one until you have checked the result"
                 }
             };
             RecoverError::MachineStorage(format!(

@@ -9,6 +9,7 @@
 mod adder;
 mod certificates;
 mod cluster;
+pub(crate) mod database;
 mod hosts;
 mod lines;
 mod node;

@@ -1,0 +1,486 @@
+//! State machines that keep their state in a database.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_actor::testing::TestCluster;
+use raft_actor::{
+    BackupError, CommandError, CommandOutcome, Config, ConfigError, Consistency, HealthWarning,
+    MemoryDisk, NodeFailure, NodeId, OfflineError, OnDisk, OpenSession, Position, ProposeError,
+    Raft, SnapshotPolicy, StartError, Update, read_snapshot, write_snapshot,
+};
+use raft_storage::offline;
+
+use crate::support::database::Command::{Add, AddLater};
+use crate::support::database::{Account, FileDb, Probe};
+use crate::support::wait_until;
+
+type Disk = OnDisk<FileDb>;
+const NODE_1: NodeId = NodeId(1);
+
+/// Compacts the whole log after about 20 entries.
+fn compacting(config: Config) -> Config {
+    let (every_entries, every_bytes, margin_entries) = (20, 0, 0);
+    config.snapshots(SnapshotPolicy {
+        every_entries,
+        every_bytes,
+        margin_entries,
+    })
+}
+
+async fn start(cluster: &TestCluster, id: u64, probe: &Probe) -> Raft {
+    try_start(cluster, id, probe).await.unwrap()
+}
+
+async fn try_start(cluster: &TestCluster, id: u64, probe: &Probe) -> Result<Raft, StartError> {
+    Raft::start_with(compacting(cluster.config(NodeId(id))), probe.machine::<0>()).await
+}
+
+/// Starts three nodes, of which the first one leads.
+async fn start_three(cluster: &TestCluster, probes: &[Probe; 3]) -> Vec<Raft> {
+    let nodes = join_all(
+        (1..)
+            .zip(probes)
+            .map(|(id, probe)| start(cluster, id, probe)),
+    )
+    .await;
+    wait_until("node 1 to lead", async || {
+        nodes[0].transfer_leadership(Some(NODE_1)).await.is_ok()
+    })
+    .await;
+    nodes
+}
+
+async fn add_ones(raft: &Raft, count: usize) {
+    for _ in 0..count {
+        raft.apply::<Disk>(&Add(1)).await.unwrap();
+    }
+}
+
+/// Adds ones until a checkpoint covers all current entries, and returns the sum.
+async fn compact(raft: &Raft) -> i64 {
+    let (index, mut sum) = (raft.read_index().await.unwrap(), 0);
+    wait_until("a checkpoint", async || {
+        sum = raft.apply::<Disk>(&Add(1)).await.unwrap();
+        raft.status().await.unwrap().log_start > index
+    })
+    .await;
+    sum
+}
+
+async fn sum(raft: &Raft) -> i64 {
+    let mut sum = None;
+    wait_until("a read", async || {
+        sum = raft.read(|db: &FileDb| db.account.sum).await.ok();
+        sum.is_some()
+    })
+    .await;
+    sum.unwrap().value
+}
+
+fn has_checkpoint(dir: &Path) -> bool {
+    let export = offline::export(
+        dir,
+        offline::ExportFormat::Raw,
+        offline::ExportTarget::Stream(&mut Vec::new()),
+    );
+    matches!(export, Err(OfflineError::Checkpoint { .. }))
+}
+
+#[tokio::test]
+async fn a_restart_applies_nothing_again_and_keeps_outcomes_and_timers() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = start(&cluster, 1, &probe).await;
+    let before = compact(&raft).await;
+    raft.shutdown().await.unwrap();
+    let raft = Raft::start_with(cluster.config(NODE_1), Disk::new())
+        .await
+        .unwrap();
+    let session = raft.open_session(OpenSession::new()).await.unwrap();
+    let (first, second) = (session.reserve(), session.reserve());
+    let refused = session
+        .apply_as::<Disk>(second, &Add(-1_000_000))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        session
+            .apply_as::<Disk>(first, &AddLater(600))
+            .await
+            .unwrap(),
+        before
+    );
+    let from = raft.read_index().await.unwrap().prev();
+    raft.shutdown().await.unwrap();
+
+    let probe = Probe::default();
+    let raft = Raft::start_with(cluster.config(NODE_1), probe.machine::<0>())
+        .await
+        .unwrap();
+    wait_until("the timer", async || sum(&raft).await == before + 1000).await;
+    let session = raft.resume_session(session.id(), first);
+    assert_eq!(
+        session
+            .apply_as::<Disk>(second, &Add(-1_000_000))
+            .await
+            .unwrap_err(),
+        refused
+    );
+    assert_eq!(
+        session
+            .apply_as::<Disk>(first, &AddLater(600))
+            .await
+            .unwrap(),
+        before
+    );
+    assert_eq!(probe.calls().commands, 0);
+    let update = raft
+        .updates(Position::Index(from))
+        .await
+        .unwrap()
+        .recv()
+        .await
+        .unwrap();
+    assert!(
+        matches!(
+            update,
+            Update::Command {
+                outcome: CommandOutcome::Refused,
+                ..
+            }
+        ),
+        "{update:?}"
+    );
+}
+
+#[tokio::test]
+async fn the_log_and_the_records_are_compacted_without_a_snapshot() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = start(&cluster, 1, &probe).await;
+    add_ones(&raft, 200).await;
+    let index = raft.read_index().await.unwrap().0;
+    wait_until("old records to be deleted", async || {
+        add_ones(&raft, 1).await;
+        raft.read(move |db: &Disk| db.records.keys().all(|key| *key > index))
+            .await
+            .unwrap()
+            .value
+    })
+    .await;
+    assert_eq!(probe.calls().snapshots, 0);
+}
+
+#[tokio::test]
+async fn idle_sessions_do_not_enlarge_a_record() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = Raft::start_with(cluster.config(NODE_1), probe.machine::<0>())
+        .await
+        .unwrap();
+    for _ in 0..9 {
+        let opened = join_all((0..1000).map(|_| raft.addr().send(OpenSession::new()))).await;
+        assert!(opened.iter().all(|session| matches!(session, Ok(Ok(_)))));
+    }
+    add_ones(&raft, 2).await;
+    assert_eq!(probe.calls().last_record_bytes, 34);
+}
+
+#[tokio::test]
+async fn a_disk_error_stops_one_node_and_is_no_refusal() {
+    for method in ["begin", "apply", "commit"] {
+        let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+        let nodes = start_three(&cluster, &probes).await;
+        add_ones(&nodes[0], 1).await;
+        let log = nodes[0].applied_log().await.unwrap();
+        let applied = log.last_index();
+        probes[0].calls().fails_in = method;
+        let error = nodes[0].apply::<Disk>(&Add(10)).await.unwrap_err();
+        assert!(
+            matches!(error, CommandError::Propose(ProposeError::Unknown { .. })),
+            "{error}"
+        );
+        let failure = nodes[0].ended().await.unwrap_err();
+        assert!(
+            matches!(failure, NodeFailure::StateMachine { .. })
+                && failure.to_string().contains(method),
+            "{failure}"
+        );
+        assert_eq!(log.last_index(), applied);
+        assert_eq!(sum(&nodes[1]).await, 11);
+        nodes[0].shutdown().await.unwrap_err();
+        assert_eq!(sum(&start(&cluster, 1, &Probe::default()).await).await, 11);
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_database_is_rebuilt_or_refused() {
+    let run_alone = async |cluster: &TestCluster, count| {
+        let raft = start(cluster, 1, &Probe::default()).await;
+        add_ones(&raft, count).await;
+        raft.shutdown().await.unwrap();
+    };
+    let refusal = async |cluster: &TestCluster, expected: &str| {
+        let error = try_start(cluster, 1, &Probe::default()).await.unwrap_err();
+        assert!(
+            matches!(error, StartError::OwnDisk(_)) && error.to_string().contains(expected),
+            "{error}"
+        );
+    };
+    let [cluster, other] = [1, 1].map(|size| TestCluster::new(size).unwrap());
+    let file = |cluster: &TestCluster, number: u32| {
+        cluster.data_dir(NODE_1).join(format!("state/{number}/db"))
+    };
+    tokio::join!(run_alone(&cluster, 5), run_alone(&other, 2));
+    let (old, foreign) = (
+        fs::read(file(&cluster, 1)).unwrap(),
+        fs::read(file(&other, 1)).unwrap(),
+    );
+    fs::write(file(&cluster, 1), &foreign).unwrap();
+    refusal(&cluster, "another cluster").await;
+    assert_eq!(fs::read(file(&cluster, 1)).unwrap(), foreign);
+    fs::write(file(&other, 1), &old).unwrap();
+    refusal(&other, "but the log ends").await;
+    fs::write(file(&cluster, 1), "damaged").unwrap();
+    refusal(&cluster, "move `state` out").await;
+
+    // The whole log is still there.
+    fs::remove_file(file(&cluster, 1)).unwrap();
+    let raft = start(&cluster, 1, &Probe::default()).await;
+    assert_eq!(sum(&raft).await, 5);
+    let expected = compact(&raft).await;
+    raft.shutdown().await.unwrap();
+    let current = fs::read(file(&cluster, 2)).unwrap();
+    for wrong in [&old, &foreign] {
+        fs::write(file(&cluster, 2), wrong).unwrap();
+        refusal(&cluster, "only it had the state").await;
+    }
+    fs::remove_file(file(&cluster, 2)).unwrap();
+    refusal(&cluster, "only it had the state").await;
+
+    fs::write(file(&cluster, 2), current).unwrap();
+    let raft = start(&cluster, 1, &Probe::default()).await;
+    raft.take_snapshot().await.unwrap();
+    raft.shutdown().await.unwrap();
+    fs::write(file(&cluster, 2), old).unwrap();
+    assert_eq!(
+        sum(&start(&cluster, 1, &Probe::default()).await).await,
+        expected
+    );
+    assert!(file(&cluster, 3).exists() && !file(&cluster, 2).exists());
+}
+
+#[tokio::test]
+async fn a_database_needs_a_data_folder() {
+    let config = TestCluster::new(1)
+        .unwrap()
+        .config(NODE_1)
+        .memory(MemoryDisk::new());
+    let started = Raft::start_with(config, Disk::new()).await;
+    assert!(matches!(
+        started,
+        Err(StartError::Config(ConfigError::NoDataDir))
+    ));
+}
+
+#[tokio::test]
+async fn a_leader_that_cannot_take_a_snapshot_lets_another_node_send_one() {
+    let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+    let nodes = start_three(&cluster, &probes).await;
+    nodes[2].shutdown().await.unwrap();
+    compact(&nodes[0]).await;
+    let expected = compact(&nodes[1]).await;
+    probes[0].calls().fails_in = "snapshot";
+    let late = start(&cluster, 3, &probes[2]).await;
+    assert_eq!(sum(&late).await, expected);
+    assert_eq!(probes[1].calls().snapshots, 1);
+    let warnings = nodes[0].health_warnings().await.unwrap();
+    assert!(
+        matches!(
+            warnings[..],
+            [HealthWarning::SnapshotFailed { attempts: 1, .. }]
+        ),
+        "{warnings:?}"
+    );
+    // The follower deletes the received snapshot, although the cluster is idle.
+    wait_until("a checkpoint", async || {
+        has_checkpoint(&cluster.data_dir(NodeId(3)))
+    })
+    .await;
+    assert!(!has_checkpoint(&cluster.data_dir(NodeId(2))));
+}
+
+#[tokio::test]
+async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let (dir, temp) = (cluster.data_dir(NODE_1), tempfile::tempdir().unwrap());
+    let raft = start(&cluster, 1, &probe).await;
+    let expected = compact(&raft).await;
+    let error = offline::backup(&dir, &temp.path().join("copy")).unwrap_err();
+    assert!(error.to_string().contains("raftctl snapshot"), "{error}");
+    probe.calls().fails_in = "snapshot";
+    assert!(matches!(
+        raft.open_backup(Consistency::Stale).await,
+        Err(BackupError::Snapshot(_))
+    ));
+    probe.calls().fails_in = "";
+    let (file, restored) = (temp.path().join("backup"), temp.path().join("restored"));
+    for consistency in [Consistency::Stale, Consistency::Linearizable] {
+        let backup = raft.open_backup(consistency).await.unwrap();
+        backup.write_to(&fs::File::create(&file).unwrap()).unwrap();
+    }
+    assert_eq!(probe.calls().snapshots, 1);
+    raft.shutdown().await.unwrap();
+
+    let config = compacting(cluster.config(NODE_1)).snapshot_pause(Duration::from_secs(1));
+    let raft = Raft::start_with(config, probe.machine::<0>())
+        .await
+        .unwrap();
+    wait_until("a checkpoint", async || has_checkpoint(&dir)).await;
+    let update = raft
+        .updates(Position::Start)
+        .await
+        .unwrap()
+        .recv()
+        .await
+        .unwrap();
+    let Update::Snapshot(mut snapshot) = update else {
+        panic!("{update:?}")
+    };
+    assert_eq!(
+        read_snapshot::<Account>(&mut snapshot).unwrap().sum,
+        expected
+    );
+    wait_until("a checkpoint", async || has_checkpoint(&dir)).await;
+    raft.shutdown().await.unwrap();
+
+    offline::restore(&file, &restored).unwrap();
+    let raft = Raft::start_with(cluster.config(NODE_1).data_dir(restored), Disk::new())
+        .await
+        .unwrap();
+    assert_eq!(sum(&raft).await, expected);
+}
+
+#[tokio::test]
+async fn a_first_state_reaches_the_nodes_that_join() {
+    let (cluster, temp) = (TestCluster::new(3).unwrap(), tempfile::tempdir().unwrap());
+    let config =
+        |id| Config::at(cluster.address(NodeId(id))).data_dir(cluster.data_dir(NodeId(id)));
+    let (file, first) = (temp.path().join("existing"), [cluster.address(NODE_1)]);
+    let machine = OnDisk::<FileDb<3>>::new;
+    fs::write(&file, "no account").unwrap();
+    let error = Raft::lead_with(config(1).first_state(&file), machine())
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("existing"), "{error}");
+    let error = Raft::join_with(config(2).first_state(&file), first.clone(), machine())
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("only `lead`"), "{error}");
+
+    let mut account = Account {
+        sum: 70,
+        ..Account::default()
+    };
+    write_snapshot(account.clone())(&mut fs::File::create(&file).unwrap()).unwrap();
+    let mut nodes = vec![
+        Raft::lead_with(config(1).first_state(&file), machine())
+            .await
+            .unwrap(),
+    ];
+    account.sum = nodes[0].apply::<Disk>(&Add(1)).await.unwrap();
+    assert_eq!(account.sum, 71);
+    for id in [2, 3] {
+        nodes.push(
+            Raft::join_with(config(id), first.clone(), machine())
+                .await
+                .unwrap(),
+        );
+    }
+    nodes[0].shutdown().await.unwrap();
+    nodes[0] = Raft::lead_with(config(1).first_state(&file), machine())
+        .await
+        .unwrap();
+    for raft in &nodes {
+        wait_until("the first state", async || {
+            raft.read(|db: &FileDb<3>| db.account.clone())
+                .await
+                .is_ok_and(|it| it.value == account)
+        })
+        .await;
+        assert_eq!(raft.versions().await.unwrap().machine, 3);
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_moves_from_memory_to_disk_and_back() {
+    let cluster = TestCluster::new(3).unwrap();
+    let config = |id: usize| compacting(cluster.config(NodeId(id as u64 + 1)));
+    let in_memory = async |id| Raft::start_with(config(id), Account::default()).await;
+    let mut nodes = join_all((0..3).map(async |id| in_memory(id).await.unwrap())).await;
+    for raft in &nodes {
+        raft.read_index().await.unwrap();
+    }
+    for id in 0..3 {
+        nodes[id].shutdown().await.unwrap();
+        add_ones(&nodes[(id + 1) % 3], 50).await;
+        nodes[id] = Raft::start_with(
+            config(id).snapshot_pause(Duration::from_secs(1)),
+            Disk::new(),
+        )
+        .await
+        .unwrap();
+        assert_eq!(sum(&nodes[id]).await, 50 * (id as i64 + 1));
+    }
+    for id in 0..3 {
+        wait_until("a checkpoint", async || {
+            has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
+        })
+        .await;
+        nodes[id].shutdown().await.unwrap();
+        let error = in_memory(id).await.unwrap_err();
+        assert!(error.to_string().contains("raftctl snapshot"), "{error}");
+        let raft = Raft::start_with(config(id), Disk::new()).await.unwrap();
+        raft.take_snapshot().await.unwrap();
+        raft.shutdown().await.unwrap();
+        nodes[id] = in_memory(id).await.unwrap();
+        add_ones(&nodes[id], 1).await;
+        assert_eq!(
+            nodes[id].read(|it: &Account| it.sum).await.unwrap().value,
+            151 + id as i64
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_version_switch_runs_once_and_an_older_program_keeps_the_database() {
+    let cluster = TestCluster::new(1).unwrap();
+    let raft = Raft::start_with(cluster.config(NODE_1), Disk::new())
+        .await
+        .unwrap();
+    add_ones(&raft, 1).await;
+    raft.shutdown().await.unwrap();
+    for _ in 0..2 {
+        let raft = Raft::start_with(cluster.config(NODE_1), OnDisk::<FileDb<2>>::new())
+            .await
+            .unwrap();
+        wait_until("the version switch", async || {
+            raft.versions().await.unwrap().machine == 2
+        })
+        .await;
+        let account = raft
+            .read_stale(|db: &FileDb<2>| db.account.clone())
+            .await
+            .unwrap()
+            .value;
+        assert_eq!((account.sum, account.switches), (1, vec![(0, 2)]));
+        raft.shutdown().await.unwrap();
+        let config = cluster
+            .config(NODE_1)
+            .propose_timeout(Duration::from_millis(200));
+        let old = Raft::start_with(config, Disk::new()).await.unwrap();
+        old.read_stale(|_: &FileDb| ()).await.unwrap_err();
+        old.take_snapshot().await.unwrap_err();
+        old.shutdown().await.unwrap();
+    }
+    assert!(cluster.data_dir(NODE_1).join("state/1/db").exists());
+}

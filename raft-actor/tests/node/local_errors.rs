@@ -1,0 +1,75 @@
+//! What a state machine in memory may do that concerns only its own node: fail, and wait for async code.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_actor::testing::TestCluster;
+use raft_actor::{
+    ApplyError, EntryContext, NodeFailure, NodeId, Raft, SimpleStateMachine, block_on,
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counter {
+    count: u64,
+    is_disk_full: bool,
+}
+
+impl SimpleStateMachine for Counter {
+    type Command = ();
+    type Response = u64;
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<u64, ApplyError> {
+        if self.is_disk_full {
+            return Err(ApplyError::fatal("the disk is full"));
+        }
+        self.count += block_on(async {
+            // These operations use up the budget after which tokio makes a task yield.
+            let lock = tokio::sync::Mutex::new(());
+            for _ in 0..200 {
+                drop(lock.lock().await);
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::spawn(async { 1 }).await.unwrap()
+        });
+        Ok(self.count)
+    }
+}
+
+#[tokio::test]
+async fn a_fatal_error_stops_the_node_and_leaves_the_outcome_unknown() {
+    let cluster = TestCluster::new(1).unwrap();
+    let (count, is_disk_full) = (0, true);
+    let raft = Raft::start_with(
+        cluster.config(NodeId(1)),
+        Counter {
+            count,
+            is_disk_full,
+        },
+    )
+    .await
+    .unwrap();
+    let error = raft.apply::<Counter>(&()).await.unwrap_err();
+    assert!(!error.is_certainly_not_applied(), "{error}");
+    let failure = raft.shutdown().await.unwrap_err();
+    assert!(
+        matches!(&failure, NodeFailure::StateMachine { message, .. } if message == "the disk is full"),
+        "{failure}"
+    );
+    let raft = Raft::start_with(cluster.config(NodeId(1)), Counter::default())
+        .await
+        .unwrap();
+    assert_eq!(raft.apply::<Counter>(&()).await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn apply_can_wait_for_async_code() {
+    let cluster = TestCluster::new(1)
+        .unwrap()
+        .start_with(Counter::default)
+        .await
+        .unwrap();
+    let raft = cluster.node(NodeId(1));
+    let counts = join_all((0..50).map(|_| raft.apply::<Counter>(&()))).await;
+    assert_eq!(counts.into_iter().map(Result::unwrap).max(), Some(50));
+}
