@@ -33,6 +33,9 @@ const SETUP: &str = "
 /// The tables and commands of an application. Its methods run inside a transaction, which they must not end.
 ///
 /// They must be deterministic: do not use `random()`, the time of day, or the order of rows without `ORDER BY`.
+///
+/// Commands share a transaction. So the schema must have no deferred constraint, `ON CONFLICT ROLLBACK` or
+/// `RAISE(ROLLBACK)`: a command that triggers one would stop every node.
 pub trait Application: 'static {
     /// The commands that clients propose.
     type Command: Serialize + DeserializeOwned;
@@ -179,8 +182,10 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
-        io::copy(from, &mut File::create_new(empty.join(DATABASE))?)?;
-        Ok(())
+        match io::copy(from, &mut File::create_new(empty.join(DATABASE))?)? {
+            0 => Err("the file is empty".into()),
+            _ => Ok(()),
+        }
     }
 
     fn next_deadline(tx: &mut Transaction<'_>) -> Result<Option<u64>, Fatal> {

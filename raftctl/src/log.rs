@@ -49,8 +49,17 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         lines.push(row("database", held(content)));
         content_lines(content, &mut lines);
     }
+    let has_checkpoint = status
+        .snapshot
+        .as_ref()
+        .is_some_and(|it| it.is_checkpoint());
     if let Some(snapshot) = &status.snapshot {
-        lines.push(row("snapshot", snapshot_words(snapshot)));
+        let kind = if has_checkpoint {
+            "checkpoint"
+        } else {
+            "snapshot"
+        };
+        lines.push(row(kind, snapshot_words(snapshot)));
     }
     let disk = status.disk;
     let (total, database, snapshots) = (disk.total, disk.database, disk.snapshots);
@@ -66,6 +75,10 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         (None, None) if is_backup(status) => {
             "this folder is a backup: never start a node on it while other members of the cluster run. If all nodes are \
              lost, run `raftctl recover` on a copy of it"
+                .to_owned()
+        }
+        (None, None) if has_checkpoint => {
+            "the log is usable, but a node also needs the state machine's database in `state`, which was not checked"
                 .to_owned()
         }
         (None, None) if unknown.is_some() => {
@@ -211,6 +224,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
             "last": text::json_id(snapshot.last),
             "bytes": snapshot.bytes,
             "cluster": snapshot.cluster.map(|cluster| cluster.to_string()),
+            "checkpoint": snapshot.is_checkpoint(),
             "whole": snapshot.wrong.is_none(),
             "wrong": snapshot.wrong.as_ref().map(ToString::to_string),
         })),

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 /// [`Raft`](crate::Raft), and lets a state machine call async code, where tokio's own `block_on` would panic.
 ///
 /// In a state machine, the timers, sockets and tasks that the future creates use a tokio runtime on another thread. So
-/// create them inside the future: `block_on(async { sleep(time).await })`. To use your application's runtime instead,
+/// create them inside the future: `block_on(async { sleep(time).await })`. To use your own multi-threaded runtime,
 /// call [`Handle::enter`] first. Never wait there for a proposal or a read: they need the thread that is blocked.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let is_single_thread = |it: Handle| it.runtime_flavor() == RuntimeFlavor::CurrentThread;

@@ -429,8 +429,16 @@ impl Raft {
         &self,
         read: impl FnOnce(&S, u64) -> R + Send + 'static,
     ) -> Result<ReadValue<R>, ReadError> {
-        let sent = self.addr().send(Read::with_time(read)).await;
-        sent.unwrap_or(Err(ReadError::NodeEnded))
+        self.send_read(Read::with_time(read)).await
+    }
+
+    /// The future is declared as `Send`, because the compiler cannot infer that if `R` contains a `Box<dyn Error>`.
+    fn send_read<S: 'static, R: Send + 'static>(
+        &self,
+        read: Read<S, R>,
+    ) -> impl Future<Output = Result<ReadValue<R>, ReadError>> + Send + use<S, R> {
+        let sent = self.addr().send(read);
+        async { sent.await.unwrap_or(Err(ReadError::NodeEnded)) }
     }
 
     /// Calls `read` with this node's state machine as it is now, without asking the leader. The state may be out of
@@ -442,9 +450,8 @@ impl Raft {
         &self,
         read: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<ReadValue<R>, ReadError> {
-        let read = Read::new(read).consistency(Consistency::Stale);
-        let sent = self.addr().send(read).await;
-        sent.unwrap_or(Err(ReadError::NodeEnded))
+        self.send_read(Read::new(read).consistency(Consistency::Stale))
+            .await
     }
 
     /// Returns the log index that a linearizable read must reflect. Use it if a subscriber maintains its own state: you

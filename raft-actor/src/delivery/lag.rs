@@ -16,8 +16,8 @@ pub(crate) struct BacklogCounters {
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
     applied_bytes: AtomicU64,
-    /// The total size of the records that were written to the state machine's database, in bytes.
-    journal_bytes: AtomicU64,
+    /// The other bytes that count towards the next snapshot: a database's records, and what it had applied at the start.
+    other_growth_bytes: AtomicU64,
     /// How often the applier has begun a piece of work. If this stops growing, the applier's thread is blocked.
     activity: AtomicU64,
     pub(crate) log_sizes: LogSizes,
@@ -34,7 +34,7 @@ impl BacklogCounters {
             unapplied_bytes: AtomicUsize::new(0),
             max_unapplied_bytes: max_bytes,
             applied_bytes: AtomicU64::new(0),
-            journal_bytes: AtomicU64::new(0),
+            other_growth_bytes: AtomicU64::new(0),
             activity: AtomicU64::new(0),
             log_sizes: LogSizes::default(),
         }
@@ -49,8 +49,8 @@ impl BacklogCounters {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn record_journal(&self, bytes: u64) {
-        self.journal_bytes.fetch_add(bytes, Ordering::AcqRel);
+    pub(crate) fn add_growth(&self, bytes: u64) {
+        self.other_growth_bytes.fetch_add(bytes, Ordering::AcqRel);
     }
 
     pub(crate) fn add_pending(&self, entries: &[Entry]) {
@@ -119,9 +119,9 @@ impl Backlog {
         self.counters.unapplied_bytes.load(Ordering::Acquire)
     }
 
-    /// The total size of the entries applied since the node started and of their records, in bytes.
+    /// The total size of the entries applied since the node started, with [`BacklogCounters::other_growth_bytes`].
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.counters.applied_bytes.load(Ordering::Acquire)
-            + self.counters.journal_bytes.load(Ordering::Acquire)
+            + self.counters.other_growth_bytes.load(Ordering::Acquire)
     }
 }

@@ -81,7 +81,7 @@ pub enum StartError {
     },
     /// The latest snapshot cannot be restored: it is damaged, the state machine cannot read it, or it was written by a
     /// node with a state machine and this node has none (or vice versa).
-    #[error("cannot restore the snapshot through entry {last}: {why}")]
+    #[error("{}: {why}", describe_restore(*.last))]
     Restore {
         /// The last log entry that the snapshot covers.
         last: LogId,
@@ -90,7 +90,7 @@ pub enum StartError {
     },
     /// The state machine [stores its state itself](crate::BytesStateMachine::is_persistent), and that state cannot be
     /// loaded or does not match the log. The text is the reason.
-    #[error("the state that the state machine stores itself cannot be used: {0}")]
+    #[error("cannot use the state machine's own storage: {0}")]
     OwnDisk(String),
     /// This variant is never returned. A folder that needs RocksDB is reported as [`OpenError::NoRocksDb`].
     // This variant exists only without the feature `rocksdb`, because applications with the feature match this enum
@@ -102,6 +102,13 @@ pub enum StartError {
         "this program cannot use a data folder, because it was built without the feature `rocksdb` of raft-actor"
     )]
     NoRocksDb,
+}
+
+fn describe_restore(last: LogId) -> String {
+    match last {
+        crate::node::first_state::FIRST_ENTRY => "cannot use the first state".to_owned(),
+        _ => format!("cannot restore the snapshot through entry {last}"),
+    }
 }
 
 impl From<ListenError> for StartError {

@@ -119,7 +119,8 @@ pub struct Record {
 /// it opens the database.
 ///
 /// The closure of a [read](crate::Raft::read) runs between two transactions, and can take `&D` or `&OnDisk<D>`. For a
-/// long query, let it return a handle that pins the current state, and use that handle on another thread.
+/// long query, let it return a handle that pins the current state, and use that handle on another thread. The handle
+/// must keep the database open, because a node that receives a snapshot drops its `D`.
 pub struct OnDisk<D> {
     open: Box<OpenFn<D>>,
     folders: Option<StateFolders>,
@@ -160,7 +161,12 @@ impl<D: DiskStateMachine> OnDisk<D> {
             D::restore(&empty, self.version, &mut io::BufReader::new(from))?;
         }
         let complete = folders.finish(&empty)?;
-        self.open_in(&complete)
+        let opened = self.open_in(&complete);
+        if let (Err(_), Some(folders)) = (&opened, &self.folders) {
+            // Give the database up, or the next start would refuse it instead of restoring again.
+            drop(folders.begin());
+        }
+        opened
     }
 
     fn open_in(&mut self, folder: &Path) -> Result<(), Fatal> {

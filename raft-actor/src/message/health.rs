@@ -189,9 +189,7 @@ pub enum HealthWarning {
     },
     /// This node has failed to take a snapshot. So it cannot compact its log, or cannot send its state to another node
     /// or to a backup.
-    #[error(
-        "the last {attempts} attempts to take a snapshot have failed: this node's log has the reason"
-    )]
+    #[error("cannot take a snapshot (failed attempts: {attempts}): this node's log has the reason")]
     #[non_exhaustive]
     SnapshotFailed {
         /// The number of consecutive attempts that have failed.

@@ -19,7 +19,7 @@ use crate::machine::stack::DropOnLargeStack;
 use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
 
-const FIRST_ENTRY: LogId = LogId {
+pub(crate) const FIRST_ENTRY: LogId = LogId {
     term: Term(1),
     index: LogIndex(1),
 };
@@ -36,7 +36,7 @@ impl PreparedNode {
             self.config.first_state.is_some() || self.store.recovered.snapshot.is_some();
         if has_first_state && self.store.identity.known.is_none() {
             return Err(first_state_error(
-                "the settings or the data folder have a first state, which only `lead` can use. Start the first node \
+                "the settings or the data folder have one, but only `lead` can use it. Start the first node \
                  with `lead`, and let the others join without `first_state`"
                     .to_owned(),
             ));
@@ -50,9 +50,14 @@ impl PreparedNode {
         members: &Configuration,
     ) -> Result<Option<ClusterId>, StartError> {
         let (Some(path), None) = (&self.config.first_state, &self.store.recovered.snapshot) else {
+            if self.store.recovered.snapshot.is_some() {
+                tracing::warn!(
+                    "completing an interrupted founding with the first state that is already in the data folder"
+                );
+            }
             return Ok(self.replica.snapshot_cluster_id);
         };
-        let failed = |why| first_state_error(format!("first state {}: {why}", path.display()));
+        let failed = |why| first_state_error(format!("{}: {why}", path.display()));
         if !self.replica.has_machine() {
             return Err(failed("this program has no state machine".to_owned()));
         }

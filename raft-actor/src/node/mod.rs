@@ -7,7 +7,7 @@
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::proposals::queue::ProposalQueue).
 
-mod first_state;
+pub(crate) mod first_state;
 mod join;
 mod list_start;
 pub(crate) mod parts;

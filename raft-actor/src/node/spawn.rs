@@ -27,6 +27,7 @@ use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::WriteReport;
 use crate::reads::ReadLimiter;
 use crate::report::resources::CountingReceiver;
+use crate::snapshots::sizes::LogSizes;
 use crate::view::Now;
 use crate::view::members::add_configured_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
@@ -341,11 +342,22 @@ fn create_actors(
         let margin = start.view.core_config.compaction_margin_entries;
         let first = LogIndex(last.0.saturating_sub(margin)).max(start.first_index);
         let (counters, log) = (Arc::clone(&shared.backlog_counters), store.reader());
-        let measure = move || counters.log_sizes.add_from_log(log.as_ref(), first, last);
-        match replica.journal {
-            // The margin is large. Until it is measured, only its number of entries is limited.
-            Some(_) => drop(actix_rt::task::spawn_blocking(measure)),
-            None => measure(),
+        let after_snapshot = start.snapshot.last.index.next();
+        let is_persistent = replica.journal.is_none() && last >= after_snapshot;
+        let measure = move || {
+            counters.log_sizes.add_from_log(log.as_ref(), first, last);
+            if is_persistent {
+                counters.add_growth(LogSizes::default().add_from_log(
+                    log.as_ref(),
+                    after_snapshot,
+                    last,
+                ));
+            }
+        };
+        // With a database, there is much to read. Until then, only the margin's number of entries is limited.
+        match replica.journal.is_some() || is_persistent {
+            true => drop(actix_rt::task::spawn_blocking(measure)),
+            false => measure(),
         }
     }
 

@@ -26,9 +26,14 @@ impl LogSizes {
         })
     }
 
-    /// Reads the entries that were applied before this process started, and records their sizes. Stops silently on a
-    /// read error, because other readers report a damaged log.
-    pub(crate) fn add_from_log(&self, log: &dyn LogReader, mut from: LogIndex, through: LogIndex) {
+    /// Reads the entries that were applied before this process started, records their sizes, and returns the
+    /// total. Stops silently on a read error, because other readers report a damaged log.
+    pub(crate) fn add_from_log(
+        &self,
+        log: &dyn LogReader,
+        mut from: LogIndex,
+        through: LogIndex,
+    ) -> u64 {
         let (older, mut offset) = (Self::default(), 0);
         loop {
             match log.read(from, through, MIB as usize) {
@@ -42,6 +47,7 @@ impl LogSizes {
         }
         self.mib_boundaries()
             .splice(..0, older.mib_boundaries().drain(..));
+        offset
     }
 
     /// How many entries up to `last` fit into `bytes`, or `u64::MAX` if all do.

@@ -226,7 +226,7 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
             "{error}"
         );
     };
-    let [cluster, other] = [1, 1].map(|size| TestCluster::new(size).unwrap());
+    let [cluster, other, compacted, long] = [1; 4].map(|size| TestCluster::new(size).unwrap());
     let file = |cluster: &TestCluster, number: u32| {
         cluster.data_dir(NODE_1).join(format!("state/{number}/db"))
     };
@@ -240,6 +240,17 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
     assert_eq!(fs::read(file(&cluster, 1)).unwrap(), foreign);
     fs::write(file(&other, 1), &old).unwrap();
     refusal(&other, "but the log ends").await;
+    let raft = start(&compacted, 1, &Probe::default()).await;
+    compact(&raft).await;
+    add_ones(&raft, 10).await;
+    raft.shutdown().await.unwrap();
+    let raft = Raft::start_with(long.config(NODE_1), Disk::new())
+        .await
+        .unwrap();
+    add_ones(&raft, 200).await;
+    raft.shutdown().await.unwrap();
+    fs::copy(file(&compacted, 1), file(&long, 1)).unwrap();
+    refusal(&long, "at entry 1,").await;
     fs::write(file(&cluster, 1), "damaged").unwrap();
     refusal(&cluster, "move `state` out").await;
 
@@ -267,6 +278,19 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
         expected
     );
     assert!(file(&cluster, 3).exists() && !file(&cluster, 2).exists());
+}
+
+#[tokio::test]
+async fn a_spawned_task_can_read_a_result_with_a_boxed_error() {
+    let cluster = TestCluster::new(1).unwrap();
+    let raft = start(&cluster, 1, &Probe::default()).await.of::<Disk>();
+    let read = tokio::spawn(async move {
+        let read = raft
+            .read(|_| Err::<(), raft_actor::Fatal>("no table".into()))
+            .await;
+        read.unwrap().value.unwrap_err().to_string()
+    });
+    assert_eq!(read.await.unwrap(), "no table");
 }
 
 #[tokio::test]

@@ -213,7 +213,7 @@ pub enum OfflineError {
     /// The state is in the state machine's own database, and the snapshot is only a checkpoint.
     #[error(
         "{} has no snapshot of the state, which is in the state machine's own database: run `raftctl snapshot` on the \
-         running node, and repeat this within five minutes", path.display()
+         running node or call `Raft::take_snapshot`, and repeat this within five minutes", path.display()
     )]
     #[non_exhaustive]
     Checkpoint {

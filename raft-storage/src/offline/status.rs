@@ -137,6 +137,14 @@ pub struct SnapshotStatus {
     pub wrong: Option<StorageError>,
 }
 
+impl SnapshotStatus {
+    /// Whether the file is a checkpoint, which lacks the state because the state machine's own database has it.
+    #[must_use]
+    pub fn is_checkpoint(&self) -> bool {
+        crate::snapshot::reader::SnapshotReader::open(&self.file).is_ok_and(|it| it.is_checkpoint)
+    }
+}
+
 /// The disk usage in bytes, according to the lengths of the files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {

@@ -90,7 +90,7 @@ impl<P: ApplierPorts> Applier<P> {
         })?;
         if let Some(journal) = &mut replica.journal {
             self.backlog
-                .record_journal(std::mem::take(&mut journal.new_bytes));
+                .add_growth(std::mem::take(&mut journal.new_bytes));
         }
         if let Some(checkpoint) =
             checkpoint.filter(|it| it.last_index() < replica.last_applied().index)

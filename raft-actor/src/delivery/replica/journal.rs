@@ -184,6 +184,13 @@ impl Replica {
                 (replica.last_applied().index.0, replica.ledger.digest());
             if applied.is_ok() && record.last >= record.first {
                 replica.commit(transaction, &record, obsolete)?;
+                // The log is about to be compacted, after which a missing record would be found too late.
+                if sync && read_records(disk, record.last)?.is_empty() {
+                    return Err(
+                        "`records` does not return the record that `commit` has just received"
+                            .into(),
+                    );
+                }
             }
             Ok(applied)
         });

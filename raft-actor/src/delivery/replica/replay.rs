@@ -12,7 +12,7 @@ use std::path::Path;
 use raft_core::LogIndex;
 use raft_storage::{LogReader, OpenedStore};
 
-use super::journal::{Batch, read_records};
+use super::journal::{Batch, BatchRecord, read_records};
 use super::{RecoverError, Replica, Stall};
 use crate::Fatal;
 use crate::ledger::{EntryOutcome, Ledger};
@@ -61,8 +61,9 @@ impl Replica {
                 }
             };
             RecoverError::MachineStorage(format!(
-                "{why}. Check that this is the right data folder, that its volumes are mounted, and that its folder \
-                 `state` belongs to it. If so, {remedy}"
+                "{why}. Nothing was deleted. Check that this is the right data folder, that its volumes are mounted, \
+                 that nothing else has the database in `state` open, and that this is the right program. Only if the \
+                 database itself is damaged, lost or wrong, {remedy}"
             ))
         };
         let (log, log_end) = (store.store.reader(), store.recovered.last.index);
@@ -75,7 +76,7 @@ impl Replica {
                 "the database is missing, outdated or from another node, and only it had the state up to entry {last}"
             ))),
             (false, Some(last)) => {
-                tracing::info!(%last, "restoring the database from the snapshot");
+                tracing::warn!(%last, "the database is missing or does not reach the snapshot: replacing it with the snapshot");
                 let restored = self.restore(snapshots.as_ref(), last);
                 restored.map_err(|reason| RecoverError::Snapshot { last, reason })
             }
@@ -97,8 +98,9 @@ impl Replica {
         log_end: LogIndex,
     ) -> Result<bool, Fatal> {
         // An interrupted founding with a first state leaves one record without entries.
+        let is_founding = |record: &BatchRecord| (record.first, record.last) == (2, 1);
         let beyond = read_records(disk, log_end.0 + 1)?;
-        if let Some(record) = beyond.iter().rfind(|it| (it.first, it.last) != (2, 1)) {
+        if let Some(record) = beyond.iter().rfind(|it| !is_founding(it)) {
             let last = record.last;
             return Err(format!(
                 "the database contains entry {last}, but the log ends at entry {log_end}"
@@ -111,7 +113,7 @@ impl Replica {
             )
         };
         let (mut from, mut is_connected) = (self.last_applied().index.0, false);
-        let (mut entries, mut bytes) = (Vec::new().into_iter(), 0);
+        let (has_snapshot, mut entries, mut bytes) = (from > 0, Vec::new().into_iter(), 0);
         while let records = read_records(disk, from)?
             && !records.is_empty()
         {
@@ -119,7 +121,13 @@ impl Replica {
                 let applied = self.last_applied().index.0;
                 let follows = record.first == applied + 1 && (is_connected || applied == 0);
                 if !follows && record.last != applied {
-                    return Ok(false);
+                    // Without a snapshot, no record was ever deleted.
+                    let is_possible = has_snapshot || is_founding(&record);
+                    return if is_possible {
+                        Ok(false)
+                    } else {
+                        Err(foreign(applied + 1).into())
+                    };
                 }
                 (from, is_connected) = (record.last + 1, true);
                 self.deadline_ms = record.deadline_ms;
