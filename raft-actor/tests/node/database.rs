@@ -455,21 +455,21 @@ async fn a_cluster_moves_from_memory_to_disk_and_back() {
         .unwrap();
         assert_eq!(sum(&nodes[id]).await, 50 * (id as i64 + 1));
     }
-    for id in 0..3 {
+    for (id, node) in nodes.iter_mut().enumerate() {
         wait_until("a checkpoint", async || {
             has_checkpoint(&cluster.data_dir(NodeId(id as u64 + 1)))
         })
         .await;
-        nodes[id].shutdown().await.unwrap();
+        node.shutdown().await.unwrap();
         let error = in_memory(id).await.unwrap_err();
         assert!(error.to_string().contains("raftctl snapshot"), "{error}");
         let raft = Raft::start_with(config(id), Disk::new()).await.unwrap();
         raft.take_snapshot().await.unwrap();
         raft.shutdown().await.unwrap();
-        nodes[id] = in_memory(id).await.unwrap();
-        add_ones(&nodes[id], 1).await;
+        *node = in_memory(id).await.unwrap();
+        add_ones(node, 1).await;
         assert_eq!(
-            nodes[id].read(|it: &Account| it.sum).await.unwrap().value,
+            node.read(|it: &Account| it.sum).await.unwrap().value,
             151 + id as i64
         );
     }
