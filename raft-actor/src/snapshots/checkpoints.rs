@@ -141,12 +141,10 @@ impl<P: Ports> Group<P> {
         }
         // A full snapshot is replaced at once, to free its space. That needs one batch to pass it, and one to sync.
         let must_replace = schedule.is_full_through(LogIndex(1));
+        let is_due = progress.index > schedule.snapshot_index
+            && (must_replace || schedule.is_due(progress.index, bytes, now));
         match (&schedule.stage, schedule.kind) {
-            (SnapshotStage::Idle, _) if progress.index > schedule.snapshot_index => {
-                if must_replace || schedule.is_due(progress.index, bytes, now) {
-                    self.capture_state(SnapshotKind::Checkpoint);
-                }
-            }
+            (SnapshotStage::Idle, _) if is_due => self.capture_state(SnapshotKind::Checkpoint),
             (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
                 if must_replace && progress.index >= schedule.snapshot_index =>
             {
