@@ -137,11 +137,17 @@ pub(super) fn run(
     for (name, line) in [
         ("checkpoints", TOOK_CHECKPOINT),
         ("full_snapshots", TOOK_FULL_SNAPSHOT),
-        ("restores", RESTORED),
     ] {
         let counts = test.nodes.iter().map(|node| count_in_log(&node.slot, line));
         figures.add_at_least(name, counts.sum::<u64>(), "count", 2);
     }
+    // A restore that a fault has interrupted is repeated at the start, with another log line.
+    let lines = [RESTORED, "replacing it with the snapshot"];
+    let restores = test
+        .nodes
+        .iter()
+        .flat_map(|node| lines.map(|line| count_in_log(&node.slot, line)));
+    figures.add_at_least("restores", restores.sum::<u64>(), "count", 2);
     figures.add_at_least("commands", stats.proposed_count, "count", 10 * kills);
     figures.add_exactly("lost", stats.lost_count, "count", 0);
     figures.add_exactly("twice", stats.twice, "count", 0);
