@@ -68,6 +68,22 @@ pub trait LogReader: Send + Sync + 'static {
         through: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, StorageError>;
+
+    /// Rereads the next few megabytes of the log from the disk. `position` is 0 at the start of a pass. Returns the
+    /// number of bytes, or `None` at the end of the pass. An error has the result of
+    /// [`isolate_damage`](Self::isolate_damage).
+    #[doc(hidden)]
+    fn check(&self, position: &mut u64) -> Result<Option<u64>, (LogIndex, StorageError)> {
+        let _ = position;
+        Ok(None)
+    }
+
+    /// Stops appending to the file in which the entry at `index` is unreadable. Returns the index through which the log
+    /// must be compacted to be rid of the damage.
+    #[doc(hidden)]
+    fn isolate_damage(&self, index: LogIndex) -> LogIndex {
+        index
+    }
 }
 
 /// Changes of the data that a node stores in addition to its log. Everything that is `None` or missing stays as it is.

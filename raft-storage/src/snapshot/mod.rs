@@ -89,6 +89,10 @@ pub trait SnapshotSource: Send + Sync {
     /// # Errors
     /// [`Damaged`](StorageError::Damaged) if the chunk is not what was written, or does not exist.
     fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError>;
+
+    /// Removes the snapshot from the page cache, so that the next reads reach the disk.
+    #[doc(hidden)]
+    fn drop_cache(&self) {}
 }
 
 /// The description of a complete snapshot.
