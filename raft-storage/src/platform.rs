@@ -12,6 +12,8 @@ use std::{
     fs::File,
     io::{self, ErrorKind},
     path::Path,
+    thread,
+    time::{Duration, Instant},
 };
 
 #[cfg(test)]
@@ -34,9 +36,36 @@ pub(crate) const SYSTEM_FILES: [&str; 11] = [
     "desktop.ini",
 ];
 
+/// How long [`retry_open`] waits for a free file descriptor.
+const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Calls `open`, and repeats it for a few seconds while the process or the system has no free file descriptor.
+pub(crate) fn retry_open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let deadline = Instant::now() + DESCRIPTOR_TIMEOUT;
+    loop {
+        match open() {
+            Err(error) if is_shortage(&error) && Instant::now() < deadline => {
+                thread::sleep(Duration::from_millis(5));
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// Returns whether the error means that there is no free file descriptor.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(code) if SHORTAGE_CODES.contains(&code))
+}
+
+/// Removes a file from the page cache, so that the next reads reach the disk. Does nothing on other systems than Linux.
+pub(crate) fn drop_cache(_file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
 /// Makes the list of files in a folder durable.
 pub fn sync_folder(dir: &Path) -> io::Result<()> {
-    sync_all(&open_folder(dir)?, dir)
+    sync_all(&retry_open(|| open_folder(dir))?, dir)
 }
 
 /// Makes the content of the file at `path` durable. Tests use the path to check which files an operation syncs.
@@ -160,6 +189,8 @@ mod system {
     /// The errors with which file systems of macOS reject `F_FULLFSYNC` or the flags of a rename.
     pub(super) const UNSUPPORTED_CODES: [i32; 2] =
         [Errno::NOTSUP.raw_os_error(), Errno::NOTTY.raw_os_error()];
+    pub(super) const SHORTAGE_CODES: [i32; 2] =
+        [Errno::MFILE.raw_os_error(), Errno::NFILE.raw_os_error()];
     /// The limit of open files that macOS always accepts (`OPEN_MAX`). It can reject an infinite limit.
     const FINITE_FILES_LIMIT: u64 = 10_240;
 
@@ -244,6 +275,8 @@ mod system {
 
     /// `ERROR_INVALID_FUNCTION` and `ERROR_NOT_SUPPORTED`.
     pub(super) const UNSUPPORTED_CODES: [i32; 2] = [1, 50];
+    /// `ERROR_TOO_MANY_OPEN_FILES`.
+    pub(super) const SHORTAGE_CODES: [i32; 1] = [4];
     /// `ERROR_ACCESS_DENIED` and `ERROR_SHARING_VIOLATION`.
     const IN_USE_CODES: [i32; 2] = [5, 32];
     /// The extension of a file that is being deleted.

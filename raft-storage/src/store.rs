@@ -60,8 +60,8 @@ pub trait LogReader: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Compacted`](StorageError::Compacted), [`Missing`](StorageError::Missing) and
-    /// [`EmptyRange`](StorageError::EmptyRange) refer to the requested range. After any other error, the disk can no
-    /// longer be trusted.
+    /// [`EmptyRange`](StorageError::EmptyRange) refer to the requested range. Any other error means that the entry at
+    /// `from` is unreadable. If a later entry is, a data folder returns the entries before it.
     fn read(
         &self,
         from: LogIndex,

@@ -101,6 +101,12 @@ impl FromStr for StoreKind {
     }
 }
 
+/// About how many bytes one call of [`Database::check`] reads.
+const CHECK_STEP_BYTES: u64 = 4 << 20;
+
+/// The result of [`LogReader::check`](crate::LogReader::check).
+pub(crate) type CheckResult = Result<Option<u64>, (LogIndex, StorageError)>;
+
 /// The encoded values of a database's records (its data other than log entries), by key.
 pub(crate) type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -140,6 +146,23 @@ pub(crate) trait Database: Send + Sync {
     /// Returns the damage that was found when the database was opened. The data after the damage can still be read.
     fn damage(&self) -> &[StorageError] {
         &[]
+    }
+
+    /// Returns the damage that was found when the database was opened, and that only affects data which is not needed.
+    fn harmless_damage(&self) -> &[StorageError] {
+        &[]
+    }
+
+    /// Implements [`LogReader::check`](crate::LogReader::check) for a log that begins at `first`. A pass goes from the
+    /// newest file to the oldest, so that it ends even if the log grows faster than it is read.
+    fn check(&self, first: LogIndex, position: &mut u64) -> CheckResult;
+
+    /// Stops using the file with the entry at `index`, and returns its last entry. The result can be beyond the log.
+    fn isolate_damage(&self, index: LogIndex) -> LogIndex;
+
+    /// Returns whether a write is needed, even an empty one, to copy the records out of a damaged file.
+    fn needs_write(&self) -> bool {
+        false
     }
 
     /// Returns all records, that is, all stored values other than log entries.

@@ -36,7 +36,7 @@ use crate::{Damage, VERSION_SWITCH};
 /// The Raft group number in all keys. There is only one group at the moment.
 pub(crate) const GROUP: u64 = 0;
 /// The maximum number of entries in a run (consecutive entries that are stored as one value).
-const MAX_RUN_ENTRIES: usize = 64;
+pub(crate) const MAX_RUN_ENTRIES: usize = 64;
 /// The maximum total size of the entries that are stored together as one run. A single larger entry is stored alone.
 const MAX_RUN_BYTES: usize = 64 << 10;
 

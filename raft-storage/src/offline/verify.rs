@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    fs::File,
     path::{Path, PathBuf},
 };
 
@@ -16,6 +17,7 @@ use crate::{
     database::{Database, Records, ScanItem},
     folder::{
         DATABASE, Folder,
+        files::list_folder,
         mark::{self, Mark},
         state::STATE_FOLDER,
         store::open::inspect,
@@ -24,6 +26,7 @@ use crate::{
         records::{self, SnapshotPointer},
         run::{self, Run},
     },
+    platform,
     snapshot::files::{SNAPSHOT_FOLDER as SNAPSHOTS, SnapshotFiles},
 };
 
@@ -77,11 +80,25 @@ impl VerificationReport {
 
     /// Adds `error` as a problem. If the error names its own file or item, these replace `file` and `item`.
     fn add_error(&mut self, file: &Path, item: impl fmt::Display, error: &StorageError) {
-        match error {
-            StorageError::Damaged { path, item, damage } => self.add_problem(path, item, damage),
-            StorageError::Io { path, .. } => self.add_problem(path, item, error),
-            other => self.add_problem(file, item, other),
+        self.problems.push(problem_from(file, item, error));
+    }
+
+    /// Adds damage that the node does not need to read as a note, unless it is also a problem.
+    fn add_harmless(&mut self, file: &Path, error: &StorageError) {
+        let mut note = problem_from(file, "compacted entries", error);
+        let is_same = |other: &Problem| other.file == note.file && other.reason == note.reason;
+        if !self.problems.iter().any(is_same) {
+            note.reason += "; the node no longer needs this data";
+            self.notes.push(note);
         }
+    }
+}
+
+fn problem_from(file: &Path, item: impl fmt::Display, error: &StorageError) -> Problem {
+    match error {
+        StorageError::Damaged { path, item, damage } => new_problem(path, item, damage),
+        StorageError::Io { path, .. } => new_problem(path, item, error),
+        other => new_problem(file, item, other),
     }
 }
 
@@ -93,8 +110,9 @@ fn new_problem(file: &Path, item: impl fmt::Display, reason: impl fmt::Display) 
     }
 }
 
-/// Reads the whole folder and reports all problems, not only the first one. The node can be running. If a problem may
-/// have been caused by the node's own writes, the folder is checked again.
+/// Reads the whole folder and reports all problems, not only the first one. On Linux, it reads the disk and not the page
+/// cache. The node can be running. If a problem may have been caused by the node's own writes, the folder is checked
+/// again.
 ///
 /// # Errors
 /// [`OfflineError::NotADataFolder`], [`OfflineError::Inaccessible`] and [`OfflineError::Moving`].
@@ -107,7 +125,26 @@ pub fn verify(dir: &Path) -> Result<VerificationReport, OfflineError> {
     )
 }
 
+/// Removes the files of a data folder from the page cache. Errors are reported when the files are read.
+fn drop_caches(dir: &Path) {
+    let folders = [dir.to_owned(), dir.join(DATABASE), dir.join(SNAPSHOTS)];
+    for file in folders
+        .iter()
+        .flat_map(|dir| list_folder(dir).unwrap_or_default())
+    {
+        // Skip the empty lock files: closing RocksDB's would release a lock that this process holds.
+        let has_data = file
+            .path()
+            .metadata()
+            .is_ok_and(|it| it.is_file() && it.len() > 0);
+        if has_data && let Ok(file) = File::open(file.path()) {
+            platform::drop_cache(&file);
+        }
+    }
+}
+
 fn verify_once(dir: &Path) -> VerificationReport {
+    drop_caches(dir);
     let mut report = VerificationReport::default();
     verify_mark_file(dir, &mut report);
     let path = dir.join(DATABASE);
@@ -190,7 +227,18 @@ fn verify_database(db: &dyn Database, report: &mut VerificationReport) -> Option
         }
     };
     verify_log(db, pointer.as_ref().map(Option::as_ref), report);
-    pointer.flatten()
+    for damage in db.harmless_damage() {
+        report.add_harmless(path, damage);
+    }
+    let pointer = pointer.flatten()?;
+    let start = pointer.log_start.index;
+    db.scan(LogIndex::ZERO, start, &mut |part| {
+        if let ScanItem::Damaged(cause) | ScanItem::Unreadable { cause, .. } = part {
+            report.add_harmless(path, &cause);
+        }
+        true
+    });
+    Some(pointer)
 }
 
 fn verify_records(all: &Records, path: &Path, report: &mut VerificationReport) {

@@ -10,7 +10,10 @@ use bytes::{Bytes, BytesMut};
 use raft_core::{LogId, SnapshotMeta};
 
 use super::{SnapshotInfo, SnapshotSource, files::SnapshotFileId, format};
-use crate::{Damage, StorageError, StoredItem, platform::FileExt};
+use crate::{
+    Damage, StorageError, StoredItem,
+    platform::{self, FileExt},
+};
 
 /// An open snapshot file whose header and trailer are valid.
 #[derive(Debug)]
@@ -25,8 +28,8 @@ pub(crate) struct SnapshotReader {
 impl SnapshotReader {
     /// Opens a snapshot file, which can be in any folder.
     pub(crate) fn open(path: &Path) -> Result<Self, StorageError> {
-        let file = File::open(path).map_err(StorageError::io("open", path))?;
-        Self::from_file(file, path)
+        let file = platform::retry_open(|| File::open(path));
+        Self::from_file(file.map_err(StorageError::io("open", path))?, path)
     }
 
     /// Like [`open`](Self::open), for a file that is already open.
@@ -109,6 +112,10 @@ impl SnapshotReader {
 impl SnapshotSource for SnapshotReader {
     fn info(&self) -> &SnapshotInfo {
         &self.info
+    }
+
+    fn drop_cache(&self) {
+        platform::drop_cache(&self.file);
     }
 
     fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError> {

@@ -7,13 +7,17 @@
 //! - RocksDB's recovery removes what it cannot read. So an existing database is first opened for reading only.
 //! - RocksDB only reads its MANIFEST after [`manifest::check_readable`] has accepted it.
 
+mod check;
 mod options;
 mod scan;
 mod tables;
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -21,7 +25,7 @@ use raft_core::LogIndex;
 use rocksdb::{ColumnFamily, DB, IteratorMode, Options, WriteBatch, WriteOptions};
 
 use super::{
-    Change, Database, Item, OpenMode, Records, ScanItem, Written,
+    Change, CheckResult, Database, Item, OpenMode, Records, ScanItem, Written,
     manifest::{self, TornManifest},
 };
 use crate::{OpenError, StorageError, folder::DATABASE, format::run, snapshot::random_id};
@@ -43,6 +47,8 @@ pub(crate) struct RocksDb {
     write_options: Option<WriteOptions>,
     /// The MANIFEST, if a power failure has damaged its end.
     torn_manifest: Option<TornManifest>,
+    /// Table files that begin before this index are not merged. They can be damaged, which would fail the database.
+    merge_from: AtomicU64,
 }
 
 /// Opens the database of the data folder `dir`, and runs `check` on it. If the end of the MANIFEST is incomplete or
@@ -125,6 +131,7 @@ impl RocksDb {
             path: path.to_owned(),
             write_options,
             torn_manifest: None,
+            merge_from: 0.into(),
         })
     }
 
@@ -167,6 +174,14 @@ impl Database for RocksDb {
 
     fn scan(&self, from: LogIndex, through: LogIndex, each: &mut dyn FnMut(ScanItem<'_>) -> bool) {
         scan::scan(self, from, through, each);
+    }
+
+    fn check(&self, first: LogIndex, position: &mut u64) -> CheckResult {
+        self.check_next(first, position)
+    }
+
+    fn isolate_damage(&self, index: LogIndex) -> LogIndex {
+        self.isolate_table(index)
     }
 
     fn into_writable(self: Box<Self>) -> Result<Box<dyn Database>, StorageError> {
@@ -225,8 +240,11 @@ impl Database for RocksDb {
 
     fn drop_before(&self, first: LogIndex) -> Result<(), StorageError> {
         // The run that contains the entry at `first` can start before that entry, and must be kept.
-        let kept = (self as &dyn Database).run_containing(first)?;
-        let kept = kept.map_or(first, |(run, _)| run.first.index);
+        self.merge_from.fetch_max(first.0, Ordering::Relaxed);
+        let kept = match (self as &dyn Database).run_containing(first) {
+            Ok(kept) => kept.map_or(first, |(run, _)| run.first.index),
+            Err(_) => scan::earliest_run_start(self, first),
+        };
         let (from, last) = (run::key(LogIndex::ZERO), run::key(kept.prev()));
         let dropped = self
             .db

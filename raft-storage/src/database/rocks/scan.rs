@@ -12,7 +12,10 @@ use super::{RocksDb, database_error, options};
 use crate::{
     Damage, StorageError, StoredItem,
     database::{Database, ScanItem},
-    format::run::{self, Run},
+    format::{
+        records::{self, SnapshotPointer},
+        run::{self, MAX_RUN_ENTRIES, Run},
+    },
 };
 
 /// Implements [`Database::scan`] for RocksDB.
@@ -24,11 +27,7 @@ pub(super) fn scan(
 ) {
     let bounds = options::iterator_options(through);
     let mut runs = db.db.raw_iterator_cf_opt(db.family(options::LOG), bounds);
-    // The stored run of entries that contains `from` can start at a lower index, so seek backwards.
-    runs.seek_for_prev(run::key(from));
-    if !runs.valid() && runs.status().is_ok() {
-        runs.seek_to_first();
-    }
+    seek_run(db, &mut runs, from);
     // The first index that has not been passed to `each` yet.
     let mut next = from;
     loop {
@@ -59,6 +58,36 @@ pub(super) fn scan(
         }
         runs.next();
     }
+}
+
+/// Moves the iterator to the run that contains `from`, which can start at a lower index, or to a neighbouring run.
+fn seek_run(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) {
+    let key = run::key(from);
+    runs.seek_for_prev(key);
+    if !runs.valid() && runs.status().is_ok() {
+        runs.seek_to_first();
+    }
+    if current_run(db, runs).is_ok() {
+        return;
+    }
+    // Seeking backwards also reads the end of older files, whose damage may not affect `from`. So only seek forward.
+    for start in (earliest_run_start(db, from).0..=from.0).rev() {
+        runs.seek(run::key(LogIndex(start)));
+        if runs.status().is_err() || runs.key().is_some_and(|found| *found <= key[..]) {
+            return;
+        }
+    }
+}
+
+/// Returns the lowest index at which the run that contains `index` can start, without reading the log.
+pub(super) fn earliest_run_start(db: &RocksDb, index: LogIndex) -> LogIndex {
+    let records = db.records().unwrap_or_default();
+    let pointer = records::find::<SnapshotPointer>(&records, "snapshot").unwrap_or_default();
+    let pointer = pointer.filter(|pointer| pointer.log_start.index < index);
+    let earliest = LogIndex(index.0.saturating_sub(MAX_RUN_ENTRIES as u64 - 1));
+    pointer.map_or(earliest, |pointer| {
+        pointer.first_run_index.clamp(earliest, index)
+    })
 }
 
 /// Returns the run of entries at the iterator's position, and its value. Only the header and the checksum are checked.

@@ -7,6 +7,9 @@
 //!
 //! Invariant: only small files are ever rewritten.
 
+use std::sync::atomic::Ordering;
+
+use raft_core::LogIndex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
 use super::{RocksDb, database_error, options::LOG};
@@ -24,17 +27,24 @@ const MAX_TABLES_PER_MERGE: usize = 16;
 
 /// The key range and the size of a RocksDB table file that contains log entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct TableFile {
+pub(super) struct TableFile {
+    pub(super) name: String,
     first_key: Vec<u8>,
     last_key: Vec<u8>,
     size_bytes: usize,
 }
 
 impl TableFile {
+    /// Returns the indexes at which the first and the last run of the file start.
+    pub(super) fn run_starts(&self) -> (LogIndex, LogIndex) {
+        let index = |key| run::first_index_from_key(key).unwrap_or_default();
+        (index(&self.first_key), index(&self.last_key))
+    }
+
     /// Returns the approximate number of log entries in the file. All entries under the last key are counted as one.
     fn approx_entry_count(&self) -> u64 {
-        let index = |key| run::first_index_from_key(key).map_or(0, |first| first.0);
-        index(&self.last_key).saturating_sub(index(&self.first_key)) + 1
+        let (first, last) = self.run_starts();
+        last.0.saturating_sub(first.0) + 1
     }
 }
 
@@ -44,7 +54,7 @@ impl RocksDb {
         &self,
         should_continue: impl Fn() -> bool,
     ) -> Result<(), StorageError> {
-        let mut tables = self.log_tables()?;
+        let mut tables = self.mergeable_tables()?;
         while should_continue()
             && let Some((first, last)) = next_merge_range(&tables)
         {
@@ -54,7 +64,7 @@ impl RocksDb {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             self.db
                 .compact_range_cf_opt(self.family(LOG), Some(first), Some(last), &options);
-            let before = std::mem::replace(&mut tables, self.log_tables()?).len();
+            let before = std::mem::replace(&mut tables, self.mergeable_tables()?).len();
             if tables.len() >= before {
                 // The number of files did not decrease. Either the merge has failed, which `Database::check_health`
                 // reports, or the node creates files faster than they can be merged.
@@ -64,14 +74,22 @@ impl RocksDb {
         Ok(())
     }
 
+    fn mergeable_tables(&self) -> Result<Vec<TableFile>, StorageError> {
+        let mut tables = self.log_tables()?;
+        let from = LogIndex(self.merge_from.load(Ordering::Relaxed));
+        tables.retain(|table| table.run_starts().0 >= from);
+        Ok(tables)
+    }
+
     /// Returns the table files of the log, in the order of their keys.
-    fn log_tables(&self) -> Result<Vec<TableFile>, StorageError> {
+    pub(super) fn log_tables(&self) -> Result<Vec<TableFile>, StorageError> {
         let files = self.db.live_files();
         let mut tables: Vec<_> = files
             .map_err(database_error(&self.path, "list its files"))?
             .into_iter()
             .filter(|file| file.column_family_name == LOG)
             .map(|file| TableFile {
+                name: file.name.trim_start_matches('/').to_owned(),
                 first_key: file.start_key.unwrap_or_default(),
                 last_key: file.end_key.unwrap_or_default(),
                 size_bytes: file.size,
@@ -96,14 +114,13 @@ fn next_merge_range(tables: &[TableFile]) -> Option<(&[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::LogIndex;
-
     use super::*;
 
     /// Returns the positions of the first and the last table file to merge, given the files' sizes and the number of
     /// entries per file.
     fn merge_range_with_entry_count(entries: u64, sizes: &[usize]) -> Option<(u64, u64)> {
         let table = |(at, bytes): (u64, &usize)| TableFile {
+            name: String::new(),
             first_key: run::key(LogIndex(at * entries)).into(),
             last_key: run::key(LogIndex((at + 1) * entries - 1)).into(),
             size_bytes: *bytes,

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The content of a spare does not matter. Its frames have the number of an older segment in their checksums.
 //! - The name of a segment is durable before anything is written to it.
-//! - Segments are removed one by one, oldest first, and the folder is synced each time. So a gap is always damage.
+//! - Segments are removed one by one, oldest first, and the folder is synced each time. So a crash leaves no gap.
 //! - No segment is reused while another process reads the log. Such a process holds a shared lock on
 //!   [`READER_LOCK_FILE`].
 
@@ -54,6 +54,8 @@ struct SpareFiles {
     file_numbers: BTreeSet<u64>,
     /// When the newest segment was started.
     segment_started_at: Option<Instant>,
+    /// The segments that must not be appended to or become spares.
+    damaged_segments: BTreeSet<u64>,
 }
 
 impl SegmentFiles {
@@ -71,6 +73,14 @@ impl SegmentFiles {
 
     pub(super) fn has_spare_file(&self) -> bool {
         !self.spares().file_numbers.is_empty()
+    }
+
+    pub(super) fn set_damaged(&self, segment: u64) {
+        self.spares().damaged_segments.insert(segment);
+    }
+
+    pub(super) fn is_damaged(&self, segment: u64) -> bool {
+        self.spares().damaged_segments.contains(&segment)
     }
 
     pub(super) fn path(&self, segment: u64) -> PathBuf {
@@ -152,6 +162,7 @@ impl SegmentFiles {
             let fits = (capacity / 2..=capacity).contains(&bytes);
             let lock = File::open(self.dir.join(READER_LOCK_FILE));
             let reuse = fits
+                && !self.is_damaged(segment)
                 && self.spares().file_numbers.len() < MAX_SPARE_FILES
                 && lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok());
             if reuse {
@@ -216,6 +227,6 @@ impl SegmentFiles {
 }
 
 fn open_or_create(path: &Path) -> Result<File, StorageError> {
-    let file = private_file_options().open(path);
+    let file = platform::retry_open(|| private_file_options().open(path));
     file.map_err(StorageError::io("create", path))
 }

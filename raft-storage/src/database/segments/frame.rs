@@ -22,6 +22,7 @@ use std::ops::Range;
 
 use bytes::Buf;
 use crc32c::{crc32c, crc32c_append};
+use raft_core::LogIndex;
 
 use crate::{
     database::{Change, Item},
@@ -60,7 +61,7 @@ pub(crate) struct Header {
     pub(crate) format_version: u8,
     pub(crate) log_uid: u64,
     pub(crate) frame_number: u64,
-    frame_len: u64,
+    pub(crate) frame_len: u64,
     items_checksum: u32,
 }
 
@@ -82,16 +83,22 @@ impl Header {
         (rest.get_u32() == header_checksum(header, at)).then_some(decoded)
     }
 
-    /// Returns the frame at the start of `bytes`, if it is intact.
-    pub(crate) fn intact_frame<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+    /// Returns the frame at the start of `bytes`, if it is intact except for the data of its runs. Calls `damaged_run`
+    /// with the first index of each damaged run.
+    pub(crate) fn frame<'b>(
+        &self,
+        bytes: &'b [u8],
+        mut damaged_run: impl FnMut(LogIndex),
+    ) -> Option<&'b [u8]> {
         let frame = bytes.get(..usize::try_from(self.frame_len).ok()?)?;
-        let mut runs_intact = true;
-        let (sum, padding) = items_checksum(frame.get(HEADER_LEN..)?, |key, value| {
-            runs_intact &= checksummed::is_intact(key, value);
+        let (sum, padding) = items_checksum(frame.get(HEADER_LEN..)?, |first, value| {
+            if !checksummed::is_intact(&run::key(first), value) {
+                damaged_run(first);
+            }
         });
         let padded = frame.len() == (frame.len() - padding.len()).next_multiple_of(SECTOR_BYTES)
             && padding.iter().all(|byte| *byte == 0);
-        (sum == self.items_checksum && runs_intact && padded).then_some(frame)
+        (sum == self.items_checksum && padded).then_some(frame)
     }
 }
 
@@ -121,14 +128,14 @@ fn header_checksum(header: &[u8], at: Position) -> u32 {
     crc32c_append(crc32c(&position.to_be_bytes()), &header[..32])
 }
 
-/// Returns the checksum of the items at the start of `rest`, and the remaining bytes. Calls `each_run` with the key
-/// and the value of each run of entries.
-fn items_checksum(mut rest: &[u8], mut each_run: impl FnMut(&[u8], &[u8])) -> (u32, &[u8]) {
+/// Returns the checksum of the items at the start of `rest`, and the remaining bytes. Calls `each_run` with the first
+/// index and the value of each run of entries.
+fn items_checksum(mut rest: &[u8], mut each_run: impl FnMut(LogIndex, &[u8])) -> (u32, &[u8]) {
     let mut sum = 0;
     while let Some((item, len)) = Item::decode(rest) {
         let mut covered = len;
         if let Item::PutRun { first, value } = item {
-            each_run(&run::key(first), value);
+            each_run(first, value);
             covered -= value.len().saturating_sub(checksummed::HEADER_LEN);
         }
         sum = crc32c_append(sum, &rest[..covered]);

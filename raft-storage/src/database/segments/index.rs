@@ -2,11 +2,14 @@
 //!
 //! Invariants:
 //! - The extents are in the order of the log, which is also the order of the files.
-//! - An extent contains about [`EXTENT_BYTES`], unless its segment ends or the log was truncated there. So the size of
-//!   the index does not depend on the number of entries.
+//! - An extent contains about [`EXTENT_BYTES`], unless its segment ends, the log was truncated there, or a frame is
+//!   missing. So the size of the index does not depend on the number of entries.
 //! - Deleted runs of entries are always at the end of their extent, after the extent's last valid entry.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use raft_core::LogIndex;
 
@@ -28,6 +31,11 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
+    pub(crate) fn start(&self) -> Position {
+        let (segment, offset) = (self.segment, self.bytes.start);
+        Position { segment, offset }
+    }
+
     /// Decodes the stored runs of entries in this extent that contain `from` or later indexes. A damaged run yields its
     /// offset. `bytes` is the content of the extent.
     pub(crate) fn decode_runs<'b>(
@@ -66,9 +74,10 @@ impl Extent {
 #[derive(Debug, Default)]
 pub(crate) struct SegmentIndex {
     extents: VecDeque<Extent>,
-    /// Whether the log was truncated within the last extent. That extent then ends with deleted entries, and cannot
-    /// grow.
-    last_is_truncated: bool,
+    /// Whether the last extent cannot grow, because it ends with deleted entries, or a missing frame follows it.
+    pub(super) last_is_closed: bool,
+    /// The offset after the last frame of each segment that was not dropped, by the number of the segment.
+    pub(super) ends: BTreeMap<u64, u64>,
     /// The number of times that the log was truncated.
     pub(crate) truncation_count: u64,
     /// The number of the newest segment file that contains a durable frame.
@@ -79,6 +88,7 @@ impl SegmentIndex {
     /// Updates the index with the appends and truncations in a durable frame that is stored at `at`.
     pub(crate) fn apply_frame(&mut self, frame: &[u8], at: Position) {
         self.newest = at.segment;
+        self.ends.insert(at.segment, at.plus(frame.len()).offset);
         for (item, bytes) in frame::items(frame, at.offset) {
             match item {
                 Item::PutRun { first, value } => self.push(Extent {
@@ -97,7 +107,7 @@ impl SegmentIndex {
         self.truncate(run.first);
         match self.extents.back_mut() {
             Some(extent)
-                if !self.last_is_truncated
+                if !self.last_is_closed
                     && (extent.segment, extent.last.next()) == (run.segment, run.first)
                     && run.bytes.start - extent.bytes.start < EXTENT_BYTES =>
             {
@@ -105,10 +115,10 @@ impl SegmentIndex {
             }
             _ => self.extents.push_back(run),
         }
-        self.last_is_truncated = false;
+        self.last_is_closed = false;
     }
 
-    fn truncate(&mut self, from: LogIndex) {
+    pub(super) fn truncate(&mut self, from: LogIndex) {
         if self.extents.back().is_none_or(|extent| extent.last < from) {
             return;
         }
@@ -117,7 +127,7 @@ impl SegmentIndex {
         if let Some(extent) = self.extents.back_mut() {
             extent.last = extent.last.min(from.prev());
         }
-        self.last_is_truncated = true;
+        self.last_is_closed = true;
         self.truncation_count += 1;
     }
 
@@ -127,12 +137,21 @@ impl SegmentIndex {
         self.extents.range(before..)
     }
 
+    /// Returns the last entry that is stored in `segment` or before it, or 0.
+    pub(super) fn last_entry_through(&self, segment: u64) -> LogIndex {
+        let count = self.extents.partition_point(|e| e.segment <= segment);
+        let last = self.extents.range(..count).next_back();
+        last.map_or(LogIndex::ZERO, |extent| extent.last)
+    }
+
     /// Forgets the extents that end before `first`, and returns the oldest segment that is still needed.
     pub(crate) fn drop_before(&mut self, first: LogIndex) -> u64 {
         let before = self.extents.partition_point(|extent| extent.last < first);
         self.extents.drain(..before);
         self.extents.shrink_to(2 * self.extents.len());
-        self.extents.front().map_or(self.newest, |e| e.segment)
+        let oldest = self.extents.front().map_or(self.newest, |e| e.segment);
+        self.ends = self.ends.split_off(&oldest);
+        oldest
     }
 
     #[cfg(test)]

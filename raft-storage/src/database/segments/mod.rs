@@ -10,6 +10,7 @@
 //! - Readers only see a frame once it is durable.
 //! - Only the newest segment stays open, except in a process that reads the folder of a running node.
 
+mod check;
 mod files;
 pub(crate) mod frame;
 pub(crate) mod index;
@@ -18,7 +19,7 @@ pub(crate) mod replay;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{ErrorKind, Read as _},
+    io::{self, ErrorKind, Read as _},
     path::Path,
     sync::{
         Mutex,
@@ -29,7 +30,7 @@ use std::{
 
 use raft_core::LogIndex;
 
-use super::{Change, Database, OpenMode, Records, ScanItem, Written};
+use super::{Change, CheckResult, Database, OpenMode, Records, ScanItem, Written};
 use crate::{
     Damage, StorageError, StoredItem,
     folder::{files::WatchedFile, mark::MarkRecord},
@@ -65,6 +66,7 @@ pub(crate) struct SegmentDatabase {
     /// none.
     segment_to_prepare: AtomicU64,
     replay_errors: Vec<StorageError>,
+    harmless_errors: Vec<StorageError>,
     /// The position and the bytes of the last frame found on startup, if that frame is not known to be durable.
     unconfirmed_frame: Option<(Position, Vec<u8>)>,
     /// When this process reads the folder of a running node: the open segment files, by number. They are kept open,
@@ -122,6 +124,10 @@ impl SegmentDatabase {
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
         let (mut segments, mut open_segments) = (files.list_segments()?, BTreeMap::new());
         let mut replay = ReplayState::default();
+        // While a snapshot replaces the log, the mark file claims no entry, so it cannot show that none is missing.
+        if mark.required.position.index > LogIndex::ZERO {
+            replay.last_durable_frame = mark.frame.frame_number;
+        }
         if purpose == OpenMode::ReadWhileInUse {
             replay.last_complete_frame = Some(mark.frame.frame_number);
             for &segment in &segments {
@@ -159,13 +165,13 @@ impl SegmentDatabase {
             average_frame_bytes: 0,
             last_requested_segment: 0,
         };
-        let damage = replay.damage.into_iter();
-        let damage = damage.map(|(segment, damage)| damaged(&files, segment, damage));
+        let error = |(segment, damage)| damaged(&files, segment, damage);
         Ok(Self {
             index: replay.index.into(),
             writer: writer.into(),
             segment_to_prepare: 0.into(),
-            replay_errors: damage.collect(),
+            replay_errors: replay.damage.into_iter().map(error).collect(),
+            harmless_errors: replay.harmless_damage.into_iter().map(error).collect(),
             unconfirmed_frame: replay
                 .last_frame
                 .filter(|_| replay.last_frame_number > mark.frame.frame_number),
@@ -181,13 +187,18 @@ impl SegmentDatabase {
         bytes.resize((extent.bytes.end - at) as usize, 0);
         let read = match self.open_segments.get(&extent.segment) {
             Some(file) => file.read_exact_at(bytes, at),
-            None => File::open(&path).and_then(|file| file.read_exact_at(bytes, at)),
+            None => platform::retry_open(|| File::open(&path))
+                .and_then(|file| file.read_exact_at(bytes, at)),
         };
-        read.map_err(|error| match error.kind() {
-            ErrorKind::NotFound => damaged(&self.files, extent.segment, Damage::Absent),
-            ErrorKind::UnexpectedEof => damaged(&self.files, extent.segment, Damage::Unfinished),
-            _ => StorageError::io("read", &path)(error),
-        })
+        read.map_err(|error| self.read_error(extent.segment, error))
+    }
+
+    fn read_error(&self, segment: u64, error: io::Error) -> StorageError {
+        match error.kind() {
+            ErrorKind::NotFound => damaged(&self.files, segment, Damage::Absent),
+            ErrorKind::UnexpectedEof => damaged(&self.files, segment, Damage::Unfinished),
+            _ => StorageError::io("read", self.files.path(segment))(error),
+        }
     }
 
     /// Reads the byte range `extent`, and passes its runs of entries to `each`. Returns whether the scan should
@@ -257,6 +268,25 @@ impl Database for SegmentDatabase {
         &self.replay_errors
     }
 
+    fn harmless_damage(&self) -> &[StorageError] {
+        &self.harmless_errors
+    }
+
+    fn check(&self, first: LogIndex, position: &mut u64) -> CheckResult {
+        self.check_next(first, position)
+    }
+
+    fn isolate_damage(&self, index: LogIndex) -> LogIndex {
+        let extent = lock(&self.index).iter_from(index).next().cloned();
+        let extent = extent.filter(|extent| extent.first <= index);
+        extent.map_or(index, |extent| self.isolate_segment(extent.segment))
+    }
+
+    fn needs_write(&self) -> bool {
+        self.files
+            .is_damaged(lock(&self.writer).end_position.segment)
+    }
+
     fn records(&self) -> Result<Records, StorageError> {
         Ok(lock(&self.writer).records.clone())
     }
@@ -317,8 +347,11 @@ impl Database for SegmentDatabase {
         let writer = &mut *lock(&self.writer);
         let Position { segment, offset } = writer.end_position;
         let is_full = offset + change.size_bytes() as u64 > self.files.capacity(segment);
+        let is_damaged = self.files.is_damaged(segment);
         if offset > 0
-            && (is_full || writer.is_growing_by_small_frames() && self.files.has_spare_file())
+            && (is_full
+                || is_damaged
+                || writer.is_growing_by_small_frames() && self.files.has_spare_file())
         {
             let file = self.files.open_new_segment(segment + 1)?;
             writer.set_file(file, &self.files.path(segment + 1))?;
@@ -345,7 +378,7 @@ impl Database for SegmentDatabase {
                 segment,
                 frame_number,
             },
-            needs_maintenance: self.request_spare_if_due(writer),
+            needs_maintenance: self.request_spare_if_due(writer) || is_damaged,
         })
     }
 

@@ -4,6 +4,11 @@
 //! the log if the mark file does not require it and no frame with a higher number follows. Otherwise, the log is
 //! damaged.
 //!
+//! Damage is harmless if the node does not need the bytes:
+//! - A durable frame in which only the data of a run is damaged is replayed. Reading that run fails.
+//! - Missing frames do not matter if the log begins after them, and a later segment begins with a durable copy of the
+//!   records.
+//!
 //! Invariants:
 //! - Every item is replayed in order, even one before the start of the log, because it may delete later entries.
 //! - The replay continues after damage, so that all damage can be reported.
@@ -43,7 +48,25 @@ pub(crate) struct ReplayState {
     /// If a running node is writing to the segments, the number of the last frame that is known to be complete. Later
     /// frames are used up to the first gap.
     pub(crate) last_complete_frame: Option<u64>,
+    /// The number of the last frame that is replayed even if one of its runs is damaged. In a later frame, such damage
+    /// can be an incomplete write.
+    pub(crate) last_durable_frame: u64,
+    /// The damage that [`finish`](Self::finish) has found to be harmless.
+    pub(crate) harmless_damage: Vec<(u64, Damage)>,
+    /// The first index of the last run, if that run is damaged.
+    damaged_last_run: Option<LogIndex>,
+    gaps: Vec<Gap>,
     segment_numbers: Vec<u64>,
+}
+
+/// One or more missing or damaged frames, which a later frame follows.
+#[derive(Debug)]
+struct Gap {
+    /// The position of the gap's report in [`ReplayState::damage`].
+    report: usize,
+    end: Position,
+    /// The number of the next frame that begins a segment, and so contains all records.
+    records_frame: Option<u64>,
 }
 
 impl ReplayState {
@@ -89,17 +112,37 @@ impl ReplayState {
             {
                 return None;
             }
+            self.gaps.push(Gap {
+                report: self.damage.len(),
+                end: at,
+                records_frame: None,
+            });
             self.report_gap(at);
+            self.index.last_is_closed = true;
         }
         // The writer started this frame, so the previous frame must have been synced.
         (self.last_frame_number, self.end_position) = (header.frame_number - 1, at);
         if header.format_version > VERSION_3 {
             self.report_newer_version(at, header.format_version);
         }
-        let frame = header.intact_frame(rest)?;
+        let mut damaged_run = None;
+        let frame = header.frame(rest, |first| damaged_run = Some(first))?;
+        if damaged_run.is_some() && header.frame_number > self.last_durable_frame {
+            return None;
+        }
+        if at.offset == 0 {
+            self.records.clear();
+            for gap in &mut self.gaps {
+                gap.records_frame.get_or_insert(header.frame_number);
+            }
+        }
         for (item, _) in frame::items(frame, at.offset) {
-            if item == Item::Unknown {
-                self.report_newer_version(at, VERSION_3 + 1);
+            match item {
+                Item::Unknown => self.report_newer_version(at, VERSION_3 + 1),
+                Item::PutRun { first, .. } => {
+                    self.damaged_last_run = damaged_run.filter(|run| *run == first)
+                }
+                _ => {}
             }
             apply_to_records(&mut self.records, item);
         }
@@ -116,13 +159,32 @@ impl ReplayState {
             self.report_gap(Position { segment, offset });
         }
         let pointer = records::find::<SnapshotPointer>(&self.records, "snapshot");
-        if let (Ok(pointer), [], [oldest @ 2..=u64::MAX, ..]) =
-            (pointer, &self.damage[..], &self.segment_numbers[..])
+        let Ok(pointer) = pointer else {
+            return;
+        };
+        let first = pointer.unwrap_or_default().log_start.index.next();
+        if self
+            .damaged_last_run
+            .is_some_and(|run| run.max(entry) < first)
         {
-            let first = pointer.unwrap_or_default().log_start.index.next();
-            let found = self.index.iter_from(first).next();
-            if found.map_or(entry >= first, |extent| extent.first > first) {
+            // The run is compacted, although its number of entries may say otherwise.
+            self.index.truncate(first);
+        }
+        let found = self.index.iter_from(first).next();
+        if found.map_or(entry >= first, |extent| extent.first > first) {
+            if let ([], [oldest @ 2..=u64::MAX, ..]) = (&self.damage[..], &self.segment_numbers[..])
+            {
                 self.damage.push((oldest - 1, Damage::Absent));
+            }
+            return;
+        }
+        for gap in self.gaps.iter().rev() {
+            let has_records = gap
+                .records_frame
+                .is_some_and(|n| n <= self.last_durable_frame);
+            if has_records && found.is_none_or(|extent| extent.start() > gap.end) {
+                self.harmless_damage
+                    .insert(0, self.damage.remove(gap.report));
             }
         }
     }

@@ -84,7 +84,7 @@ fn the_encoding_does_not_change() {
 }
 
 #[test]
-fn every_flipped_bit_is_refused_with_the_file_and_the_offset_of_its_frame() {
+fn every_flipped_bit_is_reported_with_the_file_and_an_offset_in_its_frame() {
     let dir = tempfile::tempdir().unwrap();
     drop(store_with_entries(dir.path(), 17));
     let segments = files_with_extension(dir.path(), SEGMENT_EXTENSION);
@@ -98,20 +98,28 @@ fn every_flipped_bit_is_refused_with_the_file_and_the_offset_of_its_frame() {
         for (at, byte) in (0..).zip(fs::read(path).unwrap()).skip(start).take(1024) {
             file.write_all_at(&[byte ^ 1 << (at % 8)], at).unwrap();
             let db = SegmentDatabase::open(&dir.path().join("db"), &mark, OpenMode::Read).unwrap();
-            let [
-                StorageError::Damaged {
-                    path: named,
-                    damage,
-                    ..
-                },
-            ] = db.damage()
-            else {
-                panic!("byte {at} of {path:?}: {:?}", db.damage());
-            };
+            // The first frame has no entry, and the next segment repeats its records.
+            let is_needed = path != &segments[0] || at >= 512;
             assert_eq!(
-                (named, *damage),
-                (path, Damage::NoRecord { at: at / 512 * 512 })
+                db.harmless_damage().is_empty(),
+                is_needed,
+                "byte {at} of {path:?}"
             );
+            let scanned =
+                (&db as &dyn Database).for_each_run(LogIndex(1), LogIndex::MAX, |_, _| Ok(true));
+            match db.damage().first().or(scanned.as_ref().err()) {
+                Some(StorageError::Damaged {
+                    path: named,
+                    damage: Damage::NoRecord { at: offset },
+                    ..
+                }) => {
+                    assert_eq!((named, offset / 512, is_needed), (path, at / 512, true));
+                }
+                other => assert!(
+                    other.is_none() && !is_needed,
+                    "byte {at} of {path:?}: {other:?}"
+                ),
+            }
             file.write_all_at(&[byte], at).unwrap();
         }
     }
@@ -124,7 +132,7 @@ fn a_missing_segment_is_refused_with_its_path() {
     for path in files_with_extension(dir.path(), SEGMENT_EXTENSION) {
         fs::rename(&path, dir.path().join("db/away")).unwrap();
         let error = open_store(dir.path()).unwrap_err().to_string();
-        let expected = format!("{}: this segment of the log is missing; if", path.display());
+        let expected = format!("{}: this segment of the log is missing; ", path.display());
         assert!(error.contains(&expected), "{error}");
         fs::rename(dir.path().join("db/away"), path).unwrap();
     }

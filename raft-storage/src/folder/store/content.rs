@@ -62,10 +62,8 @@ impl DatabaseContent {
         let (mut last_runs, mut last_bytes) = (VecDeque::new(), 0);
         // The run that contains the first entry of the log can also contain compacted entries, which are ignored.
         let first = start.index.next();
-        // Scan from index 0, to check compacted entries too. Otherwise, RocksDB would only find their damage after the
-        // folder was modified.
-        db.for_each_run(LogIndex::ZERO, LogIndex::MAX, |run, value| {
-            if run.last_index() < first || run.first.index < pointer.first_run_index {
+        db.for_each_run(first, LogIndex::MAX, |run, value| {
+            if run.first.index < pointer.first_run_index {
                 return Ok(true);
             }
             check_follows(&outline, run, first).map_err(db.run_damage_error(run))?;

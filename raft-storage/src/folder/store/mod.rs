@@ -114,7 +114,7 @@ impl FolderStore {
                 log_start,
                 snapshot_id: file.snapshot_id,
                 size_bytes: file.size_bytes,
-                first_run_index: first_run_index(db, batch, &after, log_start)?,
+                first_run_index: first_run_index(db, batch, &after, log_start),
             };
             state::put(&mut self.pending_change, "snapshot", &pointer);
         }
@@ -316,24 +316,20 @@ impl FolderStore {
 
 /// Returns the first index of the run that will contain the first log entry once `batch` has moved the start of the log
 /// to `start`. Earlier runs do not belong to the log. If the batch also changes entries, the runs in the database may
-/// be outdated. In that case, this returns 0, which excludes no run.
-fn first_run_index(
-    db: &dyn Database,
-    batch: &Batch,
-    after: &LogSummary,
-    start: LogId,
-) -> Result<LogIndex, StorageError> {
+/// be outdated. In that case, or if the run is unreadable, this returns 0, which excludes no run.
+fn first_run_index(db: &dyn Database, batch: &Batch, after: &LogSummary, start: LogId) -> LogIndex {
     let first = start.index.next();
     if batch.replaced() == Some(start) || after.last() == start {
-        return Ok(first);
+        return first;
     }
     let changes = batch.replaced().or(batch.truncate_from().map(|_| start));
     if changes.is_some() || batch.entries().next().is_some() {
-        return Ok(LogIndex::ZERO);
+        return LogIndex::ZERO;
     }
-    Ok(db
-        .run_containing(first)?
-        .map_or(first, |(run, _)| run.first.index))
+    let found = db.run_containing(first);
+    found.map_or(LogIndex::ZERO, |run| {
+        run.map_or(first, |(run, _)| run.first.index)
+    })
 }
 
 impl LogStore for FolderStore {
@@ -348,8 +344,13 @@ impl LogStore for FolderStore {
     fn settle(&mut self) -> Result<(), StorageError> {
         self.run_write(|store| {
             store.check_files()?;
-            if let Some(db) = store.shared_db.read_lock().as_ref() {
+            let shared = store.shared_db.clone();
+            if let Some(db) = shared.read_lock().as_deref() {
                 db.check_health()?;
+                if db.needs_write() {
+                    store.write_change(db)?;
+                    store.mark.write_position(store.outline.last())?;
+                }
             }
             store.mark.sync_if_dirty()
         })

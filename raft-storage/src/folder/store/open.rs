@@ -170,9 +170,7 @@ fn open_locked(
 /// Returns whether the folder contains a database. Fails if the mark file shows that the folder cannot be used.
 fn has_database(folder: &Folder, record: MarkRecord) -> Result<bool, OpenError> {
     let (dir, marked) = (folder.path().to_owned(), record.required);
-    if record.conversion_id.is_some() {
-        return Err(OpenError::Converted { dir });
-    }
+    record.check_enabled(&dir)?;
     record.store.check_usable(&dir, OpenMode::Read)?;
     match record.store.exists_in(&dir)? {
         false if !record.is_fresh() => Err(OpenError::DatabaseMissing { dir, marked }),
@@ -276,7 +274,7 @@ pub(crate) fn make_writable(
     let db = db.into_writable()?;
     let (start, expected) = (found.outline.start().index, found.outline.last().index);
     let mut last = start;
-    db.for_each_run(expected, LogIndex::MAX, |run, _| {
+    db.for_each_run(expected.max(start.next()), LogIndex::MAX, |run, _| {
         last = run.last_index();
         Ok(true)
     })?;

@@ -18,7 +18,12 @@ use std::{
 use raft_core::{Entry, LogIndex};
 
 use super::content::for_each_entry;
-use crate::{LogReader, StorageError, database::Database, lock::unpoisoned, outline::LogSummary};
+use crate::{
+    LogReader, StorageError,
+    database::{CheckResult, Database},
+    lock::unpoisoned,
+    outline::LogSummary,
+};
 
 /// The database and the bounds of the log, shared between the writing thread and the readers.
 pub(super) struct SharedDatabase {
@@ -73,12 +78,16 @@ impl SharedDatabase {
             let first = start.next();
             return StorageError::Compacted { first };
         }
-        let last = LogIndex(self.last_index.load(Ordering::Acquire)).min(index.prev());
+        let last = self.last_index().min(index.prev());
         StorageError::Missing { index, last }
     }
 
     fn last_compacted_index(&self) -> LogIndex {
         LogIndex(self.compacted_index.load(Ordering::Acquire))
+    }
+
+    fn last_index(&self) -> LogIndex {
+        LogIndex(self.last_index.load(Ordering::Acquire))
     }
 
     /// Deletes the files before the start of the log.
@@ -120,6 +129,35 @@ impl LogReader for SharedDatabase {
         if from <= self.last_compacted_index() || read.is_ok() && entries.is_empty() {
             return Err(self.missing_entry_error(from));
         }
-        read.map(|()| entries)
+        match read {
+            Err(error) if entries.is_empty() => Err(error),
+            _ => Ok(entries),
+        }
+    }
+
+    fn check(&self, position: &mut u64) -> CheckResult {
+        let guard = self.read_lock();
+        let db = guard
+            .as_deref()
+            .ok_or((LogIndex::ZERO, StorageError::Closed))?;
+        let start = self.last_compacted_index();
+        db.check(start.next(), position)
+            .or_else(|(through, error)| {
+                let (through, new_start) =
+                    (through.min(self.last_index()), self.last_compacted_index());
+                // A compaction during the check may have removed the file.
+                match new_start > start && new_start >= through {
+                    true => Ok(Some(0)),
+                    false => Err((through, error)),
+                }
+            })
+    }
+
+    fn isolate_damage(&self, index: LogIndex) -> LogIndex {
+        let through = self
+            .read_lock()
+            .as_deref()
+            .map(|db| db.isolate_damage(index));
+        through.map_or(index, |through| through.min(self.last_index()).max(index))
     }
 }

@@ -18,6 +18,7 @@ use crate::{
     test_stores::{self, each_store_kind, edit_database, read_file},
 };
 
+mod damage;
 #[cfg(feature = "rocksdb")]
 mod files;
 mod mark_file;

@@ -147,24 +147,6 @@ fn disk_space_before_the_start_of_the_log_is_freed() {
     assert_eq!(entries.unwrap().len(), 20);
 }
 
-/// Damage in compacted entries must be found on startup. Otherwise, RocksDB would find it in a later compaction, after
-/// the folder was modified.
-#[cfg(feature = "rocksdb")]
-#[test]
-fn a_folder_with_damaged_compacted_entries_is_refused_unchanged() {
-    let (dir, _) = folder_with_snapshot();
-    edit_database(dir.path(), |_, change| {
-        change.put_encoded_entries(LogIndex(7), b"\x01not a run")
-    });
-    let before = file_contents(dir.path());
-    let error = open_error(dir.path()).to_string();
-    assert!(error.contains("the entries from 7 on"), "{error}");
-    assert!(
-        before == file_contents(dir.path()),
-        "the folder was changed"
-    );
-}
-
 #[test]
 fn a_snapshot_of_another_folder_is_refused() {
     for _ in each_store_kind() {
