@@ -63,6 +63,7 @@
 mod api;
 mod clocks;
 mod config;
+mod damage;
 mod delivery;
 mod deprecated;
 mod error;

@@ -427,6 +427,18 @@ settings! {
         pub fn max_snapshot_bytes_per_second(bytes: impl Into<Option<u64>>) => bytes.into();
     }
 
+    check_bytes_per_second: Option<u64> = Some(2 << 20) => {
+        flag: "SIZE|off", text::allow_off(text::parse_byte_size), default "2MiB";
+        help: "How many bytes of its log and snapshot this node rereads per second to find damage early. off turns the \
+               check off";
+        range: Bytes(1 << 10, MAX_BYTES_SETTING), "at a lower rate, one pass would take days";
+        /// Sets how fast the node rereads its log and its snapshot from the disk to find
+        /// [damage](crate::HealthWarning::Damaged) early, in bytes per second. The default is 2 MiB, the range 1 KiB to
+        /// 1 TiB. Before each pass, the check rests for as long as 32 MiB would take. `None` turns it off; the node still
+        /// repairs the damage that it meets.
+        pub fn check_bytes_per_second(bytes: impl Into<Option<u64>>) => bytes.into();
+    }
+
     tls_ca: Option<PathBuf> = None => {
         flag: "FILE", text::parse_path;
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs \

@@ -154,7 +154,7 @@ async fn read_after(
                 through,
                 bytes_max,
             };
-            entries = (log.log_reader.send(read).await).unwrap_or(Err(StorageError::Closed))?;
+            entries = log.read(read).await?;
             // The ledger knows which commands were skipped only from the start of the log on.
             let (first, _) = log.log_start.get();
             if from < first {

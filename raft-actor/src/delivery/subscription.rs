@@ -32,6 +32,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::damage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
@@ -59,6 +60,9 @@ const MAX_SHORT_BATCH_BYTES: usize = 256 << 10;
 /// After this time without new entries, the subscription task checks whether the subscriber has handled the last batch.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How often unreadable entries are read before their reader gets an error. This takes a minute.
+const MAX_READ_ATTEMPTS: u32 = 300;
+
 /// The state that all subscriptions of a node share.
 pub(crate) struct SubscriptionLog {
     pub(crate) recent: RefCell<RecentEntries>,
@@ -82,6 +86,24 @@ pub(crate) struct SubscriptionLog {
 impl SubscriptionLog {
     fn has_many_subscriptions(&self) -> bool {
         self.subscription_count.get() > MAX_SUBSCRIPTIONS_WITHOUT_BUDGET
+    }
+
+    /// Reads entries from the log. If they are damaged, waits for a while for the snapshot that replaces them. Entries
+    /// that stay unreadable result in [`StorageError::Closed`], so that the reader turns to another node.
+    pub(super) async fn read(&self, read: ReadEntries) -> Result<Vec<Entry>, StorageError> {
+        for _ in 0..MAX_READ_ATTEMPTS {
+            match self
+                .log_reader
+                .send(read)
+                .await
+                .unwrap_or(Err(StorageError::Closed))
+            {
+                Err(error) if is_damage(&error) && !self.replica.borrow().has_machine() => break,
+                Err(error) if is_unreadable(&error) => sleep(READ_RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+        Err(StorageError::Closed)
     }
 
     /// Records that the log now begins at `first`, after `snapshot`. Returns the lowest index for which the node must
@@ -345,25 +367,25 @@ impl Subscription {
             through,
             bytes_max,
         };
-        match self.log.log_reader.send(read).await {
+        match self.log.read(read).await {
             // The log may have been compacted during the read. The node then no longer knows which commands before the
             // new start of the log were skipped, for example as duplicates.
-            Ok(Ok(_)) if self.next_index < self.log.log_start.get().0 => Ok(NextBatch::Compacted),
-            Ok(Ok(entries)) => {
+            Ok(_) if self.next_index < self.log.log_start.get().0 => Ok(NextBatch::Compacted),
+            Ok(entries) => {
                 let count = entries.len() as u64;
                 let batch =
                     self.build_batch(count, reserved, |consume| entries.iter().for_each(consume));
                 Ok(NextBatch::Entries(batch))
             }
-            Ok(Err(StorageError::Compacted { first })) => {
+            Err(StorageError::Compacted { first }) => {
                 // The log reader (`LogReads`) can learn about a compaction slightly earlier than the `Delivery` actor
                 // does.
                 let (begins, snapshot) = self.log.log_start.get();
                 self.log.log_start.set((begins.max(first), snapshot));
                 Ok(NextBatch::Compacted)
             }
-            Ok(Err(StorageError::Closed)) | Err(_) => Err(SubscriptionEnd::NodeEnded.into()),
-            Ok(Err(error)) => Err(StopReason::Failure(error.into())),
+            Err(StorageError::Closed) => Err(SubscriptionEnd::NodeEnded.into()),
+            Err(error) => Err(StopReason::Failure(error.into())),
         }
     }
 

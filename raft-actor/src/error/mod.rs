@@ -81,7 +81,7 @@ pub enum StartError {
     },
     /// The latest snapshot cannot be restored: it is damaged, the state machine cannot read it, or it was written by a
     /// node with a state machine and this node has none (or vice versa).
-    #[error("{}: {why}", describe_restore(*.last))]
+    #[error("{}", describe_restore(*.last, .why))]
     Restore {
         /// The last log entry that the snapshot covers.
         last: LogId,
@@ -104,10 +104,13 @@ pub enum StartError {
     NoRocksDb,
 }
 
-fn describe_restore(last: LogId) -> String {
+fn describe_restore(last: LogId, why: &str) -> String {
     match last {
-        crate::node::first_state::FIRST_ENTRY => "cannot use the first state".to_owned(),
-        _ => format!("cannot restore the snapshot through entry {last}"),
+        crate::node::first_state::FIRST_ENTRY => format!("cannot use the first state: {why}"),
+        _ => format!(
+            "cannot restore the snapshot through entry {last}: {why}. If `raftctl log verify` finds damage, keep the \
+             data folder, and use `raftctl repair`"
+        ),
     }
 }
 
@@ -440,8 +443,8 @@ pub enum NodeFailure {
     /// acknowledged after starting from this copy exist only on this node.
     #[error(
         "the data folder is an old copy, from when this node was the only voter: node {newer} has joined the cluster since. \
-         Start the node on its newest folder, or `join` the cluster with an empty one. If neither is possible, see `raftctl \
-         recover --help`"
+         Start the node on its newest folder. If that is lost, keep this one, check that `raftctl status` shows a healthy \
+         majority without this node, and `join` with an empty folder. Without such a majority, see `raftctl recover --help`"
     )]
     OldCopy {
         /// A node that joined the cluster after the data folder was copied.
@@ -515,11 +518,12 @@ pub enum NodeFailure {
         message: String,
     },
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
-    /// the log, or its memory or disk is faulty. Move the data folder away, and let the node join again with an empty
-    /// one.
+    /// the log, or its memory or disk is faulty. If a majority is healthy without the node, let it join again with an
+    /// empty data folder.
     #[error(
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
-         {majority:032x}. Let the node `join` again with an empty data folder"
+         {majority:032x}. Keep its data folder, check that `raftctl status` shows a healthy majority without it, and \
+         let it `join` again with an empty folder"
     )]
     Diverged {
         /// The log index at which the states were compared.

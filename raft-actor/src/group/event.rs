@@ -7,8 +7,10 @@ use raft_core::{Entry, NodeId, RequestId, SnapshotMeta};
 use raft_net::{
     Inbound, Inquiry, ListenerStats, PeerCertificate, PeerEvent, SnapshotArrived, SnapshotSent,
 };
-use raft_storage::{SnapshotInfo, StorageError};
+use raft_storage::{ReadEntries, SnapshotInfo, StorageError};
 
+use crate::damage::DamagedPart;
+use crate::damage::watch::CheckPosition;
 use crate::delivery::FromDelivery;
 use crate::group::ports::AfterMetadataWrite;
 use crate::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
@@ -49,6 +51,12 @@ pub(crate) enum Event {
     WriteCompleted,
     /// The result of [`Task::ReadLog`](crate::group::ports::Task::ReadLog).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
+    /// A [`Task::ReadLog`](crate::group::ports::Task::ReadLog) has failed because of the disk or the system.
+    EntriesUnreadable(Option<RequestId>, ReadEntries),
+    /// A reader or the background check has found damage.
+    DamageFound(DamagedPart, StorageError),
+    /// A step of the background check has read this many bytes. There is no next position at the end of a pass.
+    Checked(u64, Option<CheckPosition>),
     /// The result of writing the cluster id or the members to disk, and what to do next.
     MetadataWritten(AfterMetadataWrite, Result<(), StorageError>),
     /// The result of writing a snapshot of this node's state to a file.

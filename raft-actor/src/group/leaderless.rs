@@ -100,8 +100,8 @@ impl fmt::Display for MissingLeader {
             let ids: Vec<_> = self.refused_by.iter().map(NodeId::to_string).collect();
             write!(
                 f,
-                ". The cluster continues without this node, which is refused by node {}: move its data folder away, and let \
-                 it `join` again",
+                ". The cluster continues without this node, which is refused by node {}: keep its data folder, check \
+                 that `raftctl status` shows a healthy majority there, and let it `join` again with an empty folder",
                 ids.join(", ")
             )?;
         } else if self.is_quorum_lost {
@@ -292,9 +292,10 @@ mod tests {
         );
         leader.refused_by = vec![NodeId(2)];
         let text = leader.to_string();
-        assert!(
-            text.ends_with("refused by node 2: move its data folder away, and let it `join` again")
-        );
+        assert!(text.ends_with(
+            "refused by node 2: keep its data folder, check that `raftctl status` shows a healthy majority there, and \
+             let it `join` again with an empty folder"
+        ));
         assert!(!text.contains("recover"), "{text}");
         leader.refused_by.clear();
         (leader.is_quorum_lost, leader.recover) = (false, None);

@@ -39,6 +39,7 @@ use raft_net::{Frame, Inbound};
 use raft_storage::StorageError;
 
 use crate::NodeFailure;
+use crate::damage::Healing;
 use crate::delivery::FromDelivery;
 use crate::delivery::lag::Backlog;
 use crate::group::clock::TickClock;
@@ -90,6 +91,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) snapshots: SnapshotSchedule,
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
+    pub(crate) healing: Healing,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) leader_handover: HandoverState,
@@ -136,6 +138,12 @@ impl<P: Ports> Group<P> {
                 self.step(Input::EntriesRead { request, result });
             }
             Event::EntriesRead(None, result) => self.on_first_entry_read(result),
+            Event::EntriesUnreadable(request, read) => {
+                self.healing
+                    .on_read_failed(request, read, self.view.now.instant)
+            }
+            Event::DamageFound(part, error) => self.on_damage_found(&part, &error),
+            Event::Checked(bytes, next) => self.on_checked(bytes, next),
             Event::MetadataWritten(then, result) => self.on_metadata_written(then, result),
             Event::SnapshotWritten { meta, result, took } => {
                 if result.is_ok() {
@@ -204,6 +212,7 @@ impl<P: Ports> Group<P> {
         self.start_connecting();
         self.form_cluster();
         self.campaign_if_only_voter();
+        self.schedule_check(0, None);
     }
 
     fn tick(&mut self) {
@@ -211,6 +220,7 @@ impl<P: Ports> Group<P> {
         self.check_components();
         self.expire_proposals();
         self.expire_and_retry_reads();
+        self.watch_damage();
         self.take_due_snapshot();
         self.maintain_members();
         self.check_versions();

@@ -278,6 +278,7 @@ impl<P: Ports> Group<P> {
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
         let warnings = [
+            self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),
             self.snapshots.warning(self.view.now.instant),

@@ -18,6 +18,7 @@ use raft_core::{
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
+use crate::damage::watch::CheckPosition;
 pub(crate) use crate::delivery::ToDelivery;
 use crate::ledger::ApplyProgress;
 use crate::membership::joining::{Invitation, JoinRequest};
@@ -115,6 +116,8 @@ pub(crate) enum Task {
         address: Option<String>,
         message: InstallSnapshot,
     },
+    /// Runs one step of the background check for damage.
+    Check(CheckPosition),
     /// Removes the file of a snapshot.
     RemoveSnapshot(LogId),
     /// Checks whether a node that wants to join can be reached at its address.

@@ -11,6 +11,7 @@ use raft_net::{Abilities, DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
+use crate::damage::Healing;
 use crate::delivery::lag::{Backlog, BacklogCounters};
 use crate::delivery::{RecoverError, Replica};
 use crate::formation::FormationState;
@@ -333,6 +334,7 @@ impl<L: Link> RecoveredGroup<L> {
                 self.snapshot,
                 now.instant,
             ),
+            healing: Healing::new(self.has_machine),
             pending_reads: PendingReads::default(),
             leader_requests: PendingRequests::new(starts),
             changes: Changes::default(),

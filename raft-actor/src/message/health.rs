@@ -195,6 +195,32 @@ pub enum HealthWarning {
         /// The number of consecutive attempts that have failed.
         attempts: u32,
     },
+    /// This node's log or snapshot is damaged. The node keeps voting, but would refuse its folder at the next start.
+    #[error("{}", describe_damage(*.can_heal, *.can_be_replaced))]
+    #[non_exhaustive]
+    Damaged {
+        /// Whether the node is repairing the damage with a new snapshot. For a damaged entry, it needs a state machine
+        /// that has applied the entry.
+        can_heal: bool,
+        /// Whether a majority of the voters is healthy and undamaged without this node.
+        can_be_replaced: bool,
+    },
+}
+
+fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
+    match (can_heal, can_be_replaced) {
+        (true, _) => {
+            "this node is repairing damage in its data folder: do not restart it until it has finished"
+        }
+        (false, true) => {
+            "this node cannot repair the damage in its data folder. A majority is healthy without it, so it is safe to \
+             replace it now, or to stop it and run `raftctl repair`"
+        }
+        (false, false) => {
+            "this node cannot repair the damage in its data folder, and no majority is healthy without it: keep its \
+             folder. After a stop, it needs `raftctl repair`, with another node's folder or a backup"
+        }
+    }
 }
 
 #[cfg(test)]

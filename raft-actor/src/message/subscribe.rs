@@ -265,8 +265,9 @@ pub enum SubscriptionEnd {
         /// The index of the first entry that is still in the log.
         first: LogIndex,
     },
-    /// The node was shut down or has failed.
-    #[error("the node has ended")]
+    /// The node was shut down or has failed, or the next entry is [damaged](crate::HealthWarning::Damaged) and the node
+    /// cannot replace it with a snapshot. Continue on another node.
+    #[error("the node has ended, or cannot read the next entry")]
     NodeEnded,
 }
 

@@ -192,6 +192,12 @@ metrics! {
          absent without TLS";
     "raft_members_replaced_total": Counter, Count, [] => node.members_replaced,
         "other members that were replaced by a node with an empty data folder and the same address or TLS name";
+    "raft_damaged": Gauge, Count, [] => node.damaged,
+        "1 while the node's log or snapshot has damage that the node has not repaired, else 0";
+    "raft_damage_found_total": Counter, Count, [] => node.damage_found,
+        "how often the node has found new damage in its log or snapshot";
+    "raft_checked_bytes_total": Counter, Bytes, [] => node.checked_bytes,
+        "bytes that the background check for damage has read";
 }
 
 #[cfg(test)]

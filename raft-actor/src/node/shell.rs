@@ -18,6 +18,8 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use crate::RaftActor;
+use crate::damage::is_unreadable;
+use crate::damage::watch::WatchedStore;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::ledger::ApplyProgress;
@@ -45,7 +47,7 @@ pub(crate) struct Shell {
     pub(crate) raft_actor: Addr<RaftActor>,
     pub(crate) components: Components,
     pub(crate) log_reader: Addr<LogReads>,
-    pub(crate) snapshots: Arc<dyn Snapshots>,
+    pub(crate) snapshots: Arc<WatchedStore>,
     pub(crate) write_report: WriteReport,
     pub(crate) apply_progress: watch::Receiver<ApplyProgress>,
     pub(crate) local_node: LocalNode,
@@ -127,7 +129,17 @@ impl Ports for Shell {
         match task {
             Task::ReadLog(request, read) => {
                 let sent = self.log_reader.send(read);
-                self.forward(sent, move |result| Event::EntriesRead(request, result));
+                self.forward(sent, move |result| match result {
+                    Err(error) if is_unreadable(&error) => Event::EntriesUnreadable(request, read),
+                    result => Event::EntriesRead(request, result),
+                });
+            }
+            Task::Check(position) => {
+                let (store, node) = (Arc::clone(&self.snapshots), self.node.clone());
+                actix_rt::task::spawn_blocking(move || {
+                    let (bytes, next) = store.check_next(position);
+                    node.do_send(Event::Checked(bytes, next));
+                });
             }
             // If the storage actor has died, the node detects that on the next tick.
             Task::Record { update, then } => {

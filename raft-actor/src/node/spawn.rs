@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::config::{StartMode, Store};
+use crate::damage::watch::WatchedStore;
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
 use crate::group::start::{RecoveredGroup, RecoveredNode, recover_replica};
 use crate::machine::{BytesStateMachine, Machine};
@@ -381,7 +382,7 @@ fn create_actors(
         arrived: address.clone().recipient(),
         visits: address.clone().recipient(),
     };
-    let snapshots = store.snapshots();
+    let watched = Arc::new(WatchedStore::new(store.as_ref(), address.clone()));
     let listener = bound.start(
         local_node.clone(),
         limits.clone(),
@@ -391,7 +392,7 @@ fn create_actors(
             shared.snapshot_progress.clone(),
         )),
     );
-    let log_reader = LogReads::start(store.reader());
+    let log_reader = LogReads::start(watched.clone());
     let (write_report, peer_senders) = (WriteReport::default(), PeerSenders::default());
     let reporter = write_report.reporter(
         id,
@@ -415,7 +416,7 @@ fn create_actors(
         backlog_counters: Arc::clone(&shared.backlog_counters),
         log_reader: log_reader.clone(),
         storage: storage.clone(),
-        snapshots: Arc::clone(&snapshots),
+        snapshots: watched.clone(),
         node: address.clone().recipient(),
         failure_recipient: address.clone().recipient(),
         encoder: FrameEncoder::new(&answer_limits),
@@ -447,7 +448,7 @@ fn create_actors(
         raft_actor: ctx.address(),
         components: components.clone(),
         log_reader,
-        snapshots,
+        snapshots: watched,
         write_report,
         apply_progress: progress_seen,
         local_node,

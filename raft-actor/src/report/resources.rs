@@ -11,6 +11,7 @@ use actix::Message;
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId};
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver, lock};
+use raft_storage::Snapshots as _;
 
 use crate::HealthWarning;
 use crate::group::event::Event;
@@ -33,6 +34,9 @@ pub struct NodeResources {
     pub snapshot_bytes: Option<u64>,
     /// The space that is left on the disk of the data folder.
     pub free_bytes: Option<u64>,
+    /// The time since the [background check](crate::Config::check_bytes_per_second) last finished reading the snapshot
+    /// and the log, or `None` if it has not done so since the start.
+    pub checked_ago: Option<Duration>,
     /// The number of subscribers, including those that are not listed.
     pub subscriber_count: usize,
     /// At most 32 subscribers: first those with a cursor, then those with the largest lag.
@@ -72,6 +76,7 @@ impl Shell {
                 let used = folder.as_deref().map(folder_bytes);
                 NodeResources {
                     age: Duration::ZERO,
+                    checked_ago: None,
                     warnings,
                     log_bytes: used.map(|used| used.saturating_sub(snapshot_bytes.unwrap_or(0))),
                     snapshot_bytes,

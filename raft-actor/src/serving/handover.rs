@@ -137,6 +137,7 @@ impl<P: Ports> Group<P> {
             library: self.encoding_version().filter(|_| view.leads()),
             last: view.raft().map(Raft::last),
             best: Some(view.serving.own_best.index),
+            is_damaged: self.healing.is_damaged(),
         }
     }
 
@@ -215,6 +216,20 @@ impl<P: Ports> Group<P> {
                 tracing::warn!(%to, "transferring the leadership to node {to}, because this node cannot serve");
             }
         }
+    }
+
+    /// Lets another voter lead, because a follower needs what this leader cannot send. Returns whether that has begun.
+    pub(crate) fn hand_over(&mut self, needed: &str) -> bool {
+        let successor = self
+            .view
+            .as_leader()
+            .and_then(|raft| self.view.best_successor(raft, |_| true));
+        let to = successor.filter(|to| {
+            self.step(Input::TransferLeadership { to: Some(*to) })
+                .is_none()
+        });
+        to.inspect(|to| tracing::warn!(%to, "transferring the leadership to node {to}, because a follower needs {needed}"))
+            .is_some()
     }
 
     /// Whether this node is a voter, and would be able to serve requests as the leader.

@@ -65,6 +65,9 @@ pub(crate) struct StatusReport {
     /// send it.
     #[serde(skip)]
     pub(crate) best: Option<LogIndex>,
+    /// Whether the sender has damage that it has not repaired. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) is_damaged: bool,
 }
 
 impl StatusReport {
@@ -73,6 +76,7 @@ impl StatusReport {
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
@@ -83,6 +87,7 @@ impl StatusReport {
         Some(Self {
             last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             ..report
         })
     }

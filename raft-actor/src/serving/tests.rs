@@ -43,7 +43,9 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         best: Some(LogIndex(7)),
         ..serving()
     };
-    let bytes = [1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7];
+    let bytes = [
+        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2,
+    ];
     assert_eq!(report.encode().unwrap(), bytes[..]);
     let longer = [&bytes[..], b"more"].concat();
     assert_eq!(StatusReport::decode(&longer), Some(report));

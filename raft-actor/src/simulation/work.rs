@@ -122,6 +122,7 @@ impl Node {
                 }
                 Err(_) => Event::SnapshotNotSent(to),
             },
+            Task::Check(_) => Event::Checked(0, None),
             Task::RemoveSnapshot(last) => {
                 // It does not matter if the snapshot does not exist.
                 let _ = self.snapshots.remove(last);

@@ -36,7 +36,7 @@ pub(super) struct Checkpoints {
     /// Set while a full snapshot is needed that covers at least this index.
     pub(super) wanted_index: Option<LogIndex>,
     /// The peers for which Raft has requested a transfer that has not begun.
-    waiting_peers: Vec<NodeId>,
+    pub(super) waiting_peers: Vec<NodeId>,
     /// The peers to which the snapshot is being sent.
     pub(super) transfers: BTreeSet<NodeId>,
     /// When the current snapshot was last taken on demand, requested or sent, or when the node started.
@@ -115,8 +115,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Takes a full snapshot if one is wanted, or a checkpoint if one is due. Called on every tick.
-    pub(super) fn take_due_checkpoint(&mut self) {
+    /// Takes a full snapshot if one is wanted, and returns whether checkpoints pause. Called on every tick.
+    pub(super) fn serve_snapshot_requests(&mut self) -> bool {
         self.take_wanted_snapshot();
         if self.snapshots.checkpoints.wanted_index.is_none() {
             // Raft then asks again, for the new snapshot.
@@ -125,37 +125,18 @@ impl<P: Ports> Group<P> {
             }
         }
         let (schedule, now) = (&mut self.snapshots, self.view.now.instant);
-        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
         if !schedule.checkpoints.transfers.is_empty() {
             schedule.checkpoints.last_used_at = Some(now);
         }
         let is_recent = |at| now < at + self.view.config.snapshot_pause;
-        let is_paused = !schedule.has_checkpoint()
+        !schedule.has_checkpoint()
             && schedule.checkpoints.last_used_at.is_some_and(is_recent)
-            && schedule.growth_bytes(bytes) < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES);
-        if is_paused
-            || progress.is_waiting_for_upgrade
-            || !schedule.may_try(SnapshotKind::Checkpoint, now)
-        {
-            return;
-        }
-        // A full snapshot is replaced at once, to free its space. That needs one batch to pass it, and one to sync.
-        let must_replace = schedule.is_full_through(LogIndex(1));
-        let is_due = progress.index > schedule.snapshot_index
-            && (must_replace || schedule.is_due(progress.index, bytes, now));
-        match (&schedule.stage, schedule.kind) {
-            (SnapshotStage::Idle, _) if is_due => self.capture_state(SnapshotKind::Checkpoint),
-            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
-                if must_replace && progress.index >= schedule.snapshot_index =>
-            {
-                self.propose_empty_entry();
-            }
-            _ => {}
-        }
+            && schedule.growth_bytes(self.backlog.applied_bytes())
+                < schedule.snapshot_bytes.max(MAX_GROWTH_BYTES)
     }
 
     /// Proposes an entry without effect, as for the [timer](crate::timer), unless other entries wait to be applied.
-    fn propose_empty_entry(&mut self) {
+    pub(super) fn propose_empty_entry(&mut self) {
         let (now, applied) = (self.view.now.instant, self.ports.applied().index);
         let next_at = &mut self.snapshots.checkpoints.next_empty_entry_at;
         let is_idle = self
@@ -175,19 +156,6 @@ impl<P: Ports> Group<P> {
             {
                 self.ports.wake(WakeReason::Proposals);
             }
-        }
-    }
-
-    /// Lets another voter lead, if a follower waits for a snapshot that this leader cannot take.
-    pub(super) fn hand_over_if_peers_wait(&mut self) {
-        if !self.snapshots.checkpoints.waiting_peers.is_empty()
-            && let Some(raft) = self.view.as_leader()
-            && let Some(to) = self.view.best_successor(raft, |_| true)
-            && self
-                .step(Input::TransferLeadership { to: Some(to) })
-                .is_none()
-        {
-            tracing::warn!(%to, "transferring the leadership to node {to}, because a follower needs a snapshot");
         }
     }
 }

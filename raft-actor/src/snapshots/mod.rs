@@ -233,21 +233,39 @@ impl SnapshotSchedule {
 }
 
 impl<P: Ports> Group<P> {
-    /// Takes a snapshot if one is due.
+    /// Takes a snapshot or a checkpoint if one is due.
     pub(crate) fn take_due_snapshot(&mut self) {
-        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
-        let (schedule, now) = (&self.snapshots, self.view.now.instant);
         if self.view.life.running().is_none() {
             return;
         }
-        if schedule.is_on_disk {
-            self.take_due_checkpoint();
-        } else if matches!(schedule.stage, SnapshotStage::Idle)
-            && !progress.is_waiting_for_upgrade
-            && schedule.may_try(SnapshotKind::Full, now)
-            && schedule.is_due(progress.index, bytes, now)
-        {
-            self.capture_state(SnapshotKind::Full);
+        let (kind, is_paused) = match self.snapshots.is_on_disk {
+            true => (SnapshotKind::Checkpoint, self.serve_snapshot_requests()),
+            false => (SnapshotKind::Full, false),
+        };
+        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
+        let (schedule, now) = (&self.snapshots, self.view.now.instant);
+        if progress.is_waiting_for_upgrade || !schedule.may_try(kind, now) {
+            return;
+        }
+        // Two cases do not wait for a threshold: damage, and the unused full snapshot of a database, which wastes space.
+        let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
+        let target = self
+            .healing
+            .snapshot_target()
+            .or(is_unused.then_some(LogIndex::ZERO));
+        let is_due = match target {
+            Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
+            None => !is_paused && schedule.is_due(progress.index, bytes, now),
+        };
+        match (&schedule.stage, schedule.kind) {
+            (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
+            // A snapshot must be newer than the current one, and a checkpoint needs a further batch for its sync.
+            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
+                if target.is_some() =>
+            {
+                self.propose_empty_entry();
+            }
+            _ => {}
         }
     }
 
@@ -314,7 +332,10 @@ impl<P: Ports> Group<P> {
             Err(why) => {
                 self.observer.snapshot(SnapshotEvent::CreationFailed);
                 self.snapshots.on_write_failed(why, now);
-                return self.hand_over_if_peers_wait();
+                if !self.snapshots.checkpoints.waiting_peers.is_empty() {
+                    self.hand_over("a snapshot");
+                }
+                return;
             }
         };
         let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
@@ -359,8 +380,13 @@ impl<P: Ports> Group<P> {
         }
         let held_bytes = snapshot_bytes.max(max_margin_bytes);
         let held = self.view.core_config.compaction_hold_entries_max;
+        let held = held.min(sizes.entries_within(last, held_bytes));
+        let damaged = self.healing.compaction_target();
+        let intact = damaged
+            .and_then(|through| last.0.checked_sub(through.0))
+            .unwrap_or(u64::MAX);
         if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_compaction_limits(margin, held.min(sizes.entries_within(last, held_bytes)));
+            raft.set_compaction_limits(margin.min(intact), held.min(intact));
         }
     }
 
@@ -389,6 +415,7 @@ impl<P: Ports> Group<P> {
                 schedule.finish(&Ok(begins.snapshot));
             }
             self.backlog.log_sizes().remove_through(begins.first.prev());
+            self.healing.on_snapshot_recorded(&begins);
             self.ports.deliver(ToDelivery::NewLogStart(begins));
         }
     }

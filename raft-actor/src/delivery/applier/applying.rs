@@ -7,6 +7,7 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
+use crate::damage::is_unreadable;
 use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
     SLOW_TIME_SLICE,
@@ -184,6 +185,8 @@ impl<P: ApplierPorts> Applier<P> {
             Err(StorageError::Compacted { .. } | StorageError::Missing { .. }) => {
                 self.ports.retry_later();
             }
+            // The node reports the damage, and keeps voting.
+            Err(error) if is_unreadable(&error) => self.ports.retry_later(),
             Err(StorageError::Closed) => {}
             Err(error) => self.fail(error.into()),
         }

@@ -5,14 +5,12 @@
 use std::time::Duration;
 
 use actix::MailboxError;
-use raft_core::LogId;
-use raft_storage::StorageError;
 use tokio::time::sleep;
 
 use super::{StopReason, Subscription};
 use crate::message::Destination;
 use crate::snapshots::file::{self, SnapshotKind};
-use crate::{Compacted, NodeFailure, SnapshotReader, SubscriptionEnd, UpdateBatch};
+use crate::{Compacted, SnapshotReader, SubscriptionEnd, UpdateBatch};
 
 impl Subscription {
     /// Delivers the snapshot that replaces the removed entries, or reports the gap if there is no state machine.
@@ -44,22 +42,11 @@ impl Subscription {
                 return Ok(());
             }
             Ok(opened) => (opened.machine_reader, opened.ledger.versions().machine),
-            // A newer snapshot may have just replaced this one, before this actor has received the new id.
-            Err(_) if self.log.log_start.get().1 == last && self.is_snapshot_deleted(last) => {
-                sleep(Duration::from_millis(10)).await;
-                return Ok(());
-            }
-            Err(_) if self.is_temporarily_unreadable(last) => {
-                sleep(Duration::from_secs(1)).await;
-                return Ok(());
-            }
+            // A newer snapshot has just replaced this one, or is about to because this one is damaged.
             Err(why) => {
-                let message = format!("cannot open the snapshot for a subscriber: {why}");
-                let index = last.index;
-                return Err(StopReason::Failure(NodeFailure::StateMachine {
-                    index,
-                    message,
-                }));
+                tracing::debug!(%last, "a subscriber waits for a readable snapshot: {why}");
+                sleep(Duration::from_millis(50)).await;
+                return Ok(());
             }
         };
         let Some(reading) = reading else {
@@ -84,15 +71,5 @@ impl Subscription {
             (None, Destination::Commands(_)) => Err(MailboxError::Closed),
         };
         sent.map_err(|_| SubscriptionEnd::SubscriberGone)
-    }
-
-    fn is_snapshot_deleted(&self, last: LogId) -> bool {
-        let opened = self.log.snapshots.open(last);
-        matches!(opened, Err(StorageError::NoSnapshot { .. }))
-    }
-
-    /// Whether the snapshot file cannot be opened for a temporary reason, such as too many open files.
-    fn is_temporarily_unreadable(&self, last: LogId) -> bool {
-        matches!(self.log.snapshots.open(last), Err(StorageError::Io { .. }))
     }
 }

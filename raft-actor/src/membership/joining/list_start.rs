@@ -226,7 +226,8 @@ fn await_founders(
             Some((node, _)) if Some(node.incarnation()) != founder.incarnation => continue,
             Some((_, Some(theirs))) if theirs.folders() == founders.folders() => continue,
             Some((_, Some(_))) => {
-                "it has recorded other founders: empty its data folder or this node's"
+                "it has recorded other founders: check with `raftctl log status` which of the two data folders has no \
+                 entries, and empty only that one"
             }
             Some((_, None)) => "it has not recorded the founders yet",
             None => "it is a founder of the cluster, but not in the list: use the original list",

@@ -1,0 +1,238 @@
+//! Repairs a damaged log or snapshot while the node runs.
+//!
+//! The state in memory or in the database is intact, so a new snapshot replaces a damaged one. It also makes damaged
+//! entries unnecessary, and the log is compacted beyond them. Every reader and a slow background check [find](watch)
+//! the damage.
+//!
+//! Invariants:
+//! - Only applied entries are removed, by an ordinary compaction. Raft never learns of the damage, so the node votes by
+//!   its whole log.
+//! - Without a state machine, the log is the only data, and is never compacted because of damage.
+
+pub(crate) mod watch;
+
+use std::time::{Duration, Instant};
+
+use raft_core::quorum::majority;
+use raft_core::{LogId, LogIndex, RequestId};
+use raft_storage::{ReadEntries, StorageError};
+
+use crate::HealthWarning;
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::snapshots::NewLogStart;
+use watch::CheckPosition;
+
+/// The pause before an unreadable entry is read again.
+pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
+/// Before each pass, the check rests for as long as this many bytes would take.
+const REST_BYTES: u64 = 32 << 20;
+
+/// Whether a read has failed because of the disk or the system, and not because of what was requested.
+pub(crate) fn is_unreadable(error: &StorageError) -> bool {
+    use StorageError::{Damaged, Database, Io};
+    matches!(error, Damaged { .. } | Io { .. } | Database { .. })
+}
+
+/// Like [`is_unreadable`], but without a lack of resources, which passes by itself. RocksDB's errors have only a text.
+pub(crate) fn is_damage(error: &StorageError) -> bool {
+    let shortages = [
+        "Too many open files",
+        "No file descriptors",
+        "Cannot allocate memory",
+    ];
+    is_unreadable(error)
+        && !shortages
+            .iter()
+            .any(|text| error.to_string().contains(text))
+}
+
+/// Where damage was found.
+pub(crate) enum DamagedPart {
+    /// The log must be compacted through this index.
+    Log(LogIndex),
+    Snapshot(LogId),
+}
+
+/// The known damage of a node, and the progress of its background check. See the [module documentation](self).
+#[derive(Default)]
+pub(crate) struct Healing {
+    has_machine: bool,
+    log_through: Option<LogIndex>,
+    snapshot: Option<LogIndex>,
+    /// How many passes of the check have ended since damage was last found. The second one has read everything again.
+    clean_passes: u32,
+    /// The reads that Raft waits for, and when they are repeated.
+    failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
+    retry_at: Option<Instant>,
+    next_handover_at: Option<Instant>,
+    pub(crate) warning: Option<HealthWarning>,
+    /// When and where the check continues. `None` while it reads, or if it is off.
+    next_check: Option<(Instant, Option<CheckPosition>)>,
+    pub(crate) checked_at: Option<Instant>,
+}
+
+impl Healing {
+    pub(crate) fn new(has_machine: bool) -> Self {
+        Self {
+            has_machine,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.log_through.is_some() || self.snapshot.is_some()
+    }
+
+    /// The index through which the log is compacted as soon as a snapshot covers it.
+    pub(crate) fn compaction_target(&self) -> Option<LogIndex> {
+        self.log_through.filter(|_| self.has_machine)
+    }
+
+    /// If a new snapshot would repair damage, returns the index that it must cover.
+    pub(crate) fn snapshot_target(&self) -> Option<LogIndex> {
+        self.compaction_target().max(self.snapshot)
+    }
+
+    /// Forgets the damage that a durable snapshot has made unreachable.
+    pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
+        let was_damaged = self.is_damaged();
+        self.log_through.take_if(|through| *through < log.first);
+        self.snapshot.take_if(|last| *last < log.snapshot.index);
+        if was_damaged && !self.is_damaged() {
+            let NewLogStart { first, snapshot } = log;
+            tracing::info!(%first, %snapshot, "repaired the damage with a new snapshot: no data was lost");
+        }
+    }
+
+    pub(crate) fn on_read_failed(
+        &mut self,
+        request: Option<RequestId>,
+        read: ReadEntries,
+        now: Instant,
+    ) {
+        self.failed_reads.push((request, read));
+        self.retry_at.get_or_insert(now + READ_RETRY_DELAY);
+    }
+}
+
+impl<P: Ports> Group<P> {
+    pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
+        let Some(raft) = self.view.life.running() else {
+            return;
+        };
+        let healing = &mut self.healing;
+        let (known, index) = match *part {
+            DamagedPart::Log(through) if through > raft.status().log_start.index => {
+                (&mut healing.log_through, through)
+            }
+            DamagedPart::Snapshot(last) if raft.snapshot().is_some_and(|it| it.last == last) => {
+                (&mut healing.snapshot, last.index)
+            }
+            _ => return,
+        };
+        if *known < Some(index) {
+            *known = Some(index);
+            self.observer.metrics.node.damage_found.increment(1);
+            tracing::error!("found damage, so check this disk: {error}");
+        }
+        healing.clean_passes = 0;
+    }
+
+    /// Continues the check, repeats failed reads, and updates the warning. Called on every tick.
+    pub(crate) fn watch_damage(&mut self) {
+        let (now, healing) = (self.view.now.instant, &mut self.healing);
+        let Some(raft) = self.view.life.running() else {
+            return;
+        };
+        if let Some((_, position)) = healing.next_check.take_if(|(at, _)| *at <= now) {
+            let start = || CheckPosition::start(raft.snapshot().map(|it| it.last));
+            self.ports
+                .start(Task::Check(position.unwrap_or_else(start)));
+        }
+        // A new leader may have replaced the damaged entries with fewer ones.
+        healing.log_through = healing.log_through.min(Some(raft.last().index));
+        if healing.retry_at.take_if(|at| *at <= now).is_some() {
+            let leads = self.view.leads();
+            for (request, read) in healing
+                .failed_reads
+                .drain(..)
+                .filter(|(id, _)| leads || id.is_none())
+            {
+                self.ports.start(Task::ReadLog(request, read));
+            }
+            if healing.log_through.is_some()
+                && healing.next_handover_at <= Some(now)
+                && self.hand_over("damaged entries")
+            {
+                self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
+            }
+        }
+        let warning = self.healing.is_damaged().then(|| self.damage_warning());
+        if std::mem::replace(&mut self.healing.warning, warning) != warning {
+            self.observer
+                .metrics
+                .node
+                .damaged
+                .set_count(warning.is_some().into());
+            if let Some(
+                warning @ HealthWarning::Damaged {
+                    can_heal: false, ..
+                },
+            ) = warning
+            {
+                tracing::error!("{warning}");
+            }
+        }
+    }
+
+    fn damage_warning(&self) -> HealthWarning {
+        let view = &self.view;
+        let can_compact = |through| {
+            self.healing.has_machine
+                && (self.ports.applied().index >= through || view.can_serve(view.id))
+        };
+        let can_heal = self.healing.log_through.is_none_or(can_compact)
+            && self.snapshots.warning(view.now.instant).is_none();
+        let is_intact = |id| {
+            let report = view.peers.get(&id).and_then(|peer| peer.report());
+            view.has_reported(id) && view.can_serve(id) && report.is_some_and(|it| !it.is_damaged)
+        };
+        let voters = view.raft().map(|raft| &raft.configuration().voters);
+        let can_be_replaced = voters.is_some_and(|all| {
+            all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
+        });
+        HealthWarning::Damaged {
+            can_heal,
+            can_be_replaced,
+        }
+    }
+
+    /// Schedules the next step of the check after one that has read `bytes`. Without a position, a new pass follows.
+    pub(crate) fn schedule_check(&mut self, bytes: u64, next: Option<CheckPosition>) {
+        let config = &self.view.config;
+        if let Some(rate) = config
+            .check_bytes_per_second
+            .filter(|_| config.data_folder().is_some())
+        {
+            let bytes = bytes + next.map_or(REST_BYTES, |_| 0);
+            let pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
+            self.healing.next_check = Some((self.view.now.instant + pause, next));
+        }
+    }
+
+    pub(crate) fn on_checked(&mut self, bytes: u64, next: Option<CheckPosition>) {
+        self.observer.metrics.node.checked_bytes.increment(bytes);
+        self.schedule_check(bytes, next);
+        let healing = &mut self.healing;
+        if next.is_none() {
+            healing.checked_at = Some(self.view.now.instant);
+            healing.clean_passes = healing.clean_passes.saturating_add(1);
+            if healing.clean_passes == 2 && healing.log_through.take().is_some() {
+                tracing::info!("the log is readable again");
+            }
+        }
+    }
+}

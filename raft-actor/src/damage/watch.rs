@@ -1,0 +1,140 @@
+//! Finds damage: tells the node about every failed read, and rereads the log and the snapshot in the background.
+//!
+//! Invariant: the check keeps no file open between its steps, so it keeps no deleted file alive.
+
+use std::sync::Arc;
+
+use actix::Addr;
+use bytes::Bytes;
+use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
+use raft_storage::{
+    LogReader, LogStore, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
+};
+
+use super::{DamagedPart, is_damage};
+use crate::group::event::Event;
+use crate::node::Node;
+
+/// How many chunks of the snapshot one step of the check reads.
+const CHUNKS_PER_STEP: u64 = 16;
+
+/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
+#[derive(Clone, Copy)]
+pub(crate) enum CheckPosition {
+    Snapshot { last: LogId, chunk: u64 },
+    Log(u64),
+}
+
+impl CheckPosition {
+    pub(super) fn start(snapshot: Option<LogId>) -> Self {
+        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
+    }
+}
+
+/// Reads the log and the snapshots of a store, and reports damage to the node.
+#[derive(Clone)]
+pub(crate) struct WatchedStore {
+    log: Arc<dyn LogReader>,
+    snapshots: Arc<dyn Snapshots>,
+    node: Addr<Node>,
+}
+
+impl WatchedStore {
+    pub(crate) fn new(store: &dyn LogStore, node: Addr<Node>) -> Self {
+        let (log, snapshots) = (store.reader(), store.snapshots());
+        Self {
+            log,
+            snapshots,
+            node,
+        }
+    }
+
+    fn report(&self, error: &StorageError, part: impl FnOnce() -> DamagedPart) {
+        if is_damage(error) {
+            self.node.do_send(Event::DamageFound(part(), error.clone()));
+        }
+    }
+
+    /// Runs one step of the check, which blocks. Returns the bytes read, and the next position if the pass continues.
+    pub(crate) fn check_next(&self, position: CheckPosition) -> (u64, Option<CheckPosition>) {
+        match position {
+            CheckPosition::Snapshot { last, chunk } => {
+                let (mut bytes, end) = (0, chunk + CHUNKS_PER_STEP);
+                let has_more = self.snapshots.open(last).and_then(|source| {
+                    if chunk == 0 {
+                        source.drop_cache();
+                    }
+                    for number in chunk..end.min(source.info().chunks()) {
+                        bytes += source.read_chunk(number)?.len() as u64;
+                    }
+                    Ok(end < source.info().chunks())
+                });
+                match has_more
+                    .inspect_err(|error| self.report(error, || DamagedPart::Snapshot(last)))
+                {
+                    Ok(true) => (bytes, Some(CheckPosition::Snapshot { last, chunk: end })),
+                    _ => (bytes, Some(CheckPosition::Log(0))),
+                }
+            }
+            CheckPosition::Log(mut at) => match self.log.check(&mut at) {
+                Ok(bytes) => (bytes.unwrap_or(0), bytes.map(|_| CheckPosition::Log(at))),
+                Err((through, error)) => {
+                    self.report(&error, || DamagedPart::Log(through));
+                    (0, is_damage(&error).then_some(CheckPosition::Log(at)))
+                }
+            },
+        }
+    }
+}
+
+impl LogReader for WatchedStore {
+    fn read(
+        &self,
+        from: LogIndex,
+        through: LogIndex,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let report =
+            |error: &_| self.report(error, || DamagedPart::Log(self.log.isolate_damage(from)));
+        self.log.read(from, through, bytes_max).inspect_err(report)
+    }
+}
+
+impl Snapshots for WatchedStore {
+    fn create(&self, meta: &SnapshotMeta) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.snapshots.create(meta)
+    }
+
+    fn create_checkpoint(
+        &self,
+        meta: &SnapshotMeta,
+    ) -> Result<Box<dyn SnapshotSink>, StorageError> {
+        self.snapshots.create_checkpoint(meta)
+    }
+
+    fn open(&self, last: LogId) -> Result<Box<dyn SnapshotSource>, StorageError> {
+        let report = |error: &_| self.report(error, || DamagedPart::Snapshot(last));
+        let source = self.snapshots.open(last).inspect_err(report)?;
+        Ok(Box::new(WatchedSnapshot(source, self.clone())))
+    }
+
+    fn remove(&self, last: LogId) -> Result<(), StorageError> {
+        self.snapshots.remove(last)
+    }
+}
+
+struct WatchedSnapshot(Box<dyn SnapshotSource>, WatchedStore);
+
+impl SnapshotSource for WatchedSnapshot {
+    fn info(&self) -> &SnapshotInfo {
+        self.0.info()
+    }
+
+    fn read_chunk(&self, number: u64) -> Result<Bytes, StorageError> {
+        let report = |error: &_| {
+            self.1
+                .report(error, || DamagedPart::Snapshot(self.info().meta.last))
+        };
+        self.0.read_chunk(number).inspect_err(report)
+    }
+}
