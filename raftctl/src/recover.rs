@@ -151,7 +151,7 @@ fn costs(recovery: &Recovery) -> Vec<String> {
         true => "nodes that are not in this list must never be started again with their old folders".to_owned(),
         false => format!(
             "the lost nodes ({}) must never be started again with their old folders, because a majority of them would \
-             continue as the old cluster: delete these folders",
+             continue as the old cluster. Keep these folders until you have checked the recovered data, then delete them",
             list(&lost)
         ),
     });
@@ -175,7 +175,8 @@ fn costs(recovery: &Recovery) -> Vec<String> {
         let changes: Vec<_> = recovery.changes.iter().map(ToString::to_string).collect();
         costs.push(format!(
             "this log contains changes of membership, at {}: if the logs of the remaining nodes do not all contain the same \
-             ones, recover only the node with the newest log, and let the others join again with empty folders",
+             ones, recover only the node with the newest log, and let the others join it with empty folders. Keep \
+             their old folders until you have checked the recovered data",
             changes.join(", ")
         ));
     }

@@ -18,8 +18,8 @@ const MAX_IDS_TEXT_LEN: usize = 384;
 
 /// Advice for an operator who has lost a node's data folder. With its old id and an empty folder, the node could vote
 /// twice.
-const REJOIN_ADVICE: &str =
-    "if that is lost, move this one away and `join` the cluster again from the same address";
+const REJOIN_ADVICE: &str = "keep this folder, check that `raftctl status` shows a healthy majority without the node, and \
+     `join` again from the same address with an empty folder. Without such a majority, see `raftctl recover --help`";
 
 /// Why a node refuses a connection or a request from another node. Both nodes know the reason, and the error message
 /// says what to do about it.
@@ -88,7 +88,7 @@ pub enum Refusal {
     /// vote twice, or lack entries that it has acknowledged.
     #[error(
         "node {node} is known by data folder {}, but runs on data folder {}: its disk was wiped, or it was started on another \
-         folder. Start it on its own folder or, {REJOIN_ADVICE}",
+         folder. Start it on its own folder. If that is lost, {REJOIN_ADVICE}",
         ShortId(known.0), ShortId(shown.0)
     )]
     WrongIncarnation {
@@ -102,7 +102,7 @@ pub enum Refusal {
     /// The node runs on an old copy of its data folder. This is detected because each folder records how many times its
     /// node has started.
     #[error(
-        "node {node} runs on an old copy of its data folder: start it on the newest one or, {REJOIN_ADVICE}"
+        "node {node} runs on an old copy of its data folder: start it on the newest one. If that is lost, {REJOIN_ADVICE}"
     )]
     OldCopy {
         /// The node with the old copy.
@@ -137,8 +137,8 @@ pub enum Refusal {
     /// any more. A report from a single other node is enough to cause this refusal.
     #[error(
         "node {node} has lost synced writes: it had acknowledged term {term} and entries up to {acknowledged}, but its disk \
-         now has term {found_term} and a log that ends at {found}. Do not trust this disk: `join` the cluster again from the \
-         same address, with an empty data folder on another disk"
+         now has term {found_term} and a log that ends at {found}. Do not trust this disk, and use another one: \
+         {REJOIN_ADVICE}"
     )]
     LostAcknowledged {
         /// The node that has lost data.

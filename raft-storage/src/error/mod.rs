@@ -16,10 +16,11 @@ pub use damage::{Damage, StoredItem};
 pub use invalid_write::InvalidWrite;
 pub use open::{DurableState, OpenError};
 
-/// The advice that error messages give for a folder that has lost data. The node must join with a new id, because with
-/// its old id, it could vote twice in a term.
-const REJOIN_ADVICE: &str = "if this folder was copied or moved, copy it again completely; otherwise, move it away and `join` the cluster \
-                    again from the same address";
+/// The advice for a folder that has lost data. The folder may have the only copy of an entry, and its node may be the
+/// only voter.
+const REJOIN_ADVICE: &str = "keep this folder, and use `raftctl repair`. If it was copied or moved, copy it again completely. Only if \
+     `raftctl status` shows a healthy majority without this node, it can instead `join` again from the same address \
+     with an empty folder. The last resort is a backup";
 
 /// An underlying error from another library. It is reference-counted, so that our errors can be cloned.
 pub type Cause = Arc<dyn std::error::Error + Send + Sync>;
@@ -50,8 +51,8 @@ pub enum StorageError {
         /// The error of the database.
         cause: Cause,
     },
-    /// A stored value is damaged or missing.
-    #[error("{}: {item} {damage}; {REJOIN_ADVICE}", path.display())]
+    /// A stored value is damaged or missing. The text has no advice, because a running node may repair the damage.
+    #[error("{}: {item} {damage}", path.display())]
     Damaged {
         /// The damaged file, or the folder of the damaged database.
         path: PathBuf,
@@ -61,8 +62,9 @@ pub enum StorageError {
         damage: Damage,
     },
     /// The data folder, or a file in it, was deleted, moved or replaced while the store was open.
-    #[error("{} was deleted or replaced while the node was running, so it can no longer store anything: `join` the cluster again \
-             with an empty data folder from the same address, or move the folder back if it was only moved", path.display())]
+    #[error("{} was deleted or replaced while the node was running, so it can no longer store anything: move the folder back \
+             if it was only moved. Otherwise, if `raftctl status` shows a healthy majority without this node, `join` again \
+             from the same address with an empty folder. If not, use `raftctl recover` on the other nodes, or a backup", path.display())]
     #[non_exhaustive]
     Deleted {
         /// The first file that was found to be missing or different.

@@ -149,9 +149,19 @@ pub enum OpenError {
     /// The folder is disabled, because it was [converted](crate::offline::convert) to the other kind of store, or is
     /// the result of a conversion that was interrupted.
     #[error("data folder {} was disabled by a conversion to another store: start the node with the new folder. If that one is \
-             disabled too, the conversion was interrupted: run `raftctl convert` again with the same arguments", dir.display())]
+             disabled too, the conversion was interrupted: run `raftctl convert` again with the same arguments. If it \
+             is lost, `raftctl backup` and `raftctl recover` still accept this one", dir.display())]
     #[non_exhaustive]
     Converted {
+        /// The path that was given as the data folder.
+        dir: PathBuf,
+    },
+    /// The folder is disabled, because the [repair](crate::offline::repair) that wrote it was incomplete.
+    #[error("data folder {} is an incomplete repair, and may lack acknowledged entries or votes. If `raftctl status` shows a \
+             healthy majority without this node, `join` again with an empty folder. Otherwise, repeat the repair with more \
+             sources, or use `raftctl recover`", dir.display())]
+    #[non_exhaustive]
+    IncompleteRepair {
         /// The path that was given as the data folder.
         dir: PathBuf,
     },
@@ -162,7 +172,7 @@ pub enum OpenError {
         file: PathBuf,
     },
     /// A stored value is damaged. The folder was not changed.
-    #[error("data folder {} cannot be used, and was left unchanged: {cause}{}", dir.display(), repair_advice(cause))]
+    #[error("data folder {} cannot be used, and was left unchanged: {cause}; {REJOIN_ADVICE}", dir.display())]
     Damaged {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -209,14 +219,6 @@ pub enum OpenError {
     /// Any other error from the log store.
     #[error(transparent)]
     Storage(#[from] StorageError),
-}
-
-/// Returns advice on repairing the damage, or an empty string if the message of `cause` already contains such advice.
-fn repair_advice(cause: &StorageError) -> String {
-    match cause {
-        StorageError::Damaged { .. } => String::new(),
-        _ => format!("; {REJOIN_ADVICE}"),
-    }
 }
 
 /// Returns advice for an error that may have a cause outside the data folder.

@@ -76,8 +76,8 @@ fn an_unknown_node_is_refused_and_all_nodes_log_why() {
 /// Follows the advice in a refused node's log: moves its folder away, and joins again from the same address.
 fn rejoin(cluster: &Cluster, refused: &Node) -> Arc<Node> {
     let log = refused.output.lock().log_text();
-    let advice =
-        "if that is lost, move this one away and `join` the cluster again from the same address";
+    let advice = "If that is lost, keep this folder, check that `raftctl status` shows a healthy majority without the \
+                  node, and `join` again from the same address with an empty folder";
     assert!(log.contains(advice), "{log}");
     let old = &refused.args;
     assert_eq!(refused.wait_exit(TIMEOUT).unwrap().code(), Some(2));
