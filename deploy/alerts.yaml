@@ -37,7 +37,7 @@ groups:
         for: 10m # longer than a rolling restart
         labels: { severity: critical }
         annotations:
-          summary: One more failure stops {{ $labels.job }}. Repair or replace the node that `raftctl status` names.
+          summary: One more failure stops {{ $labels.job }}. Bring back the node that `raftctl status` names. Replace it only while the others are a healthy majority.
 
       # This also covers learners, and a voter whose loss a larger cluster still tolerates.
       - alert: RaftMemberUnhealthy
@@ -52,6 +52,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The replicas of {{ $labels.job }} differ. See "Replicas that differ" in docs/operations.md.
+
+      # A node repairs most damage by itself. Until it has, it would refuse its folder at the next start.
+      - alert: RaftDamaged
+        expr: raft_damaged == 1
+        for: 5m # time for the snapshot that repairs the damage
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.node }} has not repaired its damaged data. Keep it running, and see `raftctl status`.
 
       # If this follows each restart, the data folder is not on the volume, and a restart of all nodes loses everything.
       # The second condition covers a node that is new itself, and has counted a replacement before its first scrape.

@@ -13,6 +13,7 @@ tests:
       - { series: 'raft_failure_tolerance_possible{job="kv", node="1"}', values: "1x9 NaN 1x19" }
       - { series: 'raft_member_healthy{job="kv", node="1", peer="2"}', values: "1x9 NaN 0 0 1x17" }
       - { series: 'raft_replicas_differ{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1 1 0x18" }
       - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "1x9 2 3 4x18" }
       - { series: 'raft_write_duration_seconds_bucket{job="kv", node="1", le="0.25"}', values: "0+999x30" }
@@ -82,7 +83,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, severity: critical }
             exp_annotations:
-              summary: One more failure stops kv. Repair or replace the node that `raftctl status` names.
+              summary: One more failure stops kv. Bring back the node that `raftctl status` names. Replace it only while the others are a healthy majority.
 
   - name: a member is behind
     interval: 1m
@@ -207,6 +208,19 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: The certificate of node 1 is valid for less than 14 days. Renew it.
+
+  - name: a node cannot repair its damage
+    interval: 1m
+    input_series:
+      - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1x20" }
+      - { series: 'raft_damaged{job="kv", node="2"}', values: "0x30" }
+    alert_rule_test:
+      - alertname: RaftDamaged
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: critical }
+            exp_annotations:
+              summary: Node 1 has not repaired its damaged data. Keep it running, and see `raftctl status`.
 
   - name: a node returns with an empty folder, which an old node or a new one counts
     interval: 1m

@@ -10,7 +10,8 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
 use http::HeaderMap;
 use raft_actor::{
-    ClusterReport, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role, UnhealthyReason,
+    ClusterReport, HealthWarning, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role,
+    UnhealthyReason,
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
@@ -161,10 +162,17 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         log_bytes: resources.log_bytes,
         snapshot_bytes: resources.snapshot_bytes,
         free_bytes: resources.free_bytes,
+        damaged: Some(is_damaged(report)),
+        checked_ago_ms: resources.checked_ago.map(whole_ms),
         subscriber_count,
         subscribers: subscribers.chain(streams).take(MAX_SUBSCRIBERS).collect(),
         age_ms: report.resources.as_ref().map(|it| whole_ms(it.age)),
     }
+}
+
+fn is_damaged(report: &ClusterReport) -> bool {
+    let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
+    warnings.any(|warning| matches!(warning, HealthWarning::Damaged { .. }))
 }
 
 async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
@@ -283,6 +291,9 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
     if problems.len() > MAX_NAMED_MEMBERS {
         let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
         problems.push(format!("{more} more members are not healthy."));
+    }
+    if is_damaged(report) {
+        problems.insert(0, format!("Node {} has damaged data.", status.id));
     }
     let reason = match voters {
         _ if !problems.is_empty() => problems.join(" "),

@@ -44,6 +44,12 @@ wire_types! {
         pub snapshot_bytes: Option<u64>,
         /// The free space on the disk of the data folder.
         pub free_bytes: Option<u64>,
+        /// Whether the node's log or snapshot has damage that the node has not repaired. `warnings` says what to do.
+        /// Earlier releases do not report it.
+        pub damaged: Option<bool>,
+        /// The time since the background check for damage last finished reading the snapshot and the log. It is `null`
+        /// if the check is off, or has not finished since the node started.
+        pub checked_ago_ms: Option<u64>,
         /// The number of subscribers, including those that are not listed.
         pub subscriber_count: u64,
         /// At most 32 subscribers: first those with a cursor, then those with the largest lag, then streams of the log.
