@@ -220,9 +220,22 @@ mod system {
         File::open(dir)
     }
 
-    /// Returns two numbers that together identify the file or folder at `path`.
-    pub(crate) fn file_id(path: &Path) -> io::Result<(u64, u64)> {
-        fs::metadata(path).map(|found| (found.dev(), found.ino()))
+    /// Identifies a file or folder by keeping it open, because a FUSE file system can change its inode number.
+    /// Dropping this releases the `fcntl` locks that the process holds on the file.
+    pub(crate) struct FileIdentity(File);
+
+    impl FileIdentity {
+        pub(crate) fn of(path: &Path) -> io::Result<Self> {
+            super::retry_open(|| File::open(path)).map(Self)
+        }
+
+        /// Returns whether `path` leads to this file.
+        pub(crate) fn is_at(&self, path: &Path) -> io::Result<bool> {
+            let id = |found: Metadata| (found.dev(), found.ino());
+            let compare = || Ok(id(fs::metadata(path)?) == id(self.0.metadata()?));
+            // Compare twice, because the number can change between the two calls.
+            compare().and_then(|is_same| if is_same { Ok(true) } else { compare() })
+        }
     }
 
     /// Renames a file, and fails if the target exists.
@@ -352,7 +365,20 @@ mod system {
         opened.or_else(|_| options.access_mode(FILE_APPEND_DATA).open(dir))
     }
 
-    pub(crate) fn file_id(path: &Path) -> io::Result<(u64, u64)> {
+    /// Identifies a file or folder by the numbers of its volume and its file.
+    pub(crate) struct FileIdentity((u64, u64));
+
+    impl FileIdentity {
+        pub(crate) fn of(path: &Path) -> io::Result<Self> {
+            file_id(path).map(Self)
+        }
+
+        pub(crate) fn is_at(&self, path: &Path) -> io::Result<bool> {
+            Ok(file_id(path)? == self.0)
+        }
+    }
+
+    fn file_id(path: &Path) -> io::Result<(u64, u64)> {
         // Ask for no access, because RocksDB does not share its lock file.
         let mut options = OpenOptions::new();
         options.access_mode(0);

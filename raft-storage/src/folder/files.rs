@@ -2,11 +2,14 @@
 
 use std::{
     fs::{self, DirEntry, OpenOptions},
-    io::ErrorKind::{NotADirectory, NotFound},
+    io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle},
     path::{self, Path, PathBuf},
 };
 
-use crate::{StorageError, platform};
+use crate::{
+    StorageError,
+    platform::{self, FileIdentity},
+};
 
 /// Returns the options to open a file for writing. A missing file is created with access for the current user only.
 pub(crate) fn private_file_options() -> OpenOptions {
@@ -30,11 +33,11 @@ pub(crate) fn remove_file(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// A path, with the id of the file that it originally referred to.
+/// A path, with the identity of the file that it originally referred to.
 ///
 /// This detects a file that was deleted or replaced while the store is open. Writes to such a file still succeed, but
 /// they would be lost at the next restart.
-pub(crate) struct WatchedFile(PathBuf, (u64, u64));
+pub(crate) struct WatchedFile(PathBuf, FileIdentity);
 
 impl WatchedFile {
     pub(crate) fn path(&self) -> &Path {
@@ -42,16 +45,19 @@ impl WatchedFile {
     }
 
     pub(crate) fn new(path: &Path) -> Result<Self, StorageError> {
-        let id = platform::file_id(path).map_err(StorageError::io("access", path))?;
+        let id = FileIdentity::of(path).map_err(StorageError::io("access", path))?;
         let path = path::absolute(path).map_err(StorageError::io("access", path))?;
         Ok(Self(path, id))
     }
 
     /// Fails if the path no longer leads to the same file. Other errors, such as a lack of memory, are ignored.
     pub(crate) fn check(&self) -> Result<(), StorageError> {
-        let is_gone = match platform::file_id(&self.0) {
-            Ok(id) => id != self.1,
-            Err(error) => matches!(error.kind(), NotFound | NotADirectory),
+        let is_gone = match self.1.is_at(&self.0) {
+            Ok(is_same) => !is_same,
+            Err(error) => matches!(
+                error.kind(),
+                NotFound | NotADirectory | StaleNetworkFileHandle
+            ),
         };
         if is_gone {
             let path = self.0.clone();

@@ -81,12 +81,12 @@ fn the_name_of_a_deleted_file_is_free_while_the_file_is_still_read() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("file");
     fs::write(&path, "old").unwrap();
-    let (reader, id) = (File::open(&path).unwrap(), file_id(&path).unwrap());
+    let (reader, id) = (File::open(&path).unwrap(), FileIdentity::of(&path).unwrap());
     remove_file(&path).unwrap();
-    assert_eq!(file_id(&path).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(id.is_at(&path).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(remove_file(&path).unwrap_err().kind(), ErrorKind::NotFound);
     fs::write(&path, "new").unwrap();
-    assert_ne!(file_id(&path).unwrap(), id);
+    assert!(!id.is_at(&path).unwrap());
     assert_eq!(io::read_to_string(reader).unwrap(), "old");
     assert_eq!(names_in(temp.path()), ["file"]);
 }
@@ -152,7 +152,7 @@ fn deleting_waits_a_limited_time_for_a_program_that_does_not_share_the_file() {
     assert_eq!(remove_file(&path).unwrap_err().raw_os_error(), Some(32));
     assert!(began.elapsed() >= time::Duration::from_secs(1));
     // RocksDB opens its lock file in this way.
-    file_id(&path).unwrap();
+    FileIdentity::of(&path).unwrap();
     drop(scanner);
     remove_file(&path).unwrap();
 }

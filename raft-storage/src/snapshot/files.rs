@@ -195,21 +195,21 @@ impl SnapshotFiles {
     }
 
     /// Deletes the snapshot files for which `should_remove` returns true. Its argument is the last entry of a complete
-    /// snapshot, or `None` for an incomplete one.
+    /// snapshot, or `None` for an incomplete one. Continues after an error, and returns the first one.
     fn remove_where(
         &self,
         should_remove: impl Fn(Option<LogId>) -> bool,
     ) -> Result<(), StorageError> {
+        let mut result = Ok(());
         for file in list_folder(&self.dir)? {
             let name = file.file_name().to_string_lossy().into_owned();
             let part = name.contains(PARTIAL_SUFFIX);
             let last = parse_name(&name);
             if (part || last.is_some()) && should_remove(last) {
-                let path = file.path();
-                platform::remove_file(&path).map_err(StorageError::io("remove", &path))?;
+                result = result.and(remove_file(&file.path()));
             }
         }
-        Ok(())
+        result
     }
 
     /// Returns the last entries of all complete snapshots, in order.

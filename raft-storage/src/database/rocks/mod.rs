@@ -6,6 +6,9 @@
 //!   and old ones are deleted as a whole.
 //! - RocksDB's recovery removes what it cannot read. So an existing database is first opened for reading only.
 //! - RocksDB only reads its MANIFEST after [`manifest::check_readable`] has accepted it.
+//!
+//! RocksDB opens its own files, and does not retry. If it finds no free file descriptor for a new write-ahead log or
+//! table file, the store fails.
 
 mod check;
 mod options;

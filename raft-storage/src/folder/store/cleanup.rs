@@ -80,11 +80,8 @@ fn run_cleanup_loop(
             Ok(()) => {
                 // Discard the other pending wake-ups, because one cleanup covers them all.
                 while woken.try_recv().is_ok() {}
-                let cleaned = shared.drop_files().and_then(|()| snapshots.remove_older());
-                warn_on_error(
-                    cleaned,
-                    "cannot delete old files: trying again after the next compaction",
-                );
+                warn_if_not_deleted(shared.drop_files());
+                warn_if_not_deleted(snapshots.remove_older());
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
@@ -96,6 +93,13 @@ fn run_cleanup_loop(
             "cannot maintain the files of the log: no data is lost",
         );
     }
+}
+
+pub(super) fn warn_if_not_deleted(result: Result<(), StorageError>) {
+    warn_on_error(
+        result,
+        "cannot delete old files: trying again after the next compaction",
+    );
 }
 
 fn warn_on_error(result: Result<(), StorageError>, consequence: &str) {

@@ -376,6 +376,9 @@ impl LogStore for FolderStore {
         self.snapshots.close();
         self.cleanup.stop();
         self.shared_db.close();
+        // Close RocksDB's lock file now. Closing it later would release the lock of a store that has reopened the folder.
+        self.watched_files.clear();
+        self.snapshot_file = None;
         self.folder = None;
         result
     }

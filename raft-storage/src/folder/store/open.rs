@@ -15,7 +15,7 @@ use raft_core::{LogIndex, NodeId};
 
 use super::{
     FolderStore, SharedDatabase,
-    cleanup::CleanupThread,
+    cleanup::{self, CleanupThread},
     content::DatabaseContent,
     crash_point::{self, CrashPoint},
     state::{self, NodeRecords},
@@ -115,7 +115,7 @@ fn open_locked(
 
     let current = found.records.pointer.as_ref().map(SnapshotPointer::file_id);
     let snapshots = SnapshotFiles::new(folder.path(), found.records.cluster, current);
-    snapshots.remove_others()?;
+    cleanup::warn_if_not_deleted(snapshots.remove_others());
     let recovered = found.take_recovered();
     let DatabaseContent {
         mut records,
@@ -291,9 +291,10 @@ fn open_mark(folder: &Folder, node: Option<NodeId>, new: StoreKind) -> Result<Ma
         folder.restore_privacy()?;
         return Ok(mark);
     }
-    // The mark file is created before the database. If there is only a database, the mark file was lost.
+    // The mark file is created before the database and the snapshots. If one of them exists, the mark file was lost.
     let database = folder.database_path();
-    if exists(&database).map_err(StorageError::io("access", &database))? {
+    let has_snapshot = !SnapshotFiles::new(dir, None, None).list()?.is_empty();
+    if has_snapshot || exists(&database).map_err(StorageError::io("access", &database))? {
         let mark = dir.join(mark::FILE);
         return Err(OpenError::MarkMissing { mark });
     }

@@ -322,3 +322,76 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
         }
     }
 }
+
+#[test]
+fn a_folder_that_has_only_its_snapshot_left_is_refused_unchanged() {
+    for _ in each_store_kind() {
+        let (dir, _) = folder_with_snapshot();
+        fs::remove_dir_all(dir.path().join("db")).unwrap();
+        fs::remove_file(dir.path().join(mark::FILE)).unwrap();
+        let before = file_contents(dir.path());
+        let error = open_error(dir.path());
+        assert!(matches!(error, OpenError::MarkMissing { .. }), "{error}");
+        assert!(before == file_contents(dir.path()));
+    }
+}
+
+#[test]
+#[cfg_attr(windows, ignore = "needs Unix: a folder cannot be deleted as a file")]
+fn a_file_that_cannot_be_deleted_does_not_keep_old_snapshots() {
+    each_store_kind().next();
+    let dir = populated_folder();
+    let mut store = open_store(dir.path()).unwrap().store;
+    let snapshot = |index| dir.path().join(format!("snapshots/{index:020}-3.snap"));
+    let segment = log_files(dir.path()).remove(0);
+    fs::remove_file(&segment).unwrap();
+    fs::create_dir(&segment).unwrap();
+    // A folder would be renamed if it had the size of a spare file.
+    fs::create_dir_all(segment.with_extension("spare").join("file")).unwrap();
+    for index in 1..=20 {
+        match index % 2 {
+            0 => write_snapshot(&*store, log_id(3, index)),
+            _ => fs::create_dir_all(snapshot(index)).unwrap(),
+        }
+    }
+    compact(&mut *store, 40);
+    (1..=10).for_each(|half| wait_until_deleted(&snapshot(2 * half)));
+    drop(store);
+    fs::remove_dir(&segment).unwrap();
+    open_store(dir.path()).unwrap();
+}
+
+#[test]
+fn a_store_fails_when_a_file_is_replaced_by_a_copy() {
+    for _ in each_store_kind() {
+        for name in ["mark", "db/LOCK", "snapshots/00000000000000000040-3.snap"] {
+            let (dir, _) = folder_with_snapshot();
+            let mut store = open_store(dir.path()).unwrap().store;
+            let (path, bytes) = (dir.path().join(name), read_file(&dir.path().join(name)));
+            store.settle().unwrap();
+            if platform::remove_file(&path).is_ok() {
+                fs::write(&path, bytes).unwrap();
+                assert!(
+                    matches!(store.settle(), Err(StorageError::Deleted { .. })),
+                    "{name}"
+                );
+            }
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_closed_store_has_no_open_file() {
+    for _ in each_store_kind() {
+        let (dir, _) = folder_with_snapshot();
+        let mut store = open_store(dir.path()).unwrap().store;
+        store.close().unwrap();
+        let files = fs::read_dir("/proc/self/fd").unwrap();
+        let mut files: Vec<_> = files
+            .filter_map(|file| fs::read_link(file.ok()?.path()).ok())
+            .collect();
+        files.retain(|path| path.starts_with(dir.path()) && !path.ends_with(mark::FILE));
+        assert_eq!(files, [""; 0].map(PathBuf::from));
+    }
+}
