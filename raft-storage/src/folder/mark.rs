@@ -50,6 +50,9 @@ pub(crate) const FILE: &str = "mark";
 /// The temporary name of the mark file while it is being created.
 pub(crate) const NEW_FILE: &str = "mark.new";
 
+/// The [conversion id](MarkRecord::conversion_id) of a folder that an incomplete repair has written.
+pub(crate) const INCOMPLETE_REPAIR: u64 = u64::MAX;
+
 pub(crate) const COPY_LEN: usize = 512;
 const COPY_OFFSETS: [u64; 2] = [0, 4096];
 const FILE_LEN: u64 = 8192;
@@ -83,6 +86,21 @@ impl MarkRecord {
             frame: FrameId::default(),
             conversion_id: None,
         }
+    }
+
+    /// Fails if the folder `dir` is disabled.
+    pub(crate) fn check_enabled(&self, dir: &Path) -> Result<(), OpenError> {
+        let dir = dir.to_owned();
+        match self.conversion_id {
+            None => Ok(()),
+            Some(INCOMPLETE_REPAIR) => Err(OpenError::IncompleteRepair { dir }),
+            Some(_) => Err(OpenError::Converted { dir }),
+        }
+    }
+
+    /// Returns whether only a recovery can enable the folder: it is the original of a conversion, or an incomplete repair.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.conversion_id.is_some_and(|id| id % 2 == 1)
     }
 
     /// Returns whether the folder is still being created, so that missing files may be created. This is the case if the

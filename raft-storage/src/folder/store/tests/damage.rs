@@ -305,7 +305,14 @@ fn a_folder_that_was_copied_twice_without_deleting_files_opens() {
         }
         drop(store);
         drop(open_store(dir.path()).unwrap());
+        let old_mark = fs::read(copy.path().join(mark::FILE)).unwrap();
         copy_folder(dir.path(), copy.path());
+        if kind == StoreKind::Segments {
+            // With the old mark file, nothing shows that the second copy is complete.
+            let incomplete = copy_as_after_kill(copy.path());
+            fs::write(incomplete.path().join(mark::FILE), old_mark).unwrap();
+            open_error(incomplete.path());
+        }
         let report = offline::verify(copy.path()).unwrap();
         assert_eq!(report.problems, []);
         assert_eq!(
@@ -394,4 +401,20 @@ fn a_closed_store_has_no_open_file() {
         files.retain(|path| path.starts_with(dir.path()) && !path.ends_with(mark::FILE));
         assert_eq!(files, [""; 0].map(PathBuf::from));
     }
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn a_table_file_with_damaged_compacted_entries_is_not_merged() {
+    let dir = folder_with_large_entries();
+    for index in 31..=35 {
+        let mut store = open_store(dir.path()).unwrap().store;
+        store.write(&suite::batch_of(3, index..=index)).unwrap();
+    }
+    damage_entry(dir.path(), 3);
+    edit_database(dir.path(), |db, _| {
+        db.drop_before(LogIndex(6)).unwrap();
+        db.maintain(&|| true).unwrap();
+        db.check_health().unwrap();
+    });
 }
