@@ -16,7 +16,7 @@ not healthy, and with 4 if there is no leader or no healthy majority, or the URL
 Start with `raftctl --node URL status` for a running cluster, or with `raftctl log status DIR` for the data folder of \
 each node. Without --yes, no command for a data folder changes it.";
 
-/// Administers running clusters; inspects, checks, backs up, converts and recovers data folders; creates certificates.
+/// Administers running clusters; inspects, checks, backs up, converts, repairs and recovers data folders; creates certificates.
 ///
 /// DIR is the data folder of a node. Commands that only read can be used while the node runs, and change nothing.
 #[derive(Debug, Parser)]
@@ -71,6 +71,17 @@ pub(crate) enum Command {
     /// disabled permanently. Convert one node at a time: the nodes of a cluster can use different stores. If the command is
     /// interrupted, run it again with the same arguments. Without --yes, it only prints what it would do.
     Convert(ConvertArgs),
+    /// Write a repaired copy of the damaged data folder of a stopped node.
+    ///
+    /// Damaged entries and snapshots are taken from the sources in --from, but only if Raft's log matching proves that they
+    /// fit. The term and the vote come only from DIR. Neither DIR nor a source is changed.
+    ///
+    /// A complete copy starts as the same node: never start DIR again. Otherwise, the command says what is missing and
+    /// exits with 1, and the copy only starts after `recover`.
+    ///
+    /// With RocksDB, only the snapshot and damaged blocks of table files can be repaired, except the blocks with the
+    /// records or the last entry. Its write-ahead log, its MANIFEST and missing files cannot.
+    Repair(RepairArgs),
     /// Let the remaining nodes continue after the permanent loss of a majority. This is the last resort.
     ///
     /// Stop all remaining nodes, run this on the data folder of EACH of them with the same --voters, and start them again.
@@ -245,6 +256,17 @@ pub(crate) struct ConvertArgs {
     /// Convert the folder. Without this flag, nothing is changed.
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RepairArgs {
+    /// The damaged data folder.
+    pub(crate) dir: PathBuf,
+    /// The folder for the repaired copy. It must be empty or not exist.
+    pub(crate) to: PathBuf,
+    /// Data folders or backups of the same cluster. The folders can be damaged too, and their nodes can be running.
+    #[arg(long, value_name = "FOLDER_OR_BACKUP", num_args = 1..)]
+    pub(crate) from: Vec<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]

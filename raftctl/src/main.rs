@@ -20,6 +20,7 @@ mod members;
 mod out;
 mod recover;
 mod remote;
+mod repair;
 mod restore;
 mod snapshot;
 mod text;
@@ -97,6 +98,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Backup(BackupArgs {
             path, to: Some(to), ..
         }) => backup::backup(&path, &to, out),
+        Command::Repair(args) => repair::repair(&args, out),
         Command::Restore(args) => restore::restore(&args, out),
         Command::Convert(args) => convert::convert(&args, out),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(&args, out),

@@ -833,3 +833,38 @@ fn a_folder_is_converted_to_the_other_store_and_back() {
         assert!(code == 1 && error.contains("disabled"), "{error}");
     }
 }
+
+#[test]
+fn a_repair_says_whether_its_copy_starts() {
+    let [dir, other] = [0; 2].map(|_| member_with(StoreKind::Segments));
+    let temp = tempfile::tempdir().unwrap();
+    let [partial, whole] = ["partial", "whole"].map(|name| temp.path().join(name));
+    let segment = dir.path().join("db/000000000001.segment");
+    let [dir, other, partial, whole] = [dir.path(), other.path(), &partial, &whole].map(path);
+    let entries = |dir| json(&["log", "entries", dir, "--data"]);
+    let before = entries(dir);
+    let (code, _, error) = told(&["repair", dir, whole]);
+    assert!(code == 1 && error.contains("is intact"), "{error}");
+
+    let mut bytes = fs::read(&segment).unwrap();
+    let at = bytes.windows(9).position(|it| it == b"entry 70 ").unwrap();
+    bytes[at] ^= 1;
+    fs::write(segment, bytes).unwrap();
+    let (code, text, _) = told(&["repair", dir, partial]);
+    let missing = "missing: the entries from 65 through 120\n";
+    assert!(code == 1 && text.starts_with(missing), "{text}");
+    assert!(text.contains("healthy majority"), "{text}");
+    let refusal = open(Path::new(partial), None).unwrap_err();
+    assert!(matches!(refusal, OpenError::IncompleteRepair { .. }));
+
+    let (code, lines) = json(&["repair", dir, whole, "--from", partial, other]);
+    assert_eq!((code, &lines[0]["complete"]), (0, &true.into()));
+    let says = lines[0]["says"].as_str().unwrap();
+    assert!(says.contains(&format!("Never start {dir} again")), "{says}");
+    assert_eq!(entries(whole), before);
+    open(Path::new(whole), Some(NODE)).unwrap();
+
+    assert_eq!(told(&["recover", partial, "--voters", "2", "--yes"]).0, 0);
+    let recovered = open(Path::new(partial), None).unwrap().recovered;
+    assert_eq!(recovered.last, id(3, 64));
+}

@@ -33,8 +33,9 @@ use crate::{
     folder::{
         DATABASE, Folder, create_private_folder,
         files::{list_folder, private_file_options},
-        mark::{self, Mark, MarkRecord},
+        mark::{self, INCOMPLETE_REPAIR, Mark, MarkRecord},
         parent,
+        state::STATE_FOLDER,
         store::{
             open::{CheckedDatabase, open_checked},
             state,
@@ -50,7 +51,7 @@ use crate::{
 };
 
 /// The size of each write to the backup.
-const BATCH_BYTES: usize = 4 << 20;
+pub(super) const BATCH_BYTES: usize = 4 << 20;
 /// The start of the name of a temporary folder inside the target.
 const UNFINISHED_COPY: &str = "unfinished-copy-";
 
@@ -95,7 +96,8 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
         return unpack(dir, to);
     }
     let source = read_folder_with_snapshot(dir)?;
-    let mark = source.view.mark;
+    let mut mark = source.view.mark;
+    mark.conversion_id = mark.conversion_id.filter(|id| *id == INCOMPLETE_REPAIR);
     copy_folder(&source, to, mark, |_| 0)
 }
 
@@ -258,34 +260,58 @@ fn is_unfinished_copy(file: &DirEntry) -> bool {
 }
 
 /// A folder with a temporary name. Dropping this value deletes whatever has not been moved to the target.
-struct TemporaryFolder {
-    dir: PathBuf,
+pub(super) struct TemporaryFolder {
+    pub(super) dir: PathBuf,
     /// Whether the folder is inside the target. An existing target may be a mount point, which cannot be replaced.
     is_inside: bool,
 }
 
 impl TemporaryFolder {
-    fn create(target: &Path) -> Result<Self, StorageError> {
-        let (process, is_inside) = (std::process::id(), target.is_dir());
-        let mut name = target.file_name().unwrap_or_default().to_owned();
-        name.push(format!(".temporary-{process}"));
-        let dir = match is_inside {
-            true => target.join(format!("{UNFINISHED_COPY}{process}")),
-            false => target.with_file_name(name),
-        };
-        // Remove what killed processes have left behind.
-        let unfinished = list_folder(target)?.into_iter().filter(is_unfinished_copy);
-        for old in unfinished.map(|it| it.path()).chain([dir.clone()]) {
-            if old.exists() {
-                fs::remove_dir_all(&old).map_err(StorageError::io("remove", &old))?;
+    /// Returns how the name of a temporary folder next to `target` begins. It ends with a process id.
+    fn sibling_prefix(target: &Path) -> String {
+        let name = target.file_name().unwrap_or_default();
+        format!("{}.temporary-", name.to_string_lossy())
+    }
+
+    /// Removes the temporary folders that killed processes have left in `target` and next to it.
+    pub(super) fn remove_leftovers(target: &Path) -> Result<(), StorageError> {
+        // The parent of a mount point may not be readable.
+        let siblings = list_folder(parent(target).unwrap_or(target)).unwrap_or_default();
+        for (files, prefix) in [
+            (siblings, &*Self::sibling_prefix(target)),
+            (list_folder(target)?, UNFINISHED_COPY),
+        ] {
+            let own_name = format!("{prefix}{}", std::process::id());
+            let is_leftover = |file: &DirEntry| {
+                let name = file.file_name();
+                let process = name.to_str().and_then(|name| name.strip_prefix(prefix));
+                process.is_some_and(|id| id.parse::<u32>().is_ok())
+            };
+            let mut old: Vec<_> = files.into_iter().filter(is_leftover).collect();
+            old.sort_by_key(|file| file.file_name() != *own_name);
+            for old in old.iter().map(DirEntry::path) {
+                // If its process still runs, the new name keeps it from publishing a partly deleted folder.
+                let claimed = old.with_file_name(&own_name);
+                let removed = fs::rename(&old, &claimed).and_then(|()| fs::remove_dir_all(claimed));
+                removed.map_err(StorageError::io("remove", &old))?;
             }
         }
+        Ok(())
+    }
+
+    pub(super) fn create(target: &Path) -> Result<Self, StorageError> {
+        let (process, is_inside) = (std::process::id(), target.is_dir());
+        let dir = match is_inside {
+            true => target.join(format!("{UNFINISHED_COPY}{process}")),
+            false => target.with_file_name(format!("{}{process}", Self::sibling_prefix(target))),
+        };
+        Self::remove_leftovers(target)?;
         let created = platform::create_private_folder(&dir);
         created.map_err(StorageError::io("create", &dir))?;
         Ok(Self { dir, is_inside })
     }
 
-    fn rename_to(self, target: &Path) -> Result<(), OfflineError> {
+    pub(super) fn rename_to(self, target: &Path) -> Result<(), OfflineError> {
         // A rename can only replace an empty folder, so it never overwrites an existing database.
         let rename = |from: &Path, to: &Path| match platform::rename_folder(from, to) {
             Ok(()) => Ok(sync_folder(parent(to).unwrap_or(Path::new("/")))?),
@@ -300,7 +326,7 @@ impl TemporaryFolder {
         }
         Folder::unlocked(target).make_private()?;
         // A node refuses a database without a mark file, so that file comes last.
-        for name in [DATABASE, SNAPSHOTS, mark::FILE] {
+        for name in [DATABASE, SNAPSHOTS, STATE_FOLDER, mark::FILE] {
             if self.dir.join(name).exists() {
                 rename(&self.dir.join(name), &target.join(name))?;
             }

@@ -22,10 +22,10 @@ use crate::{
     OpenError, StorageError, StoreKind,
     database::{self, Database, OpenMode, segments::SEGMENT_EXTENSION},
     folder::{
-        DATABASE, FolderUse, exists, folder_use, is_in_use,
+        DATABASE, Folder, FolderUse, exists, folder_use, is_in_use,
         mark::{self, Mark, MarkRecord},
         store::content::for_each_entry,
-        store::open::{CheckedDatabase, FolderView, inspect},
+        store::open::{CheckedDatabase, FolderView, inspect_folder, open_checked},
     },
     platform::open_files_limit,
     snapshot::reader::SnapshotReader,
@@ -73,7 +73,29 @@ pub(super) fn read_consistently<T>(
     Err(OfflineError::Moving { dir, tries })
 }
 
-/// Reads and checks a data folder in the same way as a starting node.
+/// Reads and checks a data folder in the same way as a starting node, but also accepts one that is
+/// [retired](MarkRecord::is_retired).
+pub(super) fn inspect_data(folder: Folder, purpose: OpenMode) -> Result<FolderView, OpenError> {
+    let dir = folder.path().to_owned();
+    let view = match Mark::read(&dir) {
+        Ok(Some(mark)) if mark.is_retired() => {
+            open_checked(&folder, mark, purpose).map(|database| FolderView {
+                folder,
+                mark,
+                database: Some(database),
+            })
+        }
+        _ => inspect_folder(folder, purpose),
+    };
+    view.map_err(|error| error.in_folder(&dir))
+}
+
+fn inspect(dir: &Path) -> Result<FolderView, OpenError> {
+    let purpose = OpenMode::for_reading(dir);
+    inspect_data(Folder::unlocked(dir), purpose)
+}
+
+/// Calls [`inspect_data`] for a folder that may be in use.
 pub(super) fn read_folder(dir: &Path) -> Result<FolderView, OfflineError> {
     check_is_data_folder(dir)?;
     Ok(read_consistently(dir, || inspect(dir), Result::is_ok)??)
@@ -81,12 +103,18 @@ pub(super) fn read_folder(dir: &Path) -> Result<FolderView, OfflineError> {
 
 /// Like [`read_folder`], but fails while a node uses the folder.
 pub(super) fn read_stopped(dir: &Path) -> Result<FolderView, OfflineError> {
+    check_is_stopped(dir)?;
+    read_folder(dir)
+}
+
+/// Checks that `dir` is a data folder that no node uses.
+pub(super) fn check_is_stopped(dir: &Path) -> Result<(), OfflineError> {
     check_is_data_folder(dir)?;
     if folder_use(dir)? != FolderUse::Free {
         let dir = dir.to_owned();
         return Err(OpenError::Locked { dir }.into());
     }
-    read_folder(dir)
+    Ok(())
 }
 
 /// The contents of a data folder at a single moment, with its snapshot file. That file is open, so it can be read even
@@ -156,7 +184,7 @@ pub(super) fn open_unchecked(dir: &Path) -> Result<Option<Box<dyn Database>>, Op
 }
 
 /// Returns the files of the database with this extension.
-fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(dir.join(DATABASE)).into_iter().flatten();
     let paths = files.filter_map(|file| Some(file.ok()?.path()));
     paths

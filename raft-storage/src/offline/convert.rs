@@ -9,13 +9,14 @@
 //!
 //! Invariants:
 //! - At no time can both folders be started, not even by older releases.
-//! - Each disabled folder results in at most one enabled folder, its copy. An original is never enabled again.
+//! - Each disabled folder results in at most one enabled folder, its copy. Only a recovery enables an
+//!   original again, as a member of another cluster.
 
 use std::path::Path;
 
 use super::{
     BackupSummary, OfflineError,
-    backup::{check_backup_target, copy_folder},
+    backup::{TemporaryFolder, check_backup_target, copy_folder},
     consistent::{FolderWithSnapshot, check_is_data_folder, open_snapshot},
 };
 use crate::{
@@ -79,6 +80,7 @@ pub fn convert(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
         }
     }
     let copy = Folder::open(to)?;
+    TemporaryFolder::remove_leftovers(to)?;
     let mut new = open_mark_file(to)?;
     let checked = open_checked(&copy, new.record(), OpenMode::Read);
     let summary = BackupSummary::from_database(&checked.map_err(|error| error.in_folder(to))?);

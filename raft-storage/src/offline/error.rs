@@ -220,6 +220,13 @@ pub enum OfflineError {
         /// The path of the data folder or of the file.
         path: PathBuf,
     },
+    /// The folder needs no repair.
+    #[error("data folder {} is intact, so there is nothing to repair", dir.display())]
+    #[non_exhaustive]
+    Intact {
+        /// The path of the data folder.
+        dir: PathBuf,
+    },
 }
 
 impl From<OpenError> for OfflineError {

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     SnapshotInfo, SnapshotSource as _, StorageError,
     folder::{files::private_file_options, sync_folder},
+    format::checksummed::VERSION_4,
     platform,
     snapshot::{format, random_id, reader::SnapshotReader},
 };
@@ -118,7 +119,10 @@ pub(super) fn write(
     };
     let framed = form == ExportFormat::Framed;
     if framed {
-        put(&format::encode_header(info))?;
+        put(&match source.is_checkpoint {
+            true => format::encode_header_with_version(VERSION_4, info),
+            false => format::encode_header(info),
+        })?;
     }
     for number in 0..info.chunks() {
         let data = source.read_chunk(number)?;

@@ -56,6 +56,7 @@ impl Import {
     /// that of the folder. Returns [`OpenError::Locked`] while the node is running.
     pub fn plan(dir: &Path, file: &Path) -> Result<Self, OfflineError> {
         let view = read_stopped(dir)?;
+        view.mark.check_enabled(dir)?;
         let Some((_, found, owner)) = &view.database else {
             let dir = dir.to_owned();
             return Err(OfflineError::Empty { dir });
@@ -157,8 +158,7 @@ impl Import {
     }
 }
 
-/// Returns why an exported file cannot be imported. The text of [`StorageError::Damaged`] does not fit here: it says
-/// how to replace a data folder.
+/// Returns why an exported file cannot be imported, with advice that fits such a file.
 fn import_error(file: &Path, error: StorageError) -> OfflineError {
     let StorageError::Damaged { item, damage, .. } = error else {
         return error.into();

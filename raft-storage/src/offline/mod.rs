@@ -8,6 +8,7 @@
 //! | [`backup`], [`restore`] | yes | no; it creates another one |
 //! | [`Import::plan`], [`Recovery::plan`] | yes | no |
 //! | [`Import::carry_out`], [`Recovery::carry_out`] | no | in a single synced write, or not at all |
+//! | [`repair`] | no | no; it creates another one |
 //! | [`convert`] | no | disables it, and creates another one |
 //!
 //! All of them work with both [kinds of store](crate::StoreKind).
@@ -17,6 +18,7 @@
 //!   it from starting.
 //! - Operations on the folder of a running node see the state of a single moment. If the node has deleted a log file
 //!   during the operation, it is repeated, a limited number of times.
+//! - Only [`Recovery`] and operations that read accept a folder that was converted, or repaired incompletely.
 //! - Operations that write lock the folder, and first check it like [`open_folder`](crate::open_folder).
 
 mod backup;
@@ -28,6 +30,7 @@ mod error;
 mod export;
 mod import;
 mod recover;
+mod repair;
 mod status;
 mod verify;
 
@@ -45,6 +48,7 @@ pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
+pub use repair::{RepairReport, repair};
 pub use status::{
     DatabaseStatus, DiskUse, FolderStatus, ForcedStatus, MarkStatus, SnapshotStatus, TermRange,
     status, store_kind,

@@ -13,6 +13,8 @@
 //!   tokens.
 //! - if the folder is a backup, its first start, so that the folder is no longer treated as a backup.
 //!
+//! A folder that a conversion or an incomplete repair has disabled is enabled once it belongs to the new cluster.
+//!
 //! A recovery cannot see the other nodes' folders. If only some of the remaining nodes have a membership change in
 //! their logs, the others would later receive it at an index where they no longer ignore configurations. So
 //! [`Recovery::changes`] lists the changes in this log, for the operator to compare between the nodes.
@@ -27,7 +29,10 @@ use raft_core::{
     ClusterId, HardState, LogId, LogIndex, NodeId, TERM_LEAP_MAX, Term, membership::Configuration,
 };
 
-use super::{OfflineError, consistent::read_stopped};
+use super::{
+    OfflineError,
+    consistent::{inspect_data, read_stopped},
+};
 use crate::{
     OpenError, StorageError,
     database::{Change, OpenMode},
@@ -35,7 +40,7 @@ use crate::{
         Folder,
         mark::Mark,
         store::{
-            open::{FolderView, inspect_folder, make_writable},
+            open::{FolderView, make_writable},
             state::{self, NodeRecords},
         },
     },
@@ -139,12 +144,17 @@ impl Recovery {
         let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
         let changes = found.configurations.iter().map(|(at, _)| *at);
         let in_force = forced.map(|forced| &forced.configuration);
+        // A disabled folder must leave its cluster even if it was recovered earlier. It has already left if an
+        // interrupted recovery has raised its term beyond the one in the mark file.
+        let is_disabled = view.mark.is_retired();
+        let raised_term = view.mark.required.hard_state.term.0 + TERM_STEP;
         let is_in_force = in_force.is_some_and(|forced| forced.voters == *voters)
+            && (!is_disabled || found.hard_state().term.0 >= raised_term)
             && in_effect == in_force
             && known.members() == *voters;
         // A backup, which has no starts, never counts as already recovered: it has the same records as the recovered
         // folder, which may still be in use.
-        let done = is_in_force && owner.start_count > 0;
+        let done = is_in_force && owner.start_count > 0 && !is_disabled;
         let cluster = if voters.len() == 1 && !done {
             random
         } else if is_in_force {
@@ -178,8 +188,7 @@ impl Recovery {
             return Ok(RecoveryResult::Before);
         }
         let folder = Folder::open(&self.dir)?;
-        let view = inspect_folder(folder, OpenMode::WriteExisting)
-            .map_err(|error| error.in_folder(&self.dir))?;
+        let view = inspect_data(folder, OpenMode::WriteExisting)?;
         if Self::plan_from_view(&self.dir, &view, &self.voters, self.cluster)? != *self {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
@@ -225,6 +234,9 @@ impl Recovery {
         state.count_change(&mut change);
         let written = db.write(&mut change)?;
         if let Some(mut mark) = Mark::open(folder.path())? {
+            if mark.record().is_retired() {
+                mark.write_conversion(None)?;
+            }
             mark.set_frame(written.frame);
             let mut claim = mark.record().required;
             (claim.starts, claim.records) = (owner.start_count, state.revision);

@@ -23,6 +23,7 @@ mod change;
 #[cfg(feature = "rocksdb")]
 mod convert;
 mod read;
+mod repair;
 
 const NODE: NodeId = NodeId(2);
 const CLUSTER: ClusterId = ClusterId(0xc1);

@@ -1,0 +1,76 @@
+//! Finds the entry with which a damaged log has ended.
+//!
+//! The last intact run does not show this, because a lost write may have appended or truncated entries. The mark file
+//! records the end after each write, but a crash can leave it a few writes behind.
+
+use std::{fs, path::Path};
+
+use raft_core::LogId;
+
+use super::sources::Source;
+use crate::{
+    StorageError, StoreKind,
+    database::{
+        Item,
+        segments::{
+            SEGMENT_EXTENSION,
+            frame::{self, Header, Position, SECTOR_BYTES},
+        },
+    },
+    folder::mark::MarkRecord,
+    format::run,
+    offline::consistent::files,
+};
+
+/// Returns the last entry of the undamaged log of `dir`, or `None` if that is not certain.
+pub(super) fn last_entry(
+    dir: &Path,
+    mark: MarkRecord,
+    own: &Source,
+) -> Result<Option<LogId>, StorageError> {
+    let (marked, found) = (mark.required.position, own.last());
+    let last = match mark.store {
+        StoreKind::Segments => follow_later_frames(dir, mark)?,
+        StoreKind::RocksDb => {
+            (!own.ends_with_damage && found.index >= marked.index).then_some(found)
+        }
+    };
+    // The mark file claims no entry while a snapshot is about to replace the log.
+    Ok(last.filter(|last| *last != LogId::ZERO || found == LogId::ZERO))
+}
+
+/// Returns the end of the log after the frames that follow the one in the mark file, if all of them are intact.
+fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, StorageError> {
+    let (mut last, mut next) = (Some(mark.required.position), mark.frame.frame_number + 1);
+    let mut paths = files(dir, SEGMENT_EXTENSION);
+    paths.sort();
+    for path in paths {
+        let number = path.file_stem().and_then(|it| it.to_str()?.parse().ok());
+        let Some(segment) = number.filter(|number| *number >= mark.frame.segment) else {
+            continue;
+        };
+        let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
+        for offset in (0..bytes.len()).step_by(SECTOR_BYTES) {
+            let (at, rest) = (Position::start_of(segment).plus(offset), &bytes[offset..]);
+            let Some(header) = Header::decode(rest, at).filter(|it| it.frame_number >= next) else {
+                continue;
+            };
+            // The replay ignores such a frame even if only a run is damaged, so its records would be lost.
+            let mut is_intact = header.frame_number == next;
+            let frame = header.frame(rest, |_| is_intact = false);
+            let Some(frame) = frame.filter(|_| is_intact) else {
+                return Ok(None);
+            };
+            next += 1;
+            for (item, _) in frame::items(frame, at.offset) {
+                last = match item {
+                    Item::PutRun { first, value } => (run::decode_header(first, value).ok())
+                        .map(|run| LogId::new(run.first.term, run.last_index())),
+                    Item::DeleteRuns { from, .. } => last.filter(|last| last.index < from),
+                    _ => last,
+                };
+            }
+        }
+    }
+    Ok(last)
+}

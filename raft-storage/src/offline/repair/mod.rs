@@ -1,0 +1,271 @@
+//! Writes a repaired copy of a damaged data folder.
+//!
+//! The repair first finds the [last entry](end) of the undamaged log, and then [proves](sources) the entries before it,
+//! backwards. Intact runs of the damaged folder need this proof too, because a lost write may have truncated them.
+//!
+//! Invariants:
+//! - Neither the damaged folder nor another source is changed.
+//! - The identity, the term, the vote and the other records come only from the damaged folder.
+//! - A copy that may lack anything that the node has acknowledged is disabled from the start.
+
+mod end;
+mod sources;
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use raft_core::{HardState, LogId};
+
+use super::{
+    BackupSummary, ExportFormat, OfflineError,
+    backup::{TemporaryFolder, check_backup_target, create_folder, create_snapshot_file},
+    backup_file::{check_backup_file, unpack},
+    consistent::{check_is_data_folder, check_is_stopped},
+    export, verify,
+};
+use crate::{
+    DurableState, OpenError, SnapshotSource as _, StorageError, StoreKind,
+    database::Change,
+    folder::{
+        create_private_folder,
+        files::private_file_options,
+        mark::{INCOMPLETE_REPAIR, Mark, MarkRecord},
+        state::{STATE_FOLDER, visit},
+        store::{
+            open::inspect,
+            state::{self, NodeRecords},
+        },
+        sync_folder,
+    },
+    format::records::{FolderOwner, SnapshotPointer},
+    platform,
+};
+use sources::{ProvenLog, Source};
+
+/// The result of a [`repair`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairReport {
+    /// What the copy contains, or `None` if too little is left to write one.
+    pub copy: Option<BackupSummary>,
+    /// Descriptions of what could not be repaired. Only if this is empty does the copy start as the same node.
+    pub missing: Vec<String>,
+    /// Descriptions of what was taken from each source, why a source was ignored, and which old entries were dropped.
+    pub notes: Vec<String>,
+}
+
+/// Writes a repaired copy of the damaged data folder `dir` to `to`, which must be missing or empty. `from` lists data
+/// folders and backup files of the same cluster. They can be damaged too, and their nodes can be running.
+///
+/// If nothing is [missing](RepairReport::missing), the node continues with the copy, and `dir` must never be started
+/// again. Otherwise, the copy ends before the first missing entry, and only starts after a [`Recovery`](super::Recovery).
+///
+/// With RocksDB, this repairs the snapshot and the blocks of table files, except those with the records or the last
+/// entry.
+///
+/// # Errors
+/// See [`OfflineError`]. Returns [`OfflineError::Intact`] if there is nothing to repair, and [`OpenError::Locked`] while
+/// the node is running. After an error, there is nothing at `to`.
+pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, OfflineError> {
+    check_is_stopped(dir)?;
+    check_backup_target(dir, to)?;
+    let mark = Mark::read(dir).ok().flatten();
+    if verify(dir)?.problems.is_empty() {
+        let dir = dir.to_owned();
+        return Err(OfflineError::Intact { dir });
+    }
+    if let Err(error @ (OpenError::NewerFormat { .. } | OpenError::Mixed { .. })) = inspect(dir) {
+        return Err(error.into());
+    }
+    let mut report = RepairReport::default();
+    let temporary = TemporaryFolder::create(to)?;
+    let mut sources = match Source::open(dir, dir)? {
+        Ok(own) => vec![own],
+        Err(reason) => {
+            report.missing.push(format!("the whole log: {reason}"));
+            return Ok(report);
+        }
+    };
+    let unpacked = TemporaryFolder::create(&temporary.dir.join("backups"))?;
+    for (number, path) in from.iter().enumerate() {
+        let mut folder = path.clone();
+        if path.is_file() {
+            folder = unpacked.dir.join(number.to_string());
+            if let Err(OfflineError::BackupDamaged { why, .. }) = check_backup_file(path) {
+                let path = path.display();
+                report.notes.push(format!(
+                    "ignored {path}, which is not an intact backup: {why}"
+                ));
+                continue;
+            }
+            unpack(path, &folder)?;
+        }
+        check_is_data_folder(&folder)?;
+        let cluster = sources[0].cluster();
+        let reason = match Source::open(&folder, path)? {
+            Ok(source) if cluster.is_some() && source.cluster() == cluster => {
+                sources.push(source);
+                continue;
+            }
+            Ok(_) => "it does not record the same cluster".to_owned(),
+            Err(reason) => reason,
+        };
+        let path = path.display();
+        report.notes.push(format!("ignored {path}: {reason}"));
+    }
+    report.copy = write_copy(dir, mark, &sources, &temporary.dir, &mut report)?;
+    drop((sources, unpacked));
+    // A node can start on a folder whose only damage is in its snapshot.
+    check_is_stopped(dir)?;
+    if Mark::read(dir).ok().flatten() != mark {
+        let (dir, tries) = (dir.to_owned(), 1);
+        return Err(OfflineError::Moving { dir, tries });
+    }
+    if report.copy.is_some() {
+        temporary.rename_to(to)?;
+    }
+    Ok(report)
+}
+
+/// Writes what can be proven. The first source is the damaged folder `dir`, and `mark` is its mark file.
+fn write_copy(
+    dir: &Path,
+    mark: Option<MarkRecord>,
+    sources: &[Source],
+    to: &Path,
+    report: &mut RepairReport,
+) -> Result<Option<BackupSummary>, OfflineError> {
+    let (own, mut change) = (&sources[0], Change::new());
+    // The remaining half of a damaged mark file may be outdated.
+    let certain = mark.filter(|_| matches!(Mark::find_damage(dir), Ok([None, None])));
+    let last = certain.map_or(Ok(None), |mark| end::last_entry(dir, mark, own))?;
+    let mut add_missing_if = |is_missing: bool, what: &str| {
+        report.missing.extend(is_missing.then(|| what.to_owned()));
+    };
+    let what = "the mark file, which records the last vote and the end of the log";
+    add_missing_if(certain.is_none(), what);
+    let what = "the last write, which may have been acknowledged";
+    add_missing_if(certain.is_some() && last.is_none(), what);
+    let what = "all writes since this folder was disabled";
+    add_missing_if(mark.is_some_and(|it| it.conversion_id.is_some()), what);
+
+    let marked = mark.map(|mark| mark.required).unwrap_or_default();
+    let stored: HardState = own.record("hard_state").unwrap_or_default();
+    let order = |vote: &HardState| (vote.term, vote.voted_for.is_some());
+    let hard_state = std::cmp::max_by_key(stored, marked.hard_state, order);
+    let conflicts = order(&stored) == order(&hard_state) && stored != hard_state;
+    add_missing_if(conflicts, "the last vote");
+
+    let loaded = NodeRecords::load(&*own.db).ok();
+    let is_current = |records: &NodeRecords| records.revision >= marked.records;
+    let what = "a change of the members, the cluster id or the cursors";
+    add_missing_if(!loaded.as_ref().is_some_and(is_current), what);
+    let revision = copy_records(own, loaded, &mut change);
+
+    let stored: Option<FolderOwner> = own.record("identity");
+    let incarnation = stored.map(|it| it.incarnation);
+    let Some(incarnation) = mark.map(|mark| mark.incarnation).or(incarnation) else {
+        return Ok(None);
+    };
+    let what = "the database of this folder";
+    add_missing_if(stored.is_some_and(|it| it.incarnation != incarnation), what);
+    let owner = FolderOwner {
+        node: (mark.and_then(|it| it.owner)).or(stored.and_then(|it| it.node)),
+        incarnation,
+        start_count: marked.starts.max(stored.map_or(0, |it| it.start_count)),
+    };
+    state::put(&mut change, "identity", &owner);
+    state::put(&mut change, "hard_state", &hard_state);
+
+    let last = last.unwrap_or(std::cmp::max_by_key(own.last(), marked.position, index));
+    let Some(log) = ProvenLog::longest(sources, last, report) else {
+        return Ok(None);
+    };
+    let store = mark.map_or(StoreKind::Segments, |mark| mark.store);
+    let mut mark = MarkRecord::new(owner.node, incarnation, store);
+    mark.conversion_id = (!report.missing.is_empty()).then_some(INCOMPLETE_REPAIR);
+    mark.required = DurableState {
+        starts: owner.start_count,
+        records: revision,
+        hard_state,
+        position: log.last,
+    };
+    let copy = create_folder(to, mark, |db, to| {
+        if let Some((meta, file)) = log.snapshot {
+            let pointer = SnapshotPointer {
+                meta: meta.clone(),
+                log_start: log.start,
+                snapshot_id: file.info().id,
+                size_bytes: file.info().bytes,
+                first_run_index: log.start.index.next(),
+            };
+            state::put(&mut change, "snapshot", &pointer);
+            create_snapshot_file(to, meta.last, |out, path| {
+                export::write(file, file.info(), ExportFormat::Framed, out, path)
+            })?;
+        }
+        // A node refuses a state that is ahead of its log, so an incomplete copy only gets one that it cannot rebuild.
+        if report.missing.is_empty() || log.snapshot.is_some_and(|it| it.1.is_checkpoint) {
+            copy_state(&dir.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
+        }
+        log.copy_entries(db, &mut change, &mut report.notes)?;
+        Ok(db.write(&mut change)?.frame)
+    });
+    copy.map(Some)
+}
+
+fn index(id: &LogId) -> u64 {
+    id.index.0
+}
+
+/// Adds the records to `change`, and returns their revision. If they do not match their checksum, so that they could
+/// not be `loaded`, only those that a recovery needs are kept.
+fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) -> u64 {
+    if let Some(loaded) = loaded {
+        for (key, value) in &own.records {
+            change.put_record(key, value);
+        }
+        return loaded.revision;
+    }
+    let mut kept = NodeRecords {
+        cluster: own.cluster(),
+        forced: own.record("forced"),
+        ..NodeRecords::default()
+    };
+    if let Some(cluster) = &kept.cluster {
+        state::put(change, "cluster", cluster);
+    }
+    if let Some(forced) = &kept.forced {
+        state::put(change, "forced", forced);
+    }
+    if let Some(known) = own.record("known") {
+        kept.set_known_members(change, &known);
+    }
+    kept.count_change(change);
+    kept.revision
+}
+
+/// Copies the state machine's own database durably, if there is one.
+fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
+    if !from.exists() {
+        return Ok(());
+    }
+    create_private_folder(to).map_err(StorageError::io("create", to))?;
+    visit(from, &mut |path, metadata| {
+        let copy = to.join(path.strip_prefix(from).unwrap_or(path));
+        if metadata.is_dir() {
+            fs::create_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
+            return sync_folder(&copy);
+        }
+        let copy_file = || {
+            fs::create_dir_all(copy.parent().unwrap_or(to))?;
+            let mut file = private_file_options().open(&copy)?;
+            io::copy(&mut File::open(path)?, &mut file)?;
+            platform::sync_all(&file, &copy)
+        };
+        copy_file().map_err(StorageError::io("copy", path))
+    })
+}

@@ -1,0 +1,320 @@
+//! Assembles a log from the intact runs of several folders of one cluster.
+//!
+//! Two entries with the same index and term are equal, and so are all entries before them (§5.3). Each run records the
+//! term before it. So a run that contains a proven entry proves its earlier entries and the id of the entry before them,
+//! whichever folder it comes from, and even if that folder has truncated it.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta};
+
+use super::{RepairReport, index};
+use crate::{
+    Damage, OpenError, SnapshotSource as _, StorageError,
+    database::{Change, Database, Records, ScanItem},
+    folder::Folder,
+    format::{
+        StoredField,
+        records::{self, ForcedConfiguration, SnapshotPointer},
+        run::{self, Run},
+    },
+    offline::{
+        OfflineError,
+        backup::BATCH_BYTES,
+        consistent::{open_unchecked, read_consistently},
+    },
+    snapshot::{files::SnapshotFiles, reader::SnapshotReader},
+};
+
+type Snapshot = (SnapshotMeta, Arc<SnapshotReader>);
+
+/// The readable parts of a data folder.
+pub(super) struct Source {
+    /// The path that the operator has given.
+    name: PathBuf,
+    pub(super) db: Box<dyn Database>,
+    pub(super) records: Records,
+    /// The headers of the intact runs, in the order of their indexes.
+    runs: Vec<Run>,
+    pub(super) ends_with_damage: bool,
+    /// The snapshot to which the records refer, and then newer ones, because a lost write may have referred to those.
+    snapshots: Vec<Snapshot>,
+    has_snapshot_files: bool,
+}
+
+impl Source {
+    /// Reads the folder `dir`. The inner error says why the folder is too damaged for that.
+    pub(super) fn open(dir: &Path, name: &Path) -> Result<Result<Self, String>, OfflineError> {
+        let once = || Self::read(dir, name).map_err(|error| error.in_folder(dir));
+        match read_consistently(dir, once, Result::is_ok)? {
+            Ok(source) => Ok(source.ok_or_else(|| "its database is missing".to_owned())),
+            Err(OpenError::Damaged { cause, .. }) => Ok(Err(cause.to_string())),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn read(dir: &Path, name: &Path) -> Result<Option<Self>, OpenError> {
+        let folder = Folder::unlocked(dir);
+        let Some(db) = open_unchecked(dir)? else {
+            return Ok(None);
+        };
+        let (mut runs, mut ends_with_damage) = (Vec::new(), false);
+        let mut errors = db.damage().to_vec();
+        db.scan(LogIndex::ZERO, LogIndex::MAX, &mut |item| {
+            ends_with_damage = !matches!(item, ScanItem::Entries(..));
+            match item {
+                ScanItem::Entries(run, _) => runs.push(run),
+                ScanItem::Damaged(cause) | ScanItem::Unreadable { cause, .. } => errors.push(cause),
+            }
+            true
+        });
+        for error in errors {
+            if let StorageError::Damaged { damage, .. } = error
+                && matches!(damage, Damage::NewerVersion { .. })
+            {
+                return Err(error.into());
+            }
+        }
+        let files = SnapshotFiles::new(dir, None, None).list()?;
+        let mut source = Self {
+            name: name.to_owned(),
+            records: db.records()?,
+            db,
+            runs,
+            ends_with_damage,
+            snapshots: Vec::new(),
+            has_snapshot_files: !files.is_empty(),
+        };
+        let pointer = source.pointer();
+        if let Ok(file) = folder.snapshot(pointer.file_id()) {
+            source.snapshots.push((pointer.meta.clone(), file));
+        }
+        for last in files.into_iter().filter(|it| *it > pointer.meta.last) {
+            if let Ok(file) = SnapshotReader::open(&folder.snapshot_path(last))
+                && file.info().cluster == source.cluster()
+            {
+                let meta = file.info().meta.clone();
+                source.snapshots.push((meta, file.into()));
+            }
+        }
+        Ok(Some(source))
+    }
+
+    pub(super) fn record<T: StoredField>(&self, name: &str) -> Option<T> {
+        records::find(&self.records, name).ok().flatten()
+    }
+
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        self.record("cluster")
+    }
+
+    fn pointer(&self) -> SnapshotPointer {
+        self.record("snapshot").unwrap_or_default()
+    }
+
+    /// Returns the last entry of an intact run or of a snapshot that is before `limit`.
+    fn last_before(&self, limit: LogIndex) -> Option<LogId> {
+        let runs = self.runs.iter();
+        let ends = runs.map(|run| LogId::new(run.first.term, run.last_index()));
+        let ends = ends.chain([self.pointer().meta.last]);
+        ends.filter(|id| id.index < limit).max_by_key(index)
+    }
+
+    pub(super) fn last(&self) -> LogId {
+        self.last_before(LogIndex::MAX).unwrap_or_default()
+    }
+
+    fn run_with(&self, id: LogId) -> Option<Run> {
+        let before = self.runs.partition_point(|run| run.last_index() < id.index);
+        let run = *self.runs.get(before)?;
+        contains(run.first, run.last_index(), id).then_some(run)
+    }
+}
+
+/// Returns whether `id` is one of the entries of a single term from `first` through `last`.
+fn contains(first: LogId, last: LogIndex, id: LogId) -> bool {
+    first.term == id.term && (first.index..=last).contains(&id.index)
+}
+
+/// The entries of a run up to `through`, in the source with the number `source`.
+struct Piece {
+    source: usize,
+    run: Run,
+    through: LogIndex,
+}
+
+/// A log without gaps, with the snapshot that covers its start. The first source is the damaged folder.
+pub(super) struct ProvenLog<'s> {
+    sources: &'s [Source],
+    pub(super) snapshot: Option<&'s Snapshot>,
+    pub(super) start: LogId,
+    pub(super) last: LogId,
+    pieces: Vec<Piece>,
+}
+
+impl<'s> ProvenLog<'s> {
+    /// Returns the log that ends at `last`. If it has gaps, they are reported, and the log ends before the first one.
+    pub(super) fn longest(
+        sources: &'s [Source],
+        mut last: LogId,
+        report: &mut RepairReport,
+    ) -> Option<Self> {
+        let covered = sources[0].pointer().meta.last;
+        while last.index >= covered.index {
+            let mut log = Self::prove(sources, last);
+            if log.choose_snapshot(&mut report.notes) {
+                return Some(log);
+            }
+            let gap_end = log.start.index;
+            let earlier = sources[0].last_before(gap_end);
+            let Some(earlier) = earlier.filter(|it| it.index >= covered.index) else {
+                break;
+            };
+            let first = earlier.index.next();
+            (report.missing).push(format!("the entries from {first} through {gap_end}"));
+            last = earlier;
+        }
+        let what = "an intact snapshot that fits the log, or the entries before it";
+        report.missing.push(what.to_owned());
+        None
+    }
+
+    /// Proves the entries from `last` backwards, until no source has the next one.
+    fn prove(sources: &'s [Source], last: LogId) -> Self {
+        let (mut start, mut pieces) = (last, Vec::new());
+        let find =
+            |id| (sources.iter().enumerate()).find_map(|(n, it)| Some((n, it.run_with(id)?)));
+        while let Some((source, run)) = find(start) {
+            let through = start.index;
+            start = LogId::new(run.term_before, run.first.index.prev());
+            pieces.push(Piece {
+                source,
+                run,
+                through,
+            });
+        }
+        pieces.reverse();
+        Self {
+            sources,
+            snapshot: None,
+            start,
+            last,
+            pieces,
+        }
+    }
+
+    /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if there is none.
+    fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
+        let (own, pointer) = (&self.sources[0], self.sources[0].pointer());
+        if self.start == LogId::ZERO && pointer.meta.last == LogId::ZERO && !own.has_snapshot_files
+        {
+            return true;
+        }
+        for (number, source) in self.sources.iter().enumerate() {
+            for snapshot @ (SnapshotMeta { last, .. }, file) in &source.snapshots {
+                let start = std::cmp::min_by_key(pointer.log_start, *last, index);
+                let drops_entries = self.start.index > start.index;
+                let has_last = |piece: &Piece| contains(piece.run.first, piece.through, *last);
+                // An older snapshot can be followed by configurations that only the source knows to be overridden.
+                let is_overridden = last.index < pointer.meta.last.index
+                    && source.record::<ForcedConfiguration>("forced").is_some();
+                let is_usable = (*last == self.start || self.pieces.iter().any(has_last))
+                    && (number == 0 || !file.is_checkpoint && !is_overridden)
+                    && (!drops_entries || has_state_machine(file))
+                    && (0..file.info().chunks()).all(|chunk| file.read_chunk(chunk).is_ok());
+                if !is_usable {
+                    continue;
+                }
+                if number > 0 {
+                    notes.push(format!("took the snapshot from {}", source.name.display()));
+                }
+                if drops_entries {
+                    let (first, through) = (start.index.next(), self.start.index);
+                    notes.push(format!(
+                        "dropped the entries from {first} through {through}, which the snapshot covers"
+                    ));
+                } else {
+                    self.start = start;
+                }
+                self.pieces.retain(|piece| piece.through > start.index);
+                self.snapshot = Some(snapshot);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Adds the entries to `change`, which is written to `to` whenever it is large.
+    pub(super) fn copy_entries(
+        &self,
+        to: &dyn Database,
+        change: &mut Change,
+        notes: &mut Vec<String>,
+    ) -> Result<(), StorageError> {
+        for pieces in self.pieces.chunk_by(|a, b| a.source == b.source) {
+            let (source, mut rest) = (&self.sources[pieces[0].source], pieces);
+            let first = pieces[0].run.first.index;
+            let (mut result, through) = (Ok(()), pieces[pieces.len() - 1].through);
+            source.db.scan(first, through, &mut |item| {
+                if let ScanItem::Entries(run, value) = item
+                    && let Some(piece) = rest.first().filter(|piece| piece.run == run)
+                {
+                    result = self.copy_piece(piece, value, to, change);
+                    rest = &rest[1..];
+                }
+                result.is_ok() && !rest.is_empty()
+            });
+            result?;
+            if let Some(piece) = rest.first() {
+                return Err(source.db.run_damage_error(piece.run)(Damage::Changed));
+            }
+            if pieces[0].source > 0 {
+                let (first, name) = (first.max(self.start.index.next()), source.name.display());
+                notes.push(format!(
+                    "took the entries from {first} through {through} from {name}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn copy_piece(
+        &self,
+        &Piece {
+            source,
+            run,
+            through,
+        }: &Piece,
+        value: &[u8],
+        to: &dyn Database,
+        change: &mut Change,
+    ) -> Result<(), StorageError> {
+        let (first, mut entries) = (self.start.index.next(), Vec::new());
+        let decoded = run::decode(run, &Bytes::copy_from_slice(value), first, |entry| {
+            let is_last = entry.id.index == through;
+            entries.push(entry);
+            !is_last
+        });
+        decoded.map_err(self.sources[source].db.run_damage_error(run))?;
+        if change.size_bytes() >= BATCH_BYTES {
+            to.write(change)?;
+            change.clear();
+        }
+        let before = match run.first.index < first {
+            true => run.first.term,
+            false => run.term_before,
+        };
+        change.put_entries(before, &entries.iter().collect::<Vec<_>>());
+        Ok(())
+    }
+}
+
+/// Returns whether a snapshot replaces the commands that it covers. `raft-actor` records this in the second byte: 1 for
+/// the state of a state machine, and 2 for a checkpoint.
+fn has_state_machine(file: &SnapshotReader) -> bool {
+    (file.read_chunk(0)).is_ok_and(|data| matches!(data.get(1), Some(1 | 2)))
+}
