@@ -86,10 +86,10 @@ test: rocksdb ## run every unit and integration test
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
 # The targets that `verify` runs. CI compiles `verify-programs` during the first ones, so latency tests come last.
-VERIFY := order kill crash database cluster upgrade docs-check recipes package platforms semver sim nodes model mutants fuzz instructions api failover catchup hostile http dashboard kubernetes
+VERIFY := order kill crash damage database cluster upgrade docs-check recipes package platforms semver sim nodes model mutants fuzz instructions api failover catchup hostile http dashboard kubernetes
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
-NEED_LINUX := crash database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
+NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
 NEED_LINUX += kubernetes $(if $(PART),,api http) verify-programs bench bench-storage peers
 SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
 $(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
@@ -185,6 +185,10 @@ kill: programs
 crash: programs
 	@scripts/setup crash$(if $(QUICK), || true)
 	$(HARNESS) crash $(PART) $(STORE_FLAG) $(FORM)
+
+.PHONY: damage
+damage: programs
+	$(HARNESS) damage $(PART) $(FORM)
 
 # Mounting and resetting connections need root. Without it, the short form lists the parts it skips.
 # DATABASE=sqlite or DATABASE=rocksdb selects one database.

@@ -8,6 +8,7 @@
 mod bounds;
 mod changes;
 mod command_limits;
+mod damage;
 mod database;
 mod delivery;
 mod disks;

@@ -11,8 +11,8 @@ use raft_storage::StoreKind;
 
 use crate::report::RunOptions;
 use crate::{
-    api, catchup, chat, crash, database, docs, failover, hostile, http, membership, replicas,
-    upgrade,
+    api, catchup, chat, crash, damage, database, docs, failover, hostile, http, membership,
+    replicas, upgrade,
 };
 
 /// Checks the guarantees of clusters of real processes while they are killed, partitioned, attacked and upgraded.
@@ -65,6 +65,13 @@ enum Command {
         /// The number of rounds [default: depends on the part and on --quick].
         #[arg(long)]
         rounds: Option<u64>,
+        #[command(flatten)]
+        options: RunOptions,
+    },
+    /// Flips bits in the logs and snapshots of nodes, which must be repaired without losing a command.
+    Damage {
+        /// Runs only this part [default: all].
+        part: Option<damage::Scenario>,
         #[command(flatten)]
         options: RunOptions,
     },
@@ -211,6 +218,7 @@ fn check_system(command: &Command) -> Result<()> {
     use {api::ApiScenario as Api, http::HttpScenario as Http};
     let (tool, needs) = match command {
         Command::Crash { .. } => ("crash", "FUSE, tmpfs, prlimit and strace"),
+        Command::Damage { .. } => ("damage", "/proc"),
         Command::Database { .. } => ("database", "FUSE and ss"),
         Command::Failover { .. } => ("failover", "network namespaces"),
         Command::Kubernetes { .. } => ("kubernetes", "network namespaces"),
@@ -248,6 +256,7 @@ fn run_subcommand(command: Command) -> Result<bool> {
             rounds,
             options,
         } => crash::run_crash_tests(part, &stores_to_test(store), lie, rounds, options),
+        Command::Damage { part, options } => damage::run_damage_tests(part, options),
         Command::Database {
             part,
             database,

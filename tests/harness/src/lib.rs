@@ -10,6 +10,7 @@
 //! - [`http`] clients, probes and proxies that reach the nodes over HTTP; also `kubernetes`
 //! - [`upgrade`] a released version and this one in one cluster
 //! - [`crash`] one data folder at a time, on disks that lose, tear or corrupt data, fail and fill up
+//! - [`damage`] flipped bits that running nodes heal, or that a repair takes from the other nodes
 //! - [`database`] nodes whose state is in SQLite or RocksDB
 //! - [`docs`] the commands in the documents
 //!
@@ -27,6 +28,7 @@ pub mod catchup;
 pub mod chat;
 pub mod command;
 pub mod crash;
+pub mod damage;
 pub mod database;
 pub mod docs;
 pub mod failover;

@@ -29,8 +29,6 @@ type Outcome = Result<Result<Response, ApplyError>, Fatal>;
 
 /// Starts a node whose state is in `database`.
 pub(super) async fn start(arguments: &ReplicaArgs, database: Database) -> Result<Addr<RaftActor>> {
-    let log = tracing_subscriber::fmt().with_ansi(false);
-    log.with_writer(io::stderr).init();
     let ignores_sync = arguments.ignore_sync;
     match database {
         Database::Sqlite => start_node(arguments, on_disk::<Sqlite<Items>>(ignores_sync)).await,

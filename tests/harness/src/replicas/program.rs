@@ -104,6 +104,12 @@ pub struct ReplicaArgs {
     /// The log store of a new folder [default: the library's default].
     #[arg(long)]
     pub store: Option<StoreKind>,
+    /// The rate of the background check for damage; 0 turns it off [default: the library's default].
+    #[arg(long)]
+    pub check_bytes_per_second: Option<u64>,
+    /// Prints the library's log, in a build with RocksDB.
+    #[arg(long)]
+    pub log: bool,
     /// Keeps the state in this database instead of in memory, and prints the library's log.
     #[arg(long)]
     pub database: Option<Database>,
@@ -217,6 +223,9 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
     if let Some(store) = arguments.store {
         config = config.store(store);
     }
+    if let Some(rate) = arguments.check_bytes_per_second {
+        config = config.check_bytes_per_second((rate > 0).then_some(rate));
+    }
     if let Some(pause) = arguments.snapshot_pause_ms {
         config = config.snapshot_pause(Duration::from_millis(pause));
     }
@@ -269,6 +278,11 @@ pub(super) async fn start_node(
 }
 
 async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
+    #[cfg(feature = "rocksdb")]
+    if arguments.log || arguments.database.is_some() {
+        let log = tracing_subscriber::fmt().with_ansi(false);
+        log.with_writer(std::io::stderr).init();
+    }
     if let Some(step) = &arguments.die_at {
         set_kill_step(step)?;
     }

@@ -1,0 +1,159 @@
+//! Damage in the log or the snapshot of a running node.
+
+use std::fs;
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use futures_util::future::join_all;
+use raft_actor::testing::TestCluster;
+use raft_actor::{
+    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Raft, SnapshotPolicy, StoreKind, SubscriptionEnd,
+};
+
+use crate::support::database::Command::Add;
+use crate::support::database::{Account, FileDb};
+use crate::support::{in_time, wait_until};
+
+const NODE_1: NodeId = NodeId(1);
+/// A command that is easy to find in a file. State machines refuse it.
+const MARKED: &str = "this entry is damaged later";
+
+fn config(cluster: &TestCluster, id: u64, check_rate: Option<u64>) -> Config {
+    let config = cluster.config(NodeId(id)).store(StoreKind::Segments);
+    config.check_bytes_per_second(check_rate)
+}
+
+fn files(dir: &Path, folder: &str) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir.join(folder)).unwrap().map(|file| file.unwrap().path())
+}
+
+fn flip_bit(path: &Path, at: usize) {
+    let byte = fs::read(path).unwrap()[at] ^ 1;
+    let mut file = fs::File::options().write(true).open(path).unwrap();
+    file.seek(SeekFrom::Start(at as u64)).unwrap();
+    file.write_all(&[byte]).unwrap();
+    file.sync_data().unwrap();
+}
+
+fn damage_entry(dir: &Path) {
+    let find = |path: PathBuf| {
+        let bytes = fs::read(&path).ok()?;
+        Some((path, bytes.windows(MARKED.len()).position(|it| it == MARKED.as_bytes())?))
+    };
+    let (path, at) = files(dir, "db").find_map(find).unwrap();
+    flip_bit(&path, at);
+}
+
+/// Damages the last chunk of the snapshot, and returns the path of the file.
+fn damage_snapshot(dir: &Path) -> PathBuf {
+    let path = files(dir, "snapshots").max().unwrap();
+    flip_bit(&path, fs::metadata(&path).unwrap().len() as usize - 25);
+    path
+}
+
+/// Proposes so much that the earlier entries are no longer in memory.
+async fn push_out_of_memory(raft: &Raft) {
+    for _ in 0..40 {
+        let _ = raft.propose(vec![0xc1; 512 << 10]).await;
+    }
+}
+
+async fn wait_until_repaired(raft: &Raft) {
+    wait_until("the damage to be repaired", async || {
+        let metrics = raft.metrics();
+        let has = |name, value| metrics.lines().any(|it| it.starts_with(name) && it.ends_with(value));
+        has("raft_damage_found_total", " 1") && has("raft_damaged{", " 0") && raft.health_warnings().await.unwrap().is_empty()
+    })
+    .await;
+}
+
+async fn lead(raft: &Raft) {
+    wait_until("node 1 to lead", async || raft.transfer_leadership(NODE_1).await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
+    for (is_on_disk, is_in_log) in [(false, false), (false, true), (true, false), (true, true)] {
+        let cluster = TestCluster::new(1).unwrap();
+        let (dir, config) = (cluster.data_dir(NODE_1), config(&cluster, 1, Some(1 << 30)));
+        let start = async || match is_on_disk {
+            true => Raft::start_with(config.clone(), OnDisk::<FileDb>::new()).await.unwrap(),
+            false => Raft::start_with(config.clone(), Account::default()).await.unwrap(),
+        };
+        let raft = start().await;
+        raft.apply::<Account>(&Add(7)).await.unwrap();
+        raft.propose(MARKED).await.unwrap_err();
+        let snapshot = raft.take_snapshot().await.unwrap().index;
+        match is_in_log {
+            true => damage_entry(&dir),
+            false => drop(damage_snapshot(&dir)),
+        }
+        wait_until("a new snapshot", async || raft.status().await.unwrap().snapshot > snapshot).await;
+        wait_until_repaired(&raft).await;
+        assert_eq!(raft.status().await.unwrap().log_start >= snapshot, is_in_log);
+        raft.shutdown().await.unwrap();
+        assert_eq!(start().await.apply::<Account>(&Add(1)).await.unwrap(), 8);
+    }
+}
+
+#[tokio::test]
+async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
+    let cluster = TestCluster::new(1).unwrap();
+    let raft = Raft::start_with(config(&cluster, 1, None), Account::default()).await.unwrap();
+    raft.apply::<Account>(&Add(7)).await.unwrap();
+    raft.propose(MARKED).await.unwrap_err();
+    push_out_of_memory(&raft).await;
+    damage_entry(&cluster.data_dir(NODE_1));
+    let mut events = raft.subscribe(Position::Start).await.unwrap();
+    assert!(matches!(in_time(events.recv()).await, Ok(Event::Delivered(_))));
+    assert!(matches!(in_time(events.recv()).await, Ok(Event::Snapshot(_))));
+    wait_until_repaired(&raft).await;
+}
+
+#[tokio::test]
+async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
+    let cluster = TestCluster::new(3).unwrap();
+    let policy = SnapshotPolicy { margin_entries: 0, ..SnapshotPolicy::default() };
+    let start = async |id| Raft::start_with(config(&cluster, id, None).snapshots(policy), Account::default()).await.unwrap();
+    let nodes = join_all([1, 2, 3].map(&start)).await;
+    lead(&nodes[0]).await;
+    nodes[2].shutdown().await.unwrap();
+    let (missed, mut sum) = (nodes[0].read_index().await.unwrap().next(), 0);
+    wait_until("a compaction", async || {
+        sum = nodes[0].apply::<Account>(&Add(1)).await.unwrap();
+        nodes[0].take_snapshot().await.unwrap();
+        nodes[0].status().await.unwrap().log_start > missed
+    })
+    .await;
+    damage_snapshot(&cluster.data_dir(NODE_1));
+    let late = start(3).await;
+    wait_until("the follower", async || late.read_stale(|it: &Account| it.sum).await.unwrap().value == sum).await;
+    wait_until_repaired(&nodes[0]).await;
+}
+
+#[tokio::test]
+async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
+    let cluster = TestCluster::new(3).unwrap();
+    let start = async |id| Raft::start(config(&cluster, id, None)).await.unwrap();
+    let nodes = join_all([1, 2, 3].map(&start)).await;
+    lead(&nodes[0]).await;
+    nodes[2].shutdown().await.unwrap();
+    let index = nodes[0].propose(MARKED).await.unwrap().index;
+    push_out_of_memory(&nodes[0]).await;
+    damage_entry(&cluster.data_dir(NODE_1));
+    let first_event = async |raft: &Raft| in_time(raft.subscribe(Position::Index(index)).await.unwrap().recv()).await;
+    let is_safe = async |safe| {
+        let warnings = nodes[0].health_warnings().await.unwrap();
+        matches!(warnings[..], [HealthWarning::Damaged { can_heal: false, can_be_replaced, .. }] if can_be_replaced == safe)
+    };
+    assert_eq!(first_event(&nodes[0]).await.unwrap_err(), SubscriptionEnd::NodeEnded);
+    wait_until("a warning", async || is_safe(false).await).await;
+
+    let late = start(3).await;
+    assert!(matches!(first_event(&late).await, Ok(Event::Delivered(it)) if it.command == MARKED));
+    wait_until("a healthy majority", async || is_safe(true).await).await;
+    let status = nodes[0].status().await.unwrap();
+    assert_eq!(status.log_start, LogIndex::ZERO);
+    nodes[1].shutdown().await.unwrap();
+    wait_until("a commit with the damaged node", async || late.propose("more").await.is_ok()).await;
+}
