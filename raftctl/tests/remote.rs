@@ -302,30 +302,25 @@ fn the_status_has_the_warnings_of_all_listed_nodes() {
 }
 
 #[test]
-fn the_status_shows_damage_and_the_last_check_of_each_listed_node() {
-    let node = |id: &str, damaged, checked_ago_ms| {
-        let mut report = ClusterReport::default();
-        report.reason = "All 3 voters are healthy.".to_owned();
-        (report.node.id, report.node.leader) = (id.to_owned(), Some("1".to_owned()));
-        (report.node.damaged, report.node.checked_ago_ms) = (damaged, checked_ago_ms);
-        for id in ["1", "2", "3"] {
-            let mut member = MemberReport::default();
-            (member.id, member.state) = (id.to_owned(), MemberState::Healthy);
-            report.members.push(member);
-        }
-        fake_node(move || response(200, json!(report).to_string().as_bytes()))
-    };
-    let (intact, old) = (node("1", Some(false), Some(5000)), node("3", None, None));
-    let urls = format!("{intact},{old}");
-    until(&urls, &["status"], 0, "All 3 voters are healthy.");
-
-    let urls = format!("{urls},{}", node("2", Some(true), None));
-    let checks = "\nChecked for damage: 5 s ago on node 1, not yet on node 2\n";
-    let status = until(&urls, &["status"], 3, checks);
-    assert!(status.starts_with("Node 2 has damaged data.\n"), "{status}");
+fn the_status_shows_a_damaged_member_and_the_last_check() {
+    let mut report = ClusterReport::default();
+    (report.node.id, report.node.leader) = ("1".to_owned(), Some("1".to_owned()));
+    report.node.checked_ago_ms = Some(5000);
+    for id in ["1", "2"] {
+        let mut member = MemberReport::default();
+        (member.id, member.state) = (id.to_owned(), MemberState::Healthy);
+        member.damaged = Some(id == "2");
+        report.members.push(member);
+    }
+    let url = fake_node(move || response(200, json!(report).to_string().as_bytes()));
+    let status = until(
+        &url,
+        &["status"],
+        3,
+        "Checked for damage: 5 s ago on node 1",
+    );
     let row = status.lines().find(|line| line.starts_with("2 ")).unwrap();
     assert!(row.contains(" damaged "), "{status}");
-    until(&urls, &["status", "--json"], 3, r#""damaged":["2"]"#);
 }
 
 #[test]

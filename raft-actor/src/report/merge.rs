@@ -157,6 +157,10 @@ impl<P: Ports> Group<P> {
                 role: view.role,
                 priority: member.priority,
                 unhealthy: view.unhealthy,
+                is_damaged: match self.view.peers.get(&id) {
+                    Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
+                    None => id == status.id && self.healing.is_damaged(),
+                },
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,
                 round_trip: view.round_trip,

@@ -98,6 +98,8 @@ pub struct MemberReport {
     pub priority: u32,
     /// Why the member is not healthy, or `None` if it is.
     pub unhealthy: Option<UnhealthyReason>,
+    /// Whether the member's log or snapshot has damage that it has not repaired. It can be healthy in spite of that.
+    pub is_damaged: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.

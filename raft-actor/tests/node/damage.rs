@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Raft, SnapshotPolicy, StoreKind, SubscriptionEnd,
+    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Raft, SnapshotPolicy,
+    StoreKind, SubscriptionEnd,
 };
 
 use crate::support::database::Command::Add;
@@ -24,7 +25,9 @@ fn config(cluster: &TestCluster, id: u64, check_rate: Option<u64>) -> Config {
 }
 
 fn files(dir: &Path, folder: &str) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(dir.join(folder)).unwrap().map(|file| file.unwrap().path())
+    fs::read_dir(dir.join(folder))
+        .unwrap()
+        .map(|file| file.unwrap().path())
 }
 
 fn flip_bit(path: &Path, at: usize) {
@@ -38,7 +41,12 @@ fn flip_bit(path: &Path, at: usize) {
 fn damage_entry(dir: &Path) {
     let find = |path: PathBuf| {
         let bytes = fs::read(&path).ok()?;
-        Some((path, bytes.windows(MARKED.len()).position(|it| it == MARKED.as_bytes())?))
+        Some((
+            path,
+            bytes
+                .windows(MARKED.len())
+                .position(|it| it == MARKED.as_bytes())?,
+        ))
     };
     let (path, at) = files(dir, "db").find_map(find).unwrap();
     flip_bit(&path, at);
@@ -61,14 +69,23 @@ async fn push_out_of_memory(raft: &Raft) {
 async fn wait_until_repaired(raft: &Raft) {
     wait_until("the damage to be repaired", async || {
         let metrics = raft.metrics();
-        let has = |name, value| metrics.lines().any(|it| it.starts_with(name) && it.ends_with(value));
-        has("raft_damage_found_total", " 1") && has("raft_damaged{", " 0") && raft.health_warnings().await.unwrap().is_empty()
+        let has = |name, value| {
+            metrics
+                .lines()
+                .any(|it| it.starts_with(name) && it.ends_with(value))
+        };
+        has("raft_damage_found_total", " 1")
+            && has("raft_damaged{", " 0")
+            && raft.health_warnings().await.unwrap().is_empty()
     })
     .await;
 }
 
 async fn lead(raft: &Raft) {
-    wait_until("node 1 to lead", async || raft.transfer_leadership(NODE_1).await.is_ok()).await;
+    wait_until("node 1 to lead", async || {
+        raft.transfer_leadership(NODE_1).await.is_ok()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -77,8 +94,12 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
         let cluster = TestCluster::new(1).unwrap();
         let (dir, config) = (cluster.data_dir(NODE_1), config(&cluster, 1, Some(1 << 30)));
         let start = async || match is_on_disk {
-            true => Raft::start_with(config.clone(), OnDisk::<FileDb>::new()).await.unwrap(),
-            false => Raft::start_with(config.clone(), Account::default()).await.unwrap(),
+            true => Raft::start_with(config.clone(), OnDisk::<FileDb>::new())
+                .await
+                .unwrap(),
+            false => Raft::start_with(config.clone(), Account::default())
+                .await
+                .unwrap(),
         };
         let raft = start().await;
         raft.apply::<Account>(&Add(7)).await.unwrap();
@@ -88,9 +109,15 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
             true => damage_entry(&dir),
             false => drop(damage_snapshot(&dir)),
         }
-        wait_until("a new snapshot", async || raft.status().await.unwrap().snapshot > snapshot).await;
+        wait_until("a new snapshot", async || {
+            raft.status().await.unwrap().snapshot > snapshot
+        })
+        .await;
         wait_until_repaired(&raft).await;
-        assert_eq!(raft.status().await.unwrap().log_start >= snapshot, is_in_log);
+        assert_eq!(
+            raft.status().await.unwrap().log_start >= snapshot,
+            is_in_log
+        );
         raft.shutdown().await.unwrap();
         assert_eq!(start().await.apply::<Account>(&Add(1)).await.unwrap(), 8);
     }
@@ -99,22 +126,40 @@ async fn an_idle_node_finds_and_repairs_damage_and_can_restart() {
 #[tokio::test]
 async fn a_subscriber_gets_a_snapshot_instead_of_a_damaged_entry() {
     let cluster = TestCluster::new(1).unwrap();
-    let raft = Raft::start_with(config(&cluster, 1, None), Account::default()).await.unwrap();
+    let raft = Raft::start_with(config(&cluster, 1, None), Account::default())
+        .await
+        .unwrap();
     raft.apply::<Account>(&Add(7)).await.unwrap();
     raft.propose(MARKED).await.unwrap_err();
     push_out_of_memory(&raft).await;
     damage_entry(&cluster.data_dir(NODE_1));
     let mut events = raft.subscribe(Position::Start).await.unwrap();
-    assert!(matches!(in_time(events.recv()).await, Ok(Event::Delivered(_))));
-    assert!(matches!(in_time(events.recv()).await, Ok(Event::Snapshot(_))));
+    assert!(matches!(
+        in_time(events.recv()).await,
+        Ok(Event::Delivered(_))
+    ));
+    assert!(matches!(
+        in_time(events.recv()).await,
+        Ok(Event::Snapshot(_))
+    ));
     wait_until_repaired(&raft).await;
 }
 
 #[tokio::test]
 async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     let cluster = TestCluster::new(3).unwrap();
-    let policy = SnapshotPolicy { margin_entries: 0, ..SnapshotPolicy::default() };
-    let start = async |id| Raft::start_with(config(&cluster, id, None).snapshots(policy), Account::default()).await.unwrap();
+    let policy = SnapshotPolicy {
+        margin_entries: 0,
+        ..SnapshotPolicy::default()
+    };
+    let start = async |id| {
+        Raft::start_with(
+            config(&cluster, id, None).snapshots(policy),
+            Account::default(),
+        )
+        .await
+        .unwrap()
+    };
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
     nodes[2].shutdown().await.unwrap();
@@ -127,7 +172,10 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
     .await;
     damage_snapshot(&cluster.data_dir(NODE_1));
     let late = start(3).await;
-    wait_until("the follower", async || late.read_stale(|it: &Account| it.sum).await.unwrap().value == sum).await;
+    wait_until("the follower", async || {
+        late.read_stale(|it: &Account| it.sum).await.unwrap().value == sum
+    })
+    .await;
     wait_until_repaired(&nodes[0]).await;
 }
 
@@ -141,19 +189,35 @@ async fn a_log_without_a_state_machine_is_kept_and_another_node_leads() {
     let index = nodes[0].propose(MARKED).await.unwrap().index;
     push_out_of_memory(&nodes[0]).await;
     damage_entry(&cluster.data_dir(NODE_1));
-    let first_event = async |raft: &Raft| in_time(raft.subscribe(Position::Index(index)).await.unwrap().recv()).await;
+    let first_event = async |raft: &Raft| {
+        in_time(raft.subscribe(Position::Index(index)).await.unwrap().recv()).await
+    };
     let is_safe = async |safe| {
         let warnings = nodes[0].health_warnings().await.unwrap();
         matches!(warnings[..], [HealthWarning::Damaged { can_heal: false, can_be_replaced, .. }] if can_be_replaced == safe)
     };
-    assert_eq!(first_event(&nodes[0]).await.unwrap_err(), SubscriptionEnd::NodeEnded);
+    assert_eq!(
+        first_event(&nodes[0]).await.unwrap_err(),
+        SubscriptionEnd::NodeEnded
+    );
     wait_until("a warning", async || is_safe(false).await).await;
 
     let late = start(3).await;
     assert!(matches!(first_event(&late).await, Ok(Event::Delivered(it)) if it.command == MARKED));
     wait_until("a healthy majority", async || is_safe(true).await).await;
+    wait_until("the report of another node", async || {
+        let members = late.report().await.unwrap().members;
+        members
+            .iter()
+            .map(|it| it.is_damaged)
+            .eq([true, false, false])
+    })
+    .await;
     let status = nodes[0].status().await.unwrap();
     assert_eq!(status.log_start, LogIndex::ZERO);
     nodes[1].shutdown().await.unwrap();
-    wait_until("a commit with the damaged node", async || late.propose("more").await.is_ok()).await;
+    wait_until("a commit with the damaged node", async || {
+        late.propose("more").await.is_ok()
+    })
+    .await;
 }

@@ -31,7 +31,7 @@ function showVerdict(verdict, tone, reason) {
 /** @param {ClusterReport} report */
 function showReport(report) {
   const { node, tolerance, members } = report;
-  const isHealthy = tolerance.can_fail > 0 && members.every(member => member.state === "healthy");
+  const isHealthy = tolerance.can_fail > 0 && members.every(member => member.state === "healthy" && !member.damaged);
   const works = tolerance.voters > 0 && tolerance.healthy >= tolerance.needed && !/ has failed/.test(report.verdict);
   showVerdict(report.verdict, !works ? "bad" : isHealthy && node.leader ? "good" : "warn", report.reason);
   show("connection", span("dot good", `Live from node ${node.id}`));

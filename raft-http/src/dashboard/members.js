@@ -13,8 +13,8 @@ function showVoters({ tolerance: { voters, healthy, needed } }) {
 }
 
 /** @param {Member} member */
-function toneOf({ state }) {
-  return state === "healthy" ? "good" : state === "unreachable" ? "bad" : "warn";
+function toneOf({ state, damaged }) {
+  return state === "healthy" && !damaged ? "good" : state === "unreachable" ? "bad" : "warn";
 }
 
 /** @param {Member} member */
@@ -79,7 +79,7 @@ function showDiagram({ members, node }) {
 function describeState(member, report) {
   const percent = snapshotPercent(member);
   switch (member.state) {
-    case "healthy": return report.node.leader ? "Healthy" : "Reachable";
+    case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
     case "unreachable": return `Unreachable ${member.unreachable_ms === null ? "" : formatAge(member.unreachable_ms)}`;
     case "snapshot": return percent === null ? "Snapshot" : `Snapshot ${percent}%`;
     default: return capitalize(member.state.replaceAll("_", " "));

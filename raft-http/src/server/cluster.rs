@@ -10,8 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
 use http::HeaderMap;
 use raft_actor::{
-    ClusterReport, HealthWarning, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role,
-    UnhealthyReason,
+    ClusterReport, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role, UnhealthyReason,
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
@@ -162,17 +161,11 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         log_bytes: resources.log_bytes,
         snapshot_bytes: resources.snapshot_bytes,
         free_bytes: resources.free_bytes,
-        damaged: Some(is_damaged(report)),
         checked_ago_ms: resources.checked_ago.map(whole_ms),
         subscriber_count,
         subscribers: subscribers.chain(streams).take(MAX_SUBSCRIBERS).collect(),
         age_ms: report.resources.as_ref().map(|it| whole_ms(it.age)),
     }
-}
-
-fn is_damaged(report: &ClusterReport) -> bool {
-    let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
-    warnings.any(|warning| matches!(warning, HealthWarning::Damaged { .. }))
 }
 
 async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
@@ -227,6 +220,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
             Some(_) => MemberState::Unreachable,
         },
         reason: member.unhealthy.as_ref().map(ToString::to_string),
+        damaged: Some(member.is_damaged),
         unreachable_ms: member.unreachable_for.map(whole_ms),
         lag: member.lag,
         round_trip_ms: member.round_trip.map(ms),
@@ -292,9 +286,6 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
         let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
         problems.push(format!("{more} more members are not healthy."));
     }
-    if is_damaged(report) {
-        problems.insert(0, format!("Node {} has damaged data.", status.id));
-    }
     let reason = match voters {
         _ if !problems.is_empty() => problems.join(" "),
         1 => "There is only one voter.".to_owned(),
@@ -309,6 +300,7 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
         MemberState::CatchingUp => "is catching up",
         MemberState::Snapshot => "is receiving a snapshot",
+        _ if member.damaged == Some(true) => "has damaged data",
         _ => return None,
     };
     Some(format!("Node {} {problem}.", member.id))

@@ -44,9 +44,6 @@ wire_types! {
         pub snapshot_bytes: Option<u64>,
         /// The free space on the disk of the data folder.
         pub free_bytes: Option<u64>,
-        /// Whether the node's log or snapshot has damage that the node has not repaired. `warnings` says what to do.
-        /// Earlier releases do not report it.
-        pub damaged: Option<bool>,
         /// The time since the background check for damage last finished reading the snapshot and the log. It is `null`
         /// if the check is off, or has not finished since the node started.
         pub checked_ago_ms: Option<u64>,
@@ -137,6 +134,8 @@ wire_types! {
         pub state: MemberState,
         /// Why the member is not healthy.
         pub reason: Option<String>,
+        /// Whether the member's log or snapshot has damage that it has not repaired. Its `warnings` say what to do.
+        pub damaged: Option<bool>,
         /// How long the member has been unreachable.
         pub unreachable_ms: Option<u64>,
         /// The number of entries by which the member is behind.

@@ -1,6 +1,6 @@
 //! `status`, `members` and `watch`: the report of a cluster, with the verdict first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, stdout};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -30,10 +30,12 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
         return Ok(Exit::Unavailable);
     };
     let report = cluster.report();
+    let is_healthy =
+        |it: &MemberReport| it.state == MemberState::Healthy && it.damaged != Some(true);
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) && damaged_nodes(cluster).is_empty() {
+        } else if report.members.iter().all(is_healthy) {
             Exit::Good
         } else {
             Exit::Degraded
@@ -44,14 +46,14 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
 pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
     let clusters = nodes::clusters(nodes).await?;
     nodes::check_same(&clusters)?;
-    let (report, damaged) = (clusters[0].report(), damaged_nodes(&clusters[0]));
+    let report = clusters[0].report();
     out.json(|| json!({ "verdict": report.verdict, "members": report.members }))?;
     let rows = report.members.iter().map(|member| {
         let versions = member.machine_version.zip(member.library_version);
         [
             member.id.clone(),
             member.role.clone(),
-            state(member, &damaged),
+            state(member),
             member.priority.to_string(),
             member.address.clone(),
             or_dash(member.url.as_ref()),
@@ -124,8 +126,6 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
 fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
     value["warnings"] = json!(warnings(&clusters[0]));
-    value["reason"] = reason(&clusters[0]).into();
-    value["damaged"] = json!(damaged_nodes(&clusters[0]));
     let Err(failure) = nodes::check_same(clusters) else {
         return (describe(&clusters[0]), value);
     };
@@ -155,47 +155,19 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
     warnings
 }
 
-/// Returns the ids of the listed nodes that have damage. Only the node itself reports it.
-fn damaged_nodes<'a>(cluster: &'a Cluster<'_>) -> BTreeSet<&'a str> {
+/// Says when the background check of each listed node last finished.
+fn describe_checks(cluster: &Cluster<'_>) -> String {
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
-    let damaged = nodes.filter(|node| node.damaged == Some(true));
-    damaged.map(|node| node.id.as_str()).collect()
-}
-
-/// Returns the reason for the verdict. The node that has made the report knows only its own damage.
-fn reason(cluster: &Cluster<'_>) -> String {
-    let (report, damaged) = (cluster.report(), damaged_nodes(cluster));
-    let others = damaged.iter().filter(|id| **id != report.node.id);
-    let mut sentences: Vec<_> = others
-        .map(|id| format!("Node {id} has damaged data."))
-        .collect();
-    let claims_health = report.node.damaged != Some(true) && report.members.iter().all(is_healthy);
-    if sentences.is_empty() || !claims_health {
-        sentences.push(report.reason.clone());
-    }
-    sentences.join(" ")
-}
-
-/// Says when the background check of each listed node last finished. Earlier releases have no check.
-fn describe_checks(cluster: &Cluster<'_>) -> Option<String> {
-    let nodes = cluster.0.iter().map(|(_, report)| &report.node);
-    let checks = nodes.filter(|node| node.damaged.is_some()).map(|node| {
-        let when = match node.checked_ago_ms {
-            Some(age) => format!("{} ago", duration(age)),
-            None => "not yet".to_owned(),
-        };
-        format!("{when} on node {}", node.id)
+    let checks = nodes.map(|node| match node.checked_ago_ms {
+        Some(age) => format!("{} ago on node {}", duration(age), node.id),
+        None => format!("not yet on node {}", node.id),
     });
     let checks = checks.collect::<Vec<_>>().join(", ");
-    (!checks.is_empty()).then(|| printable(&format!("Checked for damage: {checks}")))
-}
-
-fn is_healthy(member: &MemberReport) -> bool {
-    member.state == MemberState::Healthy
+    printable(&format!("Checked for damage: {checks}"))
 }
 
 fn describe(cluster: &Cluster<'_>) -> String {
-    let (report, damaged) = (cluster.report(), damaged_nodes(cluster));
+    let report = cluster.report();
     let node = &report.node;
     let rows = report.members.iter().map(|member| {
         let milliseconds =
@@ -207,7 +179,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
         [
             member.id.clone(),
             member.role.clone(),
-            state(member, &damaged),
+            state(member),
             or_dash(member.lag),
             milliseconds(member.round_trip_ms),
             or_dash(member.applied),
@@ -215,7 +187,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
             age,
         ]
     });
-    let mut lines = vec![printable(&report.verdict), printable(&reason(cluster))];
+    let mut lines = vec![printable(&report.verdict), printable(&report.reason)];
     lines.extend(warnings(cluster).into_iter().map(|(text, ids)| {
         let plural = if ids.len() == 1 { "" } else { "s" };
         printable(&format!(
@@ -239,8 +211,8 @@ fn describe(cluster: &Cluster<'_>) -> String {
             ],
             rows,
         ),
+        describe_checks(cluster),
     ];
-    parts.extend(describe_checks(cluster));
 
     let events = &report.history[report.history.len().saturating_sub(SHOWN_EVENTS)..];
     let rows = events.iter().map(|event| {
@@ -272,7 +244,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
     parts.join("\n\n")
 }
 
-fn state(member: &MemberReport, damaged: &BTreeSet<&str>) -> String {
+fn state(member: &MemberReport) -> String {
     match (
         member.state,
         member.unreachable_ms,
@@ -280,7 +252,7 @@ fn state(member: &MemberReport, damaged: &BTreeSet<&str>) -> String {
             .snapshot_received_bytes
             .zip(member.snapshot_total_bytes),
     ) {
-        (MemberState::Healthy, ..) if damaged.contains(&*member.id) => "damaged".to_owned(),
+        (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
         (MemberState::Unreachable, None, _) => "unreachable".to_owned(),

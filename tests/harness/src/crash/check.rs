@@ -32,8 +32,10 @@ pub enum OpenResult {
     },
     /// The store returned data that was never written, or that contradicts the store's own log metadata.
     Wrong(String),
-    /// Opening, reading or closing the store returned this error.
+    /// Opening the store returned this error.
     Refused(String),
+    /// Reading or closing the store returned this error. It needs no advice, because a node may repair the damage.
+    Unreadable(String),
     /// The checking process panicked, was killed or timed out.
     Died(String),
 }
@@ -44,7 +46,7 @@ pub fn open_and_read(store: Store, dir: &Path, node: u64) -> OpenResult {
     match store.open(dir, Some(NodeId(node))) {
         Err(error) => OpenResult::Refused(error.to_string()),
         Ok(opened) => {
-            read_all(opened).unwrap_or_else(|error| OpenResult::Refused(error.to_string()))
+            read_all(opened).unwrap_or_else(|error| OpenResult::Unreadable(error.to_string()))
         }
     }
 }

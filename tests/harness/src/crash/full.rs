@@ -103,7 +103,7 @@ fn test_one_full_disk(
     // On a full disk, the folder may open, or be refused with an error that names the folder and the lack of space.
     let found = inspect(store, &dir, 1)?;
     let opened = matches!(found, OpenResult::Opened { .. });
-    let lacks_space = matches!(&found, OpenResult::Refused(why)
+    let lacks_space = matches!(&found, OpenResult::Refused(why) | OpenResult::Unreadable(why)
         if why.contains("No space left") && why.contains(&*dir.to_string_lossy()));
     let while_full = format!("{what}, while full");
     right &= lacks_space || check_open(report, found, &mut expected, &dir, &while_full);

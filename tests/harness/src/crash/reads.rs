@@ -66,7 +66,7 @@ pub(crate) fn run(report: &mut Report, mut random: Random, store: Store) -> Resu
             };
             let what = format!("{call} {call_number}: {line}");
             let mut expected = expected.clone();
-            let is_reported = matches!(&found, OpenResult::Refused(why)
+            let is_reported = matches!(&found, OpenResult::Refused(why) | OpenResult::Unreadable(why)
                 if why.contains("Input/output error") && !why.contains("damaged"));
             let is_right = (is_reported || check_open(report, found, &mut expected, &dir, &what))
                 && check_open(report, inspect(store, &dir, 1)?, &mut expected, &dir, &what);

@@ -64,7 +64,8 @@ pub fn evaluate(found: OpenResult, expected: &Expected, dir: &Path) -> Finding {
     match found {
         OpenResult::Died(how) => Finding::Faulty(Fault::ProcessDied, how),
         OpenResult::Wrong(what) => Finding::Faulty(Fault::WrongContents, what),
-        OpenResult::Refused(why) => check_error_message(why, dir),
+        OpenResult::Refused(why) => check_error_message(why, dir, true),
+        OpenResult::Unreadable(why) => check_error_message(why, dir, false),
         OpenResult::Opened { starts, state } => match find_data_loss(&state, expected, starts) {
             None => Finding::Intact {
                 start_count: starts,
@@ -75,10 +76,10 @@ pub fn evaluate(found: OpenResult, expected: &Expected, dir: &Path) -> Finding {
     }
 }
 
-/// Checks that the error `why` is a single line that names the folder or a file in it, and says what to do.
-fn check_error_message(why: String, dir: &Path) -> Finding {
+/// Checks that the error `why` is a single line that names the folder or a file in it.
+fn check_error_message(why: String, dir: &Path, needs_advice: bool) -> Finding {
     let named = why.contains(&*dir.to_string_lossy());
-    let advised = ADVICE_WORDS.iter().any(|word| why.contains(word));
+    let advised = !needs_advice || ADVICE_WORDS.iter().any(|word| why.contains(word));
     let raw = why.contains("panicked") || why.contains("backtrace") || why.lines().count() > 1;
     if named && advised && !raw {
         return Finding::Refused(why);
