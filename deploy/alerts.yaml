@@ -53,6 +53,12 @@ groups:
         annotations:
           summary: The replicas of {{ $labels.job }} differ. See "Replicas that differ" in docs/operations.md.
 
+      - alert: RaftDamageFound
+        expr: increase(raft_damage_found_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} has found damaged data. Check its disk.
+
       # A node repairs most damage by itself. Until it has, it would refuse its folder at the next start.
       - alert: RaftDamaged
         expr: raft_damaged == 1

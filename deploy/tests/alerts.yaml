@@ -214,7 +214,15 @@ tests:
     input_series:
       - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1x20" }
       - { series: 'raft_damaged{job="kv", node="2"}', values: "0x30" }
+      - { series: 'raft_damage_found_total{job="kv", node="1"}', values: "0x9 1x20" }
+      - { series: 'raft_damage_found_total{job="kv", node="2"}', values: "0x30" }
     alert_rule_test:
+      - alertname: RaftDamageFound
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: Node 1 has found damaged data. Check its disk.
       - alertname: RaftDamaged
         eval_time: 20m
         exp_alerts:

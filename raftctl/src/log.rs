@@ -197,7 +197,9 @@ fn snapshot_words(snapshot: &SnapshotStatus) -> String {
                 Some(cluster) => format!("of cluster {cluster}"),
                 None => "of an unknown cluster".to_owned(),
             };
-            format!("through {last}, {bytes}, {cluster}, header and end are intact: {file}")
+            format!(
+                "through {last}, {bytes}, {cluster}, content not checked (use `log verify`): {file}"
+            )
         }
     }
 }

@@ -17,9 +17,9 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     let costs = if recovery.done {
         Vec::new()
     } else {
-        costs(&recovery)
+        costs(&recovery, offline::status(&args.dir)?.refusal.is_none())
     };
-    // Before it is done, and not only before it is told.
+    // Print the consequences before the folder is changed.
     let head = headline(args, &recovery);
     out.line(&head)?;
     for cost in &costs {
@@ -127,13 +127,13 @@ fn headline(args: &RecoverArgs, recovery: &Recovery) -> String {
     )
 }
 
-/// What a recovery costs, said of this one.
-fn costs(recovery: &Recovery) -> Vec<String> {
+/// Describes the consequences of this recovery. `can_start` is whether a node would start on the folder without it.
+fn costs(recovery: &Recovery, can_start: bool) -> Vec<String> {
     let before = &recovery.voters_before;
     let left = recovery.voters.intersection(before).count();
     let lost: BTreeSet<_> = before.difference(&recovery.voters).copied().collect();
     let mut costs = Vec::new();
-    if left > before.len() / 2 {
+    if can_start && left > before.len() / 2 {
         costs.push(format!(
             "a recovery is NOT needed: {left} of {} voters are a majority. Just start them",
             before.len()

@@ -27,6 +27,8 @@ use watch::CheckPosition;
 pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
+/// After this time without a new snapshot, the node no longer claims that it is healing.
+const STALL_TIME: Duration = Duration::from_secs(10);
 /// Before each pass, the check rests for as long as this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
 
@@ -62,6 +64,7 @@ pub(crate) struct Healing {
     has_machine: bool,
     log_through: Option<LogIndex>,
     snapshot: Option<LogIndex>,
+    found_at: Option<Instant>,
     /// How many passes of the check have ended since damage was last found. The second one has read everything again.
     clean_passes: u32,
     /// The reads that Raft waits for, and when they are repeated.
@@ -91,9 +94,11 @@ impl Healing {
         self.log_through.filter(|_| self.has_machine)
     }
 
-    /// If a new snapshot would repair damage, returns the index that it must cover.
-    pub(crate) fn snapshot_target(&self) -> Option<LogIndex> {
-        self.compaction_target().max(self.snapshot)
+    /// If a new snapshot would repair damage, returns the index that it must cover. Later entries may only be committed
+    /// with a follower that needs a damaged one, so that follower does not wait for more than the `applied` entries.
+    pub(crate) fn snapshot_target(&self, applied: LogIndex) -> Option<LogIndex> {
+        let target = self.compaction_target().max(self.snapshot)?;
+        Some(self.retry_at.map_or(target, |_| target.min(applied)))
     }
 
     /// Forgets the damage that a durable snapshot has made unreachable.
@@ -135,6 +140,7 @@ impl<P: Ports> Group<P> {
         };
         if *known < Some(index) {
             *known = Some(index);
+            healing.found_at = Some(self.view.now.instant);
             self.observer.metrics.node.damage_found.increment(1);
             tracing::error!("found damage, so check this disk: {error}");
         }
@@ -189,13 +195,16 @@ impl<P: Ports> Group<P> {
     }
 
     fn damage_warning(&self) -> HealthWarning {
-        let view = &self.view;
-        let can_compact = |through| {
-            self.healing.has_machine
-                && (self.ports.applied().index >= through || view.can_serve(view.id))
-        };
-        let can_heal = self.healing.log_through.is_none_or(can_compact)
-            && self.snapshots.warning(view.now.instant).is_none();
+        let (view, healing) = (&self.view, &self.healing);
+        let (now, applied) = (view.now.instant, self.ports.applied().index);
+        // A new snapshot needs an entry after the current one, which only a majority can commit.
+        let is_applied =
+            healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
+        let can_heal = (healing.has_machine || healing.log_through.is_none())
+            && (is_applied
+                || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
+                || self.snapshots.has_pending_write())
+            && self.snapshots.warning(now).is_none();
         let is_intact = |id| {
             let report = view.peers.get(&id).and_then(|peer| peer.report());
             view.has_reported(id) && view.can_serve(id) && report.is_some_and(|it| !it.is_damaged)

@@ -11,7 +11,7 @@ use raft_storage::{
     LogReader, LogStore, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
 };
 
-use super::{DamagedPart, is_damage};
+use super::{DamagedPart, is_damage, is_unreadable};
 use crate::group::event::Event;
 use crate::node::Node;
 
@@ -57,6 +57,7 @@ impl WatchedStore {
 
     /// Runs one step of the check, which blocks. Returns the bytes read, and the next position if the pass continues.
     pub(crate) fn check_next(&self, position: CheckPosition) -> (u64, Option<CheckPosition>) {
+        let is_shortage = |error: &_| is_unreadable(error) && !is_damage(error);
         match position {
             CheckPosition::Snapshot { last, chunk } => {
                 let (mut bytes, end) = (0, chunk + CHUNKS_PER_STEP);
@@ -73,11 +74,13 @@ impl WatchedStore {
                     .inspect_err(|error| self.report(error, || DamagedPart::Snapshot(last)))
                 {
                     Ok(true) => (bytes, Some(CheckPosition::Snapshot { last, chunk: end })),
+                    Err(error) if is_shortage(&error) => (bytes, Some(position)),
                     _ => (bytes, Some(CheckPosition::Log(0))),
                 }
             }
             CheckPosition::Log(mut at) => match self.log.check(&mut at) {
                 Ok(bytes) => (bytes.unwrap_or(0), bytes.map(|_| CheckPosition::Log(at))),
+                Err((_, error)) if is_shortage(&error) => (0, Some(position)),
                 Err((through, error)) => {
                     self.report(&error, || DamagedPart::Log(through));
                     (0, is_damage(&error).then_some(CheckPosition::Log(at)))

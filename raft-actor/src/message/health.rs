@@ -200,7 +200,7 @@ pub enum HealthWarning {
     #[non_exhaustive]
     Damaged {
         /// Whether the node is repairing the damage with a new snapshot. For a damaged entry, it needs a state machine
-        /// that has applied the entry.
+        /// that has applied the entry. It also needs a committed entry after its current snapshot.
         can_heal: bool,
         /// Whether a majority of the voters is healthy and undamaged without this node.
         can_be_replaced: bool,
@@ -218,7 +218,7 @@ fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
         }
         (false, false) => {
             "this node cannot repair the damage in its data folder, and no majority is healthy without it: keep its \
-             folder. After a stop, it needs `raftctl repair`, with another node's folder or a backup"
+             folder, and start the missing voters. After a stop, it needs `raftctl repair`, with another node's folder or a backup"
         }
     }
 }

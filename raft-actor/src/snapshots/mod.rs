@@ -161,6 +161,10 @@ impl SnapshotSchedule {
                 || self.retention.as_ref().is_some_and(is_log_too_long))
     }
 
+    pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
+        self.snapshot_index < index
+    }
+
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
         self.retries[kind as usize].0 <= Some(now)
     }
@@ -251,7 +255,7 @@ impl<P: Ports> Group<P> {
         let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
         let target = self
             .healing
-            .snapshot_target()
+            .snapshot_target(progress.index)
             .or(is_unused.then_some(LogIndex::ZERO));
         let is_due = match target {
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
@@ -382,9 +386,7 @@ impl<P: Ports> Group<P> {
         let held = self.view.core_config.compaction_hold_entries_max;
         let held = held.min(sizes.entries_within(last, held_bytes));
         let damaged = self.healing.compaction_target();
-        let intact = damaged
-            .and_then(|through| last.0.checked_sub(through.0))
-            .unwrap_or(u64::MAX);
+        let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
         if let Lifecycle::Running(raft) = &mut self.view.life {
             raft.set_compaction_limits(margin.min(intact), held.min(intact));
         }

@@ -3,12 +3,13 @@
 use std::fs;
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
-    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Raft, SnapshotPolicy,
-    StoreKind, SubscriptionEnd,
+    Config, Event, HealthWarning, LogIndex, NodeId, OnDisk, Position, Propose, Raft,
+    SnapshotPolicy, StoreKind, SubscriptionEnd,
 };
 
 use crate::support::database::Command::Add;
@@ -176,6 +177,68 @@ async fn a_leader_replaces_the_damaged_snapshot_that_a_follower_needs() {
         late.read_stale(|it: &Account| it.sum).await.unwrap().value == sum
     })
     .await;
+    wait_until_repaired(&nodes[0]).await;
+}
+
+#[tokio::test]
+async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behind() {
+    let cluster = TestCluster::new(3).unwrap();
+    let start = async |id| {
+        Raft::start_with(config(&cluster, id, None), Account::default())
+            .await
+            .unwrap()
+    };
+    let nodes = join_all([1, 2, 3].map(&start)).await;
+    lead(&nodes[0]).await;
+    // Segments grow with the log. After 32 MiB, one has room for both the damaged and the last entry.
+    for _ in 0..64 {
+        nodes[0].propose(vec![0xc1; 512 << 10]).await.unwrap_err();
+    }
+    nodes[2].shutdown().await.unwrap();
+    nodes[0].apply::<Account>(&Add(7)).await.unwrap();
+    nodes[0].propose(MARKED).await.unwrap_err();
+    push_out_of_memory(&nodes[0]).await;
+    nodes[1].shutdown().await.unwrap();
+    let uncommitted = Propose::new("uncommitted").timeout(Duration::from_millis(50));
+    nodes[0].propose(uncommitted).await.unwrap_err();
+    damage_entry(&cluster.data_dir(NODE_1));
+    let late = start(3).await;
+    wait_until("a commit", async || {
+        late.apply::<Account>(&Add(0))
+            .await
+            .is_ok_and(|sum| sum == 7)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snapshot() {
+    let cluster = TestCluster::new(2).unwrap();
+    let start = async |id| {
+        let config = config(&cluster, id, Some(1 << 30));
+        Raft::start_with(config, Account::default()).await.unwrap()
+    };
+    let nodes = join_all([1, 2].map(&start)).await;
+    lead(&nodes[0]).await;
+    nodes[0].apply::<Account>(&Add(7)).await.unwrap();
+    nodes[1].shutdown().await.unwrap();
+    nodes[0].take_snapshot().await.unwrap();
+    damage_snapshot(&cluster.data_dir(NODE_1));
+    wait_until("a warning", async || {
+        let warnings = nodes[0].health_warnings().await.unwrap();
+        let is_stalled = |it: &_| {
+            matches!(
+                it,
+                HealthWarning::Damaged {
+                    can_heal: false,
+                    ..
+                }
+            )
+        };
+        warnings.iter().any(is_stalled)
+    })
+    .await;
+    let _second = start(2).await;
     wait_until_repaired(&nodes[0]).await;
 }
 

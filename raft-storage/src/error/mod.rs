@@ -18,8 +18,8 @@ pub use open::{DurableState, OpenError};
 
 /// The advice for a folder that has lost data. The folder may have the only copy of an entry, and its node may be the
 /// only voter.
-const REJOIN_ADVICE: &str = "keep this folder, and use `raftctl repair`. If it was copied or moved, copy it again completely. Only if \
-     `raftctl status` shows a healthy majority without this node, it can instead `join` again from the same address \
+const REJOIN_ADVICE: &str = "keep this folder, and use `raftctl repair DIR TO --from OTHER...`. If it was copied or moved, \
+     copy it again completely. Only if `raftctl status` shows a healthy majority without this node, it can instead `join` again from the same address \
      with an empty folder. The last resort is a backup";
 
 /// An underlying error from another library. It is reference-counted, so that our errors can be cloned.

@@ -270,7 +270,7 @@ impl TemporaryFolder {
     /// Returns how the name of a temporary folder next to `target` begins. It ends with a process id.
     fn sibling_prefix(target: &Path) -> String {
         let name = target.file_name().unwrap_or_default();
-        format!("{}.temporary-", name.to_string_lossy())
+        format!("{}.{UNFINISHED_COPY}", name.to_string_lossy())
     }
 
     /// Removes the temporary folders that killed processes have left in `target` and next to it.

@@ -31,10 +31,10 @@ use raft_core::{
 
 use super::{
     OfflineError,
-    consistent::{inspect_data, read_stopped},
+    consistent::{inspect_data, open_snapshot, read_stopped},
 };
 use crate::{
-    OpenError, StorageError,
+    OpenError, SnapshotSource as _, StorageError,
     database::{Change, OpenMode},
     folder::{
         Folder,
@@ -96,7 +96,14 @@ impl Recovery {
     /// See [`OfflineError`]. For example, one of the voters is not a member. Returns [`OpenError::Locked`] while the
     /// node is running.
     pub fn plan(dir: &Path, voters: &BTreeSet<NodeId>) -> Result<Self, OfflineError> {
-        Self::plan_from_view(dir, &read_stopped(dir)?, voters, ClusterId(random_id()?))
+        let view = read_stopped(dir)?;
+        // A damaged snapshot must be repaired first, while other folders still have the same cluster id.
+        if let Some(file) = open_snapshot(&view)? {
+            let read =
+                (0..file.info().chunks()).try_for_each(|chunk| file.read_chunk(chunk).map(drop));
+            read.map_err(|error| OpenError::from(error).in_folder(dir))?;
+        }
+        Self::plan_from_view(dir, &view, voters, ClusterId(random_id()?))
     }
 
     /// Plans the recovery. `random` becomes the new cluster id if there is only one voter.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use actix::MailboxError;
 use tokio::time::sleep;
 
-use super::{StopReason, Subscription};
+use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
+use crate::damage::READ_RETRY_DELAY;
 use crate::message::Destination;
 use crate::snapshots::file::{self, SnapshotKind};
 use crate::{Compacted, SnapshotReader, SubscriptionEnd, UpdateBatch};
@@ -45,8 +46,14 @@ impl Subscription {
             // A newer snapshot has just replaced this one, or is about to because this one is damaged.
             Err(why) => {
                 tracing::debug!(%last, "a subscriber waits for a readable snapshot: {why}");
-                sleep(Duration::from_millis(50)).await;
-                return Ok(());
+                for _ in 0..MAX_READ_ATTEMPTS {
+                    sleep(READ_RETRY_DELAY).await;
+                    let is_replaced = self.log.log_start.get().1 != last;
+                    if is_replaced || file::open(self.log.snapshots.as_ref(), last).is_ok() {
+                        return Ok(());
+                    }
+                }
+                return Err(SubscriptionEnd::NodeEnded.into());
             }
         };
         let Some(reading) = reading else {

@@ -31,9 +31,8 @@ pub(super) fn last_entry(
     let (marked, found) = (mark.required.position, own.last());
     let last = match mark.store {
         StoreKind::Segments => follow_later_frames(dir, mark)?,
-        StoreKind::RocksDb => {
-            (!own.ends_with_damage && found.index >= marked.index).then_some(found)
-        }
+        // A lost truncation leaves a log that is long enough, but has other entries.
+        StoreKind::RocksDb => (!own.ends_with_damage && own.has(marked)).then_some(found),
     };
     // The mark file claims no entry while a snapshot is about to replace the log.
     Ok(last.filter(|last| *last != LogId::ZERO || found == LogId::ZERO))

@@ -40,7 +40,7 @@ use crate::{
         },
         sync_folder,
     },
-    format::records::{FolderOwner, SnapshotPointer},
+    format::records::{self, FolderOwner, SnapshotPointer},
     platform,
 };
 use sources::{ProvenLog, Source};
@@ -221,11 +221,12 @@ fn index(id: &LogId) -> u64 {
     id.index.0
 }
 
-/// Adds the records to `change`, and returns their revision. If they do not match their checksum, so that they could
-/// not be `loaded`, only those that a recovery needs are kept.
+/// Adds the records except the snapshot's to `change`, and returns their revision. If they do not match their checksum,
+/// so that they could not be `loaded`, only those that a recovery needs are kept.
 fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) -> u64 {
     if let Some(loaded) = loaded {
-        for (key, value) in &own.records {
+        let pointer = records::key("snapshot");
+        for (key, value) in own.records.iter().filter(|(key, _)| **key != pointer) {
             change.put_record(key, value);
         }
         return loaded.revision;

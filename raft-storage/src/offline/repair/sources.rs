@@ -128,6 +128,11 @@ impl Source {
         self.last_before(LogIndex::MAX).unwrap_or_default()
     }
 
+    /// Returns whether an intact run contains `id`, or the snapshot covers it.
+    pub(super) fn has(&self, id: LogId) -> bool {
+        id.index <= self.pointer().meta.last.index || self.run_with(id).is_some()
+    }
+
     fn run_with(&self, id: LogId) -> Option<Run> {
         let before = self.runs.partition_point(|run| run.last_index() < id.index);
         let run = *self.runs.get(before)?;
@@ -176,6 +181,12 @@ impl<'s> ProvenLog<'s> {
             };
             let first = earlier.index.next();
             (report.missing).push(format!("the entries from {first} through {gap_end}"));
+            if gap_end < last.index {
+                let (first, through) = (gap_end.next(), last.index);
+                report.notes.push(format!(
+                    "left out the intact entries from {first} through {through}, which follow a gap"
+                ));
+            }
             last = earlier;
         }
         let what = "an intact snapshot that fits the log, or the entries before it";
@@ -207,7 +218,8 @@ impl<'s> ProvenLog<'s> {
         }
     }
 
-    /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if there is none.
+    /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if the log
+    /// needs one, and there is none.
     fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
         let (own, pointer) = (&self.sources[0], self.sources[0].pointer());
         if self.start == LogId::ZERO && pointer.meta.last == LogId::ZERO && !own.has_snapshot_files
@@ -245,7 +257,12 @@ impl<'s> ProvenLog<'s> {
                 return true;
             }
         }
-        false
+        let is_whole = self.start == LogId::ZERO && pointer.log_start == LogId::ZERO;
+        notes.extend(
+            is_whole
+                .then(|| "dropped the snapshot, because the log has all its entries".to_owned()),
+        );
+        is_whole
     }
 
     /// Adds the entries to `change`, which is written to `to` whenever it is large.

@@ -341,7 +341,20 @@ fn a_damaged_snapshot_is_only_replaced_by_a_full_one_that_fits() {
     let checkpoint = folder_of(1, &[Append(6), Checkpoint]);
     let ahead = folder_of(1, &[Append(10), Snapshot]);
     let diverged = folder_of(1, &[Append(5), Overwrite(1, 2), Snapshot]);
-    let (_, report) = repaired(&dir, &[&checkpoint, &ahead, &diverged]);
+    Recovery::plan(dir.path(), &node_ids([1, 2])).unwrap_err();
+    let (to, report) = repaired(&dir, &[&checkpoint, &ahead, &diverged]);
+    assert_eq!(
+        (report.missing.len(), report.copy.unwrap().snapshot),
+        (0, None)
+    );
+    assert_eq!(content(to.path()), before);
+
+    let compacted = folder_of(
+        1,
+        &[Append(1), Checkpoint, Append(2), Checkpoint, Append(6)],
+    );
+    damage(&compacted, "state of");
+    let (_, report) = repaired(&compacted, &[&checkpoint, &ahead, &diverged]);
     assert!(
         report.copy.is_none() && report.missing[0].contains("snapshot"),
         "{report:?}"
@@ -384,6 +397,30 @@ fn both_stores_are_repaired() {
             report.notes[1].starts_with("took the entries"),
             "{report:?}"
         );
+    }
+}
+
+#[test]
+fn a_lost_truncation_does_not_bring_the_old_entries_back() {
+    for _ in each_store_kind() {
+        let dir = folder_with_snapshot();
+        let write = |term, truncate_from, last| {
+            let kind = raft_core::EntryKind::Command;
+            let entry = |index| Entry::new(Term(term), LogIndex(index), kind, "command".into());
+            let (mut store, mut batch) = (open_store(dir.path()).store, vote_batch(term, None));
+            batch.push(None, truncate_from, (301..=last).map(entry).collect());
+            store.write(&batch).unwrap();
+            store.close().unwrap();
+        };
+        write(8, None, 340);
+        let outdated = copy_folder(dir.path());
+        write(9, Some(LogIndex(301)), 310);
+        std::fs::copy(dir.path().join("mark"), outdated.path().join("mark")).unwrap();
+        let (to, report) = repaired(&outdated, &[&dir]);
+        match report.missing.is_empty() {
+            true => assert_eq!(content(to.path()).1, log_id(9, 310)),
+            false => assert_disabled(to.path()),
+        }
     }
 }
 
@@ -432,10 +469,10 @@ fn a_converted_original_can_be_copied_and_only_starts_in_another_cluster() {
 fn the_temporary_copies_of_other_processes_are_removed() {
     let (dir, temp) = (folder_of(1, &[Append(3)]), tempfile::tempdir().unwrap());
     for name in [
+        "to.unfinished-copy-1",
+        "to.unfinished-copy-2",
         "to.temporary-1",
-        "to.temporary-2",
-        "to.temporary-notes",
-        "too.temporary-1",
+        "too.unfinished-copy-1",
     ] {
         fs::create_dir_all(temp.path().join(name).join("db")).unwrap();
     }
@@ -447,7 +484,7 @@ fn the_temporary_copies_of_other_processes_are_removed() {
         .map(|it| it.unwrap().file_name())
         .collect();
     names.sort();
-    assert_eq!(names, ["to", "to.temporary-notes", "too.temporary-1"]);
+    assert_eq!(names, ["to", "to.temporary-1", "too.unfinished-copy-1"]);
 }
 
 fn any_step() -> impl Strategy<Value = Step> {
