@@ -147,6 +147,8 @@ pub use raft_core::membership::{ChangeError, Configuration, Member};
 pub use raft_core::{
     ClusterId, Incarnation, LogId, LogIndex, NodeId, PeerState, Role, Term, Violation,
 };
+#[doc(hidden)]
+pub use raft_net::LogRateLimiter;
 pub use raft_net::{
     CertificateProblem, ListenError, PeerStats, Refusal, RoundTrip, TlsFile, TlsFileError,
     TlsFileProblem,

@@ -157,7 +157,11 @@ async fn the_handle_and_both_exporters_have_the_same_metrics() {
     nodes[0].take_snapshot().await.unwrap();
 
     // Every metric is documented, and every documented metric exists.
-    let documented: BTreeSet<_> = ALL.iter().map(|metric| metric.name).collect();
+    let documented: BTreeSet<_> = ALL
+        .iter()
+        .map(|metric| metric.name)
+        .filter(|name| !name.starts_with("raft_http"))
+        .collect();
     wait_for("all metrics", async || {
         let pages = [nodes[0].metrics(), v0_24(), v0_25()];
         let has_all = |text: &String| {

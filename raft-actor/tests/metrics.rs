@@ -82,7 +82,9 @@ async fn every_documented_metric_is_emitted_and_no_other() {
     let documented = ALL.iter().map(|metric| metric.name);
     // The nodes in this test do not use TLS, so the certificate metric is not emitted.
     let only_tls = "raft_tls_certificate_expiry_timestamp_seconds";
-    let documented: BTreeSet<_> = documented.filter(|name| *name != only_tls).collect();
+    let documented: BTreeSet<_> = documented
+        .filter(|name| *name != only_tls && !name.starts_with("raft_http"))
+        .collect();
     assert_eq!(found, documented);
     for ((name, labels), (kind, described, _)) in &all {
         let metric = ALL.iter().find(|metric| metric.name == name).unwrap();

@@ -1,7 +1,8 @@
 //! HTTP access to a [raft-actor](https://docs.rs/raft-actor) cluster: clients in any language, health checks, metrics,
 //! administration and a dashboard.
 //!
-//! One line adds it to a program that has a `Raft` or an `Addr<RaftActor>`:
+//! One line adds it to a program that has a `Raft`, a `TypedRaft` or an `Addr<RaftActor>`. The package
+//! `raft-actor-http` is imported as `raft_http`:
 //!
 //! ```no_run
 //! # #[cfg(feature = "server")]

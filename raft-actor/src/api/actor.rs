@@ -53,6 +53,7 @@ pub struct RaftActor {
     pub(crate) metrics: Registry,
     pub(crate) propose_timeout: Duration,
     pub(crate) max_command_bytes: usize,
+    pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
 }
 

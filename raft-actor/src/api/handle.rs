@@ -270,6 +270,13 @@ impl Raft {
         self.shared.max_command_bytes
     }
 
+    /// For raft-http: returns the CA file of [`Config::tls`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tls_ca(&self) -> Option<&std::path::Path> {
+        self.shared.tls_ca.as_deref()
+    }
+
     /// Returns the address of the node's actor, so that you can send it messages directly. The address does not keep
     /// the node running.
     #[must_use]

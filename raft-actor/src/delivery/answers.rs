@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use raft_core::NodeId;
-use raft_net::Answer;
+use raft_net::{Answer, ForwardOutcome};
 
 use super::message::Returned;
 use crate::ledger::EntryOutcome;
-use crate::proposals::{BatchClock, Proposal, ProposalOutcome, ReplyTo, Settled};
+use crate::proposals::{BatchClock, DUPLICATE_BIT, Proposal, ProposalOutcome, ReplyTo, Settled};
 use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.
@@ -38,7 +38,20 @@ impl AnswerBatch {
         }
     }
 
-    pub(super) fn resolve(&mut self, proposal: Proposal, settled: Settled) {
+    pub(super) fn resolve(&mut self, mut proposal: Proposal, settled: Settled) {
+        if let EntryOutcome::Applied { applied_at, .. }
+        | EntryOutcome::ResponseForgotten { applied_at } = settled.outcome
+            && applied_at != settled.at
+        {
+            proposal.is_duplicate = true;
+            if let ReplyTo::Peer { node, request } = proposal.waiter.to {
+                let (request, outcome) = (request | DUPLICATE_BIT, ForwardOutcome::Unknown);
+                self.peer_answers
+                    .entry(node)
+                    .or_default()
+                    .push(Answer { request, outcome });
+            }
+        }
         let may_retry = proposal.ticket.is_some()
             && matches!(
                 settled.outcome,

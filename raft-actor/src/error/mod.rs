@@ -158,10 +158,9 @@ pub enum ProposeError {
     },
     /// A new leader has overwritten the log entry of the command before it was committed. The command was not applied
     /// and never will be. Usually, only proposals [without a session](crate::Propose::without_session) return this
-    /// error, because the node sends all others again.
-    #[error(
-        "the command has no effect, because an entry of another leader took its place in the log"
-    )]
+    /// error, because the node sends all others again. It also occurs if a client has taken the id that the node gave the
+    /// command.
+    #[error("the command has no effect, because another entry took its place in the log")]
     Superseded,
     /// The node is shutting down, is leaving the cluster, or has stopped. The command was not proposed.
     #[error("the node is shutting down")]
@@ -193,8 +192,8 @@ pub enum ProposeError {
     /// [done](crate::Propose::done_below). The command was not applied.
     ///
     /// If all sessions of the cluster together store two million outcomes, the limit is lower, but never less than 128
-    /// numbers for each session.
-    #[error("sequence {} of session {} is too far above the lowest one that is not done", .0.sequence, .0.session)]
+    /// numbers for each session. In its own session, a node accepts only the numbers that it has issued.
+    #[error("sequence {} of session {} is too far above the lowest one that is not done, or the session is the node's own", .0.sequence, .0.session)]
     BeyondWindow(ProposalId),
     /// The sequence number was declared [done](crate::Propose::done_below), so the outcome is no longer stored. The
     /// command was not applied again.

@@ -1,5 +1,7 @@
 //! Proposals, sessions, and their outcomes.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::Message;
@@ -64,6 +66,7 @@ pub struct Propose {
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
     pub(crate) on_busy: OnBusy,
+    pub(crate) repeat_flag: Option<Arc<AtomicBool>>,
 }
 
 /// How a proposal gets its id.
@@ -88,6 +91,7 @@ impl Propose {
             timeout: None,
             id_source: IdSource::OwnSession,
             on_busy: OnBusy::Fail,
+            repeat_flag: None,
         }
     }
 
@@ -144,6 +148,15 @@ impl Propose {
     #[must_use]
     pub fn without_session(mut self) -> Self {
         self.id_source = IdSource::NoId;
+        self
+    }
+
+    /// For raft-http: sets `flag` before the answer if that is the outcome of an earlier call with the same id. If the
+    /// node itself had to send the command again, it cannot tell, and leaves the flag as it is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn report_repeat(mut self, flag: Arc<AtomicBool>) -> Self {
+        self.repeat_flag = Some(flag);
         self
     }
 }

@@ -21,6 +21,7 @@
 // - The Prometheus text and all recorders have the same numbers, because they come from the same updates.
 
 mod histogram;
+mod http;
 mod node;
 mod proposals;
 mod recorders;
@@ -33,6 +34,8 @@ use std::time::Duration;
 use ::metrics::Unit;
 
 pub(crate) use histogram::duration_limits;
+#[doc(hidden)]
+pub use http::HttpMetrics;
 pub(crate) use node::{ChangeOutcome, NodeMetrics, SnapshotEvent};
 pub(crate) use proposals::ProposalMetrics;
 pub(crate) use registry::{Counter, Gauge, RecentMean, Registry};

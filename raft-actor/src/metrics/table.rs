@@ -198,6 +198,16 @@ metrics! {
         "how often the node has found new damage in its log or snapshot";
     "raft_checked_bytes_total": Counter, Bytes, [] => node.checked_bytes,
         "bytes that the background check for damage has read";
+    "raft_http_requests_total": Counter, Count, ["method", "route", "status"],
+        "answered HTTP requests; like the other raft_http metrics, absent without a server";
+    "raft_http_request_duration_seconds": Histogram, Seconds, ["method", "route"],
+        "time from the headers of an HTTP request to those of its response";
+    "raft_http_connections": Gauge, Count, [],
+        "open HTTP connections, including idle ones";
+    "raft_http_connections_limit": Gauge, Count, [],
+        "the number of HTTP connections beyond which clients are refused, unless one is idle";
+    "raft_http_certificate_expiry_timestamp_seconds": Gauge, Seconds, [],
+        "Unix time at which the certificate of the HTTP server expires; absent without https";
 }
 
 #[cfg(test)]

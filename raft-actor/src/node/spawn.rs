@@ -473,6 +473,7 @@ fn create_actors(
         metrics: shared.metrics,
         propose_timeout: config.propose_timeout,
         max_command_bytes: config.max_command_bytes,
+        tls_ca: config.tls_ca.clone(),
         has_own_thread: !config.current_thread,
     }
 }

@@ -20,6 +20,8 @@ pub(crate) mod router;
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use outcome::{Settled, node_ended, to_committed};
 use outcome::{to_cancel_result, to_closed, to_forward_outcome, to_opened};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -37,6 +39,10 @@ pub(crate) type ProposalOutcome = Result<Settled, ProposeError>;
 
 /// An answer that must be sent to the peer that has forwarded the proposal.
 pub(crate) type PeerReply = (NodeId, raft_net::Answer);
+
+/// An answer with this bit in its request number precedes the real answer, and says that the proposal was a duplicate.
+/// The released type `Answer` cannot get a field for that, and released nodes ignore numbers that they have not sent.
+pub(crate) const DUPLICATE_BIT: u64 = 1 << 63;
 
 /// The result of passing a proposal to Raft.
 pub(crate) enum Proposed {
@@ -86,6 +92,10 @@ pub(crate) struct Proposal {
     /// The place in the order in which this node has accepted its proposals. 0 for the proposals of peers.
     pub(crate) position: u64,
     pub(crate) on_busy: OnBusy,
+    /// Whether the ledger already had an outcome for the id when the latest copy was applied.
+    pub(crate) is_duplicate: bool,
+    /// See [`Propose::report_repeat`](crate::Propose::report_repeat).
+    pub(crate) repeat_flag: Option<Arc<AtomicBool>>,
     pub(crate) waiter: Waiter,
 }
 
@@ -151,6 +161,8 @@ impl Proposal {
             copy_count: 0,
             position: 0,
             on_busy: OnBusy::Fail,
+            is_duplicate: false,
+            repeat_flag: None,
             waiter,
         }
     }
@@ -241,6 +253,14 @@ impl Proposal {
         if self.copy_count > 1 && did_nothing(&outcome) {
             // This copy of the proposal had no effect, but another copy may still be applied.
             outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
+        }
+        if self.is_duplicate && self.copy_count == 1 {
+            if let Some(flag) = &self.repeat_flag {
+                flag.store(true, Ordering::Release);
+            } else if self.ticket.is_some() {
+                // A client has used this number of the node's session on another node, so this is not our outcome.
+                outcome = Err(ProposeError::Superseded);
+            }
         }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {
             metrics.record_outcome(&outcome, clock.elapsed_since(self.waiter.start));

@@ -176,6 +176,16 @@ impl OwnSession {
         should_open
     }
 
+    /// Returns the next sequence number, if `session` is the open one.
+    pub(crate) fn next_sequence(&self, session: SessionId) -> Option<u64> {
+        match self.state {
+            OwnSessionState::Open {
+                id, next_sequence, ..
+            } if id == session => Some(next_sequence),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_opening(&self) -> bool {
         matches!(self.state, OwnSessionState::Opening)
     }

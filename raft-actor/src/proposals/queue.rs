@@ -310,6 +310,7 @@ impl ProposalQueue {
             timeout,
             id_source,
             on_busy,
+            repeat_flag,
         } = message;
         let request = match id_source {
             IdSource::Client { id, done_below } => Request::InSession {
@@ -325,7 +326,7 @@ impl ProposalQueue {
         );
         (proposal.needs_id, proposal.nested_encoding) =
             (id_source == IdSource::OwnSession, nested_encoding);
-        proposal.on_busy = on_busy;
+        (proposal.on_busy, proposal.repeat_flag) = (on_busy, repeat_flag);
         proposal
     }
 

@@ -183,6 +183,9 @@ impl ProposalRouter {
             }
         }
         let count = gathered.iter().filter(|proposal| proposal.needs_id).count();
+        if count < gathered.len() {
+            self.protect_own_session(gathered, now);
+        }
         // If the cluster has no room for a session, the proposals get no ids and are sent only once.
         let uses_session = count > 0 && self.own_session.cluster_has_room(now);
         let next_ids = uses_session.then(|| self.own_session.next_ids(now, count));
@@ -213,6 +216,29 @@ impl ProposalRouter {
         }
         if ready < gathered.len() {
             gathered.drain(ready..).for_each(|p| self.wait_for_id(p));
+        }
+    }
+
+    /// Errors reveal ids of the node's session, so that callers can repeat them. Refuses numbers that were not issued,
+    /// and keeps callers from declaring other numbers done.
+    fn protect_own_session(&self, gathered: &mut Vec<Proposal>, now: Instant) {
+        let is_unissued = |proposal: &mut Proposal| {
+            let (Request::InSession {
+                id, lowest_pending, ..
+            }
+            | Request::Cancel { id, lowest_pending }) = &mut proposal.request
+            else {
+                return false;
+            };
+            let next = self.own_session.next_sequence(id.session);
+            next.inspect(|_| *lowest_pending = 0)
+                .is_some_and(|next| id.sequence >= next)
+        };
+        for proposal in gathered.extract_if(.., is_unissued) {
+            let error = proposal
+                .id()
+                .map_or(ProposeError::Malformed, ProposeError::BeyondWindow);
+            proposal.answer(Err(error), now);
         }
     }
 

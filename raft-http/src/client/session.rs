@@ -23,10 +23,21 @@ use crate::wire::{
 /// No session expires sooner after its last command.
 const MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A command for [`Client::propose`]. It is converted from JSON ([`Json::new`] takes any serializable value), or from
-/// bytes, which the cluster stores as they are.
+/// A command for [`Client::propose`]. Create it from a typed command with [`of`](Self::of), or convert it from
+/// JSON, or from bytes, which the cluster stores as they are.
 #[derive(Clone, Debug)]
 pub struct Command(BatchCommand);
+
+impl Command {
+    /// Creates a command from a value of the state machine's command type, which is sent as JSON.
+    ///
+    /// # Errors
+    /// JSON cannot represent the value, for example a map whose keys are structs.
+    pub fn of(command: &(impl Serialize + ?Sized)) -> Result<Self, ClientError> {
+        let invalid = |why| ClientError::permanent(format_args!("the command is not JSON: {why}"));
+        Json::new(command).map(Self::from).map_err(invalid)
+    }
+}
 
 impl From<Json> for Command {
     fn from(json: Json) -> Self {
@@ -93,6 +104,8 @@ impl SessionState {
 struct Proposal {
     command: BatchCommand,
     sequence: u64,
+    /// Whether the client has chosen the number, and has not sent it yet.
+    is_number_new: bool,
     may_be_applied: bool,
     /// The outcome of the latest attempt, or `None` before the first one.
     outcome: Option<Result<Applied, ClientError>>,
@@ -103,6 +116,7 @@ impl Proposal {
         Self {
             command: command.0,
             sequence: 0,
+            is_number_new: false,
             may_be_applied: false,
             outcome: None,
         }
@@ -157,6 +171,16 @@ impl Proposal {
     }
 }
 
+/// Whether an outcome shows that the cluster has seen the proposal id before.
+fn is_repeat(outcome: &Result<Applied, ClientError>) -> bool {
+    match outcome {
+        Ok(applied) => applied.repeated,
+        Err(error) => error
+            .problem()
+            .is_some_and(|it| it.repeated || it.code == Code::Done),
+    }
+}
+
 /// Sends the open proposals until none is left or the deadline has passed.
 async fn submit(
     attempts: &mut Attempts,
@@ -183,8 +207,16 @@ async fn submit(
         let outcomes = send_batch(attempts, batch)
             .await
             .unwrap_or_else(|error| vec![Err(error); count]);
-        for (proposal, outcome) in open.into_iter().zip(outcomes) {
+        for (proposal, mut outcome) in open.into_iter().zip(outcomes) {
             let mut session = lock(session);
+            if std::mem::take(&mut proposal.is_number_new) && is_repeat(&outcome) {
+                (session.has_ended, proposal.may_be_applied) = (true, true);
+                outcome = Err(ClientError::permanent(format_args!(
+                    "the proposal id {}.{} was already used: either a forked process shares this client's session, and \
+                     the command was dropped, or a proxy has repeated the request",
+                    session.id, proposal.sequence
+                )));
+            }
             let code = outcome.as_ref().err().and_then(ClientError::code);
             session.has_ended |= matches!(code, Some(Code::SessionExpired | Code::OtherCluster));
             proposal.may_be_applied |= session.is_closing;
@@ -254,7 +286,7 @@ impl Client {
     /// # Errors
     /// The command is invalid or was refused, or the timeout has passed. If the [effect](ClientError::effect) is
     /// unknown or you drop the future, the command is applied once or not at all. Use a [`ClientSession`] if you must
-    /// find out which.
+    /// find out which. It is also an error if the first attempt gets an earlier outcome, for example after a fork.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<Applied, ClientError> {
         let mut proposals = [Proposal::new(command.into())];
         self.propose_in_own_session(&mut proposals).await;
@@ -293,7 +325,7 @@ impl Client {
             };
             let mut reserved = Reserved(&session, Vec::new());
             for proposal in unsent {
-                proposal.sequence = lock(&session).reserve();
+                (proposal.sequence, proposal.is_number_new) = (lock(&session).reserve(), true);
                 reserved.1.push(proposal.sequence);
             }
             submit(&mut attempts, &session, proposals).await;

@@ -1,23 +1,25 @@
 //! Authentication and rights of clients, and the checks of `Origin` and `Host`.
 //!
 //! Invariants:
-//! - A request from a foreign web page is refused, even if it has credentials.
+//! - A request from a foreign web page is refused, even if it has credentials, unless its origin is allowed.
 //! - Without credentials, the `Host` must be one that an attacker cannot point at this server (DNS rebinding).
 //! - Tokens are compared in constant time, and never appear in text.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
-use axum::extract::{ConnectInfo, Request};
-use http::header::{AUTHORIZATION, HOST, ORIGIN};
+use axum::extract::{ConnectInfo, Query, Request};
+use http::header::{AUTHORIZATION, HOST, ORIGIN, RETRY_AFTER};
 use http::uri::Authority;
 use subtle::ConstantTimeEq as _;
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use super::ServeError;
+use super::tokens::{self, Token, TokenFile};
 use crate::wire::{Code, Problem};
-
-/// Shorter tokens could be guessed.
-const MIN_TOKEN_LEN: usize = 16;
 
 /// What a client may do. No right includes another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +51,10 @@ impl fmt::Display for Right {
 /// description and the dashboard's page, which contains no data, never need any.
 #[derive(Clone, Default)]
 pub struct Access {
-    tokens: Vec<(String, Vec<Right>)>,
+    tokens: Vec<Token>,
+    pub(super) token_file: Option<Arc<TokenFile>>,
     hosts: Vec<String>,
+    origins: Vec<String>,
     /// The host on which the server listens. Web pages at its other ports are foreign.
     pub(super) own_host: String,
     pub(super) is_insecure: bool,
@@ -60,13 +64,54 @@ pub struct Access {
 }
 
 /// What the listener knows about the connection of a request.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Peer {
     pub(super) is_loopback: bool,
-    pub(super) has_certificate: bool,
+    /// The subject of the client's certificate.
+    pub(super) certificate: Option<Arc<str>>,
     /// Whether the connection was accepted although the limit was reached.
     pub(super) is_over_limit: bool,
 }
+
+/// What a client has sent to prove who it is.
+pub(super) struct Credentials {
+    token: String,
+    is_token_in_url: bool,
+    certificate: Option<Arc<str>>,
+}
+
+impl Credentials {
+    pub(super) fn of(request: &Request) -> Self {
+        #[derive(serde::Deserialize)]
+        struct InUrl {
+            access_token: String,
+        }
+        let header = request
+            .headers()
+            .get(AUTHORIZATION)
+            .and_then(|it| it.to_str().ok()?.split_once(' '));
+        let bearer = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let in_url = || {
+            let uri = Some(request.uri()).filter(|uri| uri.path() == "/v1/log")?;
+            Some(Query::<InUrl>::try_from_uri(uri).ok()?.0.access_token)
+        };
+        Self {
+            token: bearer
+                .map(|(_, token)| token.trim().to_owned())
+                .or_else(in_url)
+                .unwrap_or_default(),
+            is_token_in_url: bearer.is_none(),
+            certificate: request
+                .extensions()
+                .get::<Peer>()
+                .and_then(|peer| peer.certificate.clone()),
+        }
+    }
+}
+
+/// The name of the token or the subject of the certificate that a client has used, for the log.
+#[derive(Clone)]
+pub(super) struct ClientName(pub(super) Arc<str>);
 
 impl Access {
     /// Returns the default: all rights for programs on the same host.
@@ -78,13 +123,49 @@ impl Access {
     /// Gives `rights` to requests with the header `Authorization: Bearer TOKEN`. A token has at least 16 printable ASCII
     /// characters without spaces, and should be random.
     #[must_use]
-    pub fn token(
+    pub fn token(self, token: impl Into<String>, rights: impl IntoIterator<Item = Right>) -> Self {
+        let name = format!("token {}", self.tokens.len() + 1);
+        self.named_token(&name, token, rights)
+    }
+
+    /// Like [`token`](Self::token), with the name that the log shows for its requests.
+    #[must_use]
+    pub fn named_token(
         mut self,
+        name: &str,
         token: impl Into<String>,
         rights: impl IntoIterator<Item = Right>,
     ) -> Self {
-        self.tokens
-            .push((token.into(), rights.into_iter().collect()));
+        let (name, secret, rights) = (name.into(), token.into(), rights.into_iter().collect());
+        self.tokens.push(Token {
+            name,
+            secret,
+            rights,
+        });
+        self
+    }
+
+    /// Accepts the tokens in a file with lines such as `backup job: read,admin TOKEN`. The name is optional, and lines
+    /// that begin with `#` are ignored. A change applies at once, and ends the streams of revoked tokens. If the file
+    /// becomes unreadable or invalid, the server logs a warning and keeps the previous tokens.
+    #[must_use]
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.token_file = Some(Arc::new(TokenFile::new(path.into())));
+        self
+    }
+
+    /// Lets the web application at `origin`, such as `https://app.example.com`, use the API from a browser (CORS). It
+    /// needs the same credentials as other clients.
+    #[must_use]
+    pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
+        // Browsers send an origin in lower case, and without its default port.
+        let origin = origin.into().trim_end_matches('/').to_ascii_lowercase();
+        let port = if origin.starts_with("https:") {
+            ":443"
+        } else {
+            ":80"
+        };
+        self.origins.push(origin.trim_end_matches(port).to_owned());
         self
     }
 
@@ -106,36 +187,61 @@ impl Access {
     }
 
     pub(super) fn check(&self) -> Result<(), ServeError> {
-        let is_valid = |token: &str| {
-            token.len() >= MIN_TOKEN_LEN && token.bytes().all(|byte| byte.is_ascii_graphic())
+        let is_valid = |origin: &str| {
+            let host = origin
+                .split_once("://")
+                .and_then(|(_, authority)| host_name(authority));
+            host.is_some_and(|host| !host.contains('*'))
         };
-        match self.tokens.iter().position(|(token, _)| !is_valid(token)) {
-            Some(index) => Err(ServeError::Token(index + 1)),
-            None => Ok(()),
+        if let Some(origin) = self.origins.iter().find(|origin| !is_valid(origin)) {
+            return Err(ServeError::Origin(origin.clone()));
         }
+        tokens::check(&self.tokens)?;
+        self.token_file.as_ref().map_or(Ok(()), |file| file.load())
     }
 
     pub(super) fn needs_credentials(&self) -> bool {
-        !self.tokens.is_empty() || self.certificate_rights.is_some()
+        !self.tokens.is_empty() || self.token_file.is_some() || self.certificate_rights.is_some()
+    }
+
+    /// Returns the layer that tells browsers about the allowed origins, if there are any.
+    pub(super) fn cors(&self) -> Option<CorsLayer> {
+        let origins = self.origins.iter().filter_map(|origin| origin.parse().ok());
+        (!self.origins.is_empty()).then(|| {
+            CorsLayer::new()
+                .allow_origin(AllowOrigin::list(origins))
+                .allow_methods(AllowMethods::mirror_request())
+                .allow_headers(AllowHeaders::mirror_request())
+                .allow_credentials(true)
+                .allow_private_network(true)
+                .expose_headers([RETRY_AFTER])
+                .max_age(Duration::from_secs(600))
+        })
     }
 
     /// Checks that the client of `request` has `right`. An open route needs no credentials unless there are any, and
-    /// accepts any host name from clients that are not browsers.
+    /// accepts any host name from clients that are not browsers. Sets `name` if the credentials are valid.
     pub(super) fn authorize(
         &self,
         request: &Request,
         right: Right,
         is_open: bool,
+        name: &mut Option<ClientName>,
     ) -> Result<(), Problem> {
         let header = |name| Some(request.headers().get(name)?.to_str().unwrap_or_default());
         let host = header(HOST.as_str()).or(request.uri().authority().map(Authority::as_str));
         let origin = header(ORIGIN.as_str());
-        self.check_origin(origin, header("sec-fetch-site"), host)?;
+        if !self
+            .origins
+            .iter()
+            .any(|allowed| Some(&**allowed) == origin)
+        {
+            self.check_origin(origin, header("sec-fetch-site"), host)?;
+        }
 
         let peer = request.extensions().get::<Peer>();
         if self.needs_credentials() {
-            let has_certificate = peer.is_some_and(|peer| peer.has_certificate);
-            return self.check_credentials(header(AUTHORIZATION.as_str()), has_certificate, right);
+            return self.check_credentials(&Credentials::of(request), right, name);
         }
         let is_loopback = match (peer, request.extensions().get::<ConnectInfo<SocketAddr>>()) {
             (Some(peer), _) => peer.is_loopback,
@@ -186,40 +292,51 @@ impl Access {
             true => Ok(()),
             false => Err(Problem::new(
                 Code::ForeignOrigin,
-                "a web page of another site sent this request: if a proxy serves that page, allow its name (--http-host)",
+                "a web page of another site sent this request: allow its origin (--http-origin), or the name of the \
+                 proxy that serves both (--http-host)",
             )),
         }
     }
 
-    fn check_credentials(
+    pub(super) fn check_credentials(
         &self,
-        header: Option<&str>,
-        has_certificate: bool,
+        given: &Credentials,
         right: Right,
+        name: &mut Option<ClientName>,
     ) -> Result<(), Problem> {
-        let bearer = header.and_then(|header| header.split_once(' '));
-        let bearer = bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let given = bearer.map_or("", |(_, token)| token.trim()).as_bytes();
-        let matching = self
+        let in_file = self.token_file.as_ref().map(|file| file.tokens(false));
+        let tokens = self
             .tokens
             .iter()
-            .filter(|(token, _)| token.as_bytes().ct_eq(given).into());
-        let certificate = self.certificate_rights.as_ref().filter(|_| has_certificate);
-        let mut granted = matching
-            .map(|(_, rights)| rights)
+            .chain(in_file.as_deref().unwrap_or_default());
+        let tokens =
+            tokens.filter(|token| token.secret.as_bytes().ct_eq(given.token.as_bytes()).into());
+        // Proxies log URLs, so a token that can change anything must not be sent in one.
+        let tokens = tokens.filter(|token| !given.is_token_in_url || token.rights == [Right::Read]);
+        let certificate = given
+            .certificate
+            .as_ref()
+            .zip(self.certificate_rights.as_ref());
+        for (client, rights) in tokens
+            .map(|token| (&token.name, &token.rights))
             .chain(certificate)
-            .peekable();
-        if granted.peek().is_none() {
-            let detail = "send a valid token in the header `Authorization: Bearer TOKEN`, or a client certificate";
-            return Err(Problem::new(Code::Unauthenticated, detail));
+        {
+            *name = Some(ClientName(Arc::clone(client)));
+            if rights.contains(&right) {
+                return Ok(());
+            }
         }
-        match granted.any(|rights| rights.contains(&right)) {
-            true => Ok(()),
-            false => Err(Problem::new(
+        Err(match name {
+            Some(_) => Problem::new(
                 Code::Forbidden,
                 format_args!("this request needs the right `{right}`"),
-            )),
-        }
+            ),
+            None => Problem::new(
+                Code::Unauthenticated,
+                "send a valid token in the header `Authorization: Bearer TOKEN`, or a client certificate. For /v1/log, a \
+                 token with only the right `read` can be the parameter `access_token`",
+            ),
+        })
     }
 
     fn is_listed(&self, name: &str) -> bool {
@@ -254,6 +371,7 @@ impl fmt::Debug for Access {
         f.debug_struct("Access")
             .field("tokens", &self.tokens.len())
             .field("hosts", &self.hosts)
+            .field("origins", &self.origins)
             .field("insecure", &self.is_insecure)
             .finish_non_exhaustive()
     }

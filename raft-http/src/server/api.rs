@@ -12,7 +12,7 @@ use raft_actor::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -93,8 +93,32 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 type QueryFuture = BoxFuture<'static, Result<ReadValue<Json>, Problem>>;
 type QueryFn = dyn Fn(&Raft, &Json, Consistency) -> Result<QueryFuture, Problem> + Send + Sync;
 
-/// How many queries of [`Api::blocking_queries`] can have a pinned state at the same time.
-const MAX_BLOCKING_QUERIES: usize = 16;
+/// How many queries can have a pinned state, or an answer that does not count towards the limit of memory yet.
+const MAX_RUNNING_QUERIES: usize = 16;
+
+async fn wait_for_permit(
+    raft: &Raft,
+    permits: Arc<Semaphore>,
+) -> Result<OwnedSemaphorePermit, Problem> {
+    let permit = timeout(raft.propose_timeout(), permits.acquire_owned()).await;
+    let busy = || {
+        Problem::new(
+            Code::Busy,
+            format!("{MAX_RUNNING_QUERIES} queries are already running"),
+        )
+    };
+    permit.ok().and_then(Result::ok).ok_or_else(busy)
+}
+
+async fn send<S: 'static, T: Send + 'static>(
+    raft: &Raft,
+    read: Read<S, T>,
+) -> Result<ReadValue<T>, ReadError> {
+    raft.addr()
+        .send(read)
+        .await
+        .unwrap_or(Err(ReadError::NodeEnded))
+}
 
 fn parse_query<Q: DeserializeOwned>(query: &Json) -> Result<Q, Problem> {
     let invalid = |why| Problem::new(Code::Invalid, format_args!("the query is invalid: {why}"));
@@ -171,13 +195,30 @@ impl Api {
         Q: DeserializeOwned + Send + 'static,
         A: Serialize + Send + 'static,
     {
-        let answer = Arc::new(answer);
+        let (answer, permits) = (
+            Arc::new(answer),
+            Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
+        );
         self.query = Some(Box::new(move |raft, query, consistency| {
-            let (query, answer) = (parse_query(query)?, Arc::clone(&answer));
-            let read = Read::new(move |machine| answer(machine, query)).consistency(consistency);
-            let sent = raft.addr().send(read);
+            let (query, raft, permits) = (parse_query(query)?, raft.clone(), Arc::clone(&permits));
+            let (answer, free) = (Arc::clone(&answer), Arc::clone(&permits));
+            // Any number of reads can be confirmed together. Those that then find no permit wait for one.
+            let read = Read::new(move |machine| match free.try_acquire_owned() {
+                Ok(permit) => Ok((answer(machine, query), permit)),
+                Err(_) => Err(move |machine: &S| answer(machine, query)),
+            });
             Ok(Box::pin(async move {
-                let ReadValue { value, index } = sent.await.unwrap_or(Err(ReadError::NodeEnded))?;
+                let ReadValue { value, index } = send(&raft, read.consistency(consistency)).await?;
+                let ((value, _permit), index) = match value {
+                    Ok(answered) => (answered, index),
+                    Err(answer) => {
+                        let permit = wait_for_permit(&raft, permits).await?;
+                        // The state is now at least as new as the first read required.
+                        let read = Read::new(move |machine| (answer(machine), permit));
+                        let read = send(&raft, read.consistency(Consistency::Stale)).await?;
+                        (read.value, read.index)
+                    }
+                };
                 let value = answer_to_json(&value)?;
                 Ok(ReadValue { value, index })
             }))
@@ -208,22 +249,18 @@ impl Api {
         A: Serialize,
     {
         let (pin, answer) = (Arc::new(pin), Arc::new(answer));
-        let permits = Arc::new(Semaphore::new(MAX_BLOCKING_QUERIES));
+        let permits = Arc::new(Semaphore::new(MAX_RUNNING_QUERIES));
         self.query = Some(Box::new(move |raft, query, consistency| {
             let (query, raft) = (parse_query(query)?, raft.clone());
             let (pin, answer) = (Arc::clone(&pin), Arc::clone(&answer));
-            let permit = Arc::clone(&permits).acquire_owned();
+            let permits = Arc::clone(&permits);
             Ok(Box::pin(async move {
-                let Ok(Ok(permit)) = timeout(raft.propose_timeout(), permit).await else {
-                    let detail = format!("{MAX_BLOCKING_QUERIES} queries are already running");
-                    return Err(Problem::new(Code::Busy, detail));
-                };
+                let permit = wait_for_permit(&raft, permits).await?;
                 // The permit stays with the handle, because this future is dropped if the client disconnects.
                 let read = Read::with_time(move |machine, now_ms| {
                     (pin(machine).map_err(query_failed), now_ms, permit)
                 });
-                let sent = raft.addr().send(read.consistency(consistency));
-                let ReadValue { value, index } = sent.await.unwrap_or(Err(ReadError::NodeEnded))?;
+                let ReadValue { value, index } = send(&raft, read.consistency(consistency)).await?;
                 let running = spawn_blocking(move || {
                     let (pinned, now_ms, _permit) = value;
                     answer_to_json(&answer(pinned?, query, now_ms).map_err(query_failed)?)
@@ -313,6 +350,7 @@ impl Api {
             term: term.0,
             response_base64: (has_response && json.is_none()).then(|| response.into()),
             response: json.unwrap_or_default(),
+            repeated: false,
         }
     }
 }

@@ -1,8 +1,7 @@
 //! The settings of a server as flags.
 
-use std::path::{Path, PathBuf};
-
-use clap::ValueEnum as _;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use super::{Access, HttpConfig, Right, ServeError};
 
@@ -13,7 +12,7 @@ pub struct HttpArgs {
     /// Serves clients, health checks, metrics and administration at this address, for example 127.0.0.1:8001.
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// A file with one token on each line, after its rights: for example `read,write TOKEN` or `read,admin TOKEN`.
+    /// A file with lines such as `read,write TOKEN` or, with a name, `backups: admin TOKEN`. Changes apply at once.
     #[arg(long, value_name = "FILE", requires = "http")]
     http_tokens: Option<PathBuf>,
     /// The certificate chain for https, in PEM format.
@@ -42,6 +41,13 @@ pub struct HttpArgs {
         requires = "http"
     )]
     http_host: Vec<String>,
+    /// The origins of web applications that may use the server, for example https://app.example.com.
+    #[allow(rustdoc::bare_urls)]
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "http")]
+    http_origin: Vec<String>,
+    /// How long a connection stays open between requests. Use more than your load balancer does. The default is 2m.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
+    http_keep_alive: Option<Duration>,
     /// Trusts the network: other hosts can connect without TLS, and have all rights if there are no tokens.
     #[arg(long, requires = "http")]
     http_insecure: bool,
@@ -51,17 +57,21 @@ impl HttpArgs {
     /// Returns the settings, or `None` without `--http`.
     ///
     /// # Errors
-    /// [`ServeError::File`] if the file of tokens cannot be read or is invalid.
+    /// [`ServeError::File`] if the file of tokens cannot be read or is invalid, and [`ServeError::Origin`].
     pub fn config(&self) -> Result<Option<HttpConfig>, ServeError> {
         let Some(address) = &self.http else {
             return Ok(None);
         };
         let access = Access::new().insecure(self.http_insecure);
-        let mut access = self.http_host.iter().fold(access, Access::allow_host);
-        if let Some(path) = &self.http_tokens {
-            access = add_tokens(access, path).map_err(|why| ServeError::file(path, why))?;
-        }
-        let mut config = HttpConfig::new(address).access(access);
+        let access = self.http_host.iter().fold(access, Access::allow_host);
+        let access = self.http_origin.iter().fold(access, Access::allow_origin);
+        let access = self.http_tokens.iter().fold(access, Access::token_file);
+        access.check()?;
+        let config = HttpConfig::new(address).access(access);
+        let mut config = self
+            .http_keep_alive
+            .into_iter()
+            .fold(config, HttpConfig::keep_alive);
         if let (Some(certificate), Some(key)) = (&self.http_cert, &self.http_key) {
             config = config.tls(certificate, key);
         }
@@ -69,41 +79,5 @@ impl HttpArgs {
             config = config.client_ca(ca, self.http_client_rights.clone());
         }
         Ok(Some(config))
-    }
-}
-
-/// Reads a file of tokens. Empty lines and those that start with `#` are ignored. No error quotes the file.
-fn add_tokens(mut access: Access, path: &Path) -> Result<Access, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    for (line, number) in text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .zip(1..)
-    {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let invalid = || {
-            format!(
-                "line {number} must have the form `RIGHTS TOKEN`, with rights such as read,write,admin"
-            )
-        };
-        let (rights, token) = line.rsplit_once(char::is_whitespace).ok_or_else(invalid)?;
-        let rights = rights
-            .split(',')
-            .map(|right| Right::from_str(right.trim(), true));
-        access = access.token(
-            token,
-            rights
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|_| invalid())?,
-        );
-    }
-    access.check().map_err(|error| error.to_string())?;
-    // Without this check, an empty file would turn authentication off.
-    match access.needs_credentials() {
-        true => Ok(access),
-        false => Err("it contains no token".to_owned()),
     }
 }

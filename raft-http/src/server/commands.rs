@@ -1,16 +1,20 @@
 //! The routes for commands, sessions, proposals and queries.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::extract::Request;
+use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
+use http::header::CONNECTION;
 use raft_actor::{Cancellation, Committed, Consistency, OpenSession, Propose, ProposeError};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
 use super::node::{Cluster, Node};
 use super::request::{Body, Id, Nothing, Query, header, invalid};
-use super::response::Reply;
+use super::response::{Reply, closes_connection};
 use super::routes::Routes;
 use crate::wire::{
     Answer, Applied, Batch, BatchCommand, BatchResult, BatchResults, Code, DONE_BELOW_HEADER, Json,
@@ -45,6 +49,9 @@ pub(super) fn proposal_id(request: &Request) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// Says whether an outcome repeats an earlier one. Only proposals with an id have this flag.
+type RepeatFlag = Option<Arc<AtomicBool>>;
+
 /// Adds the client's id to a proposal.
 fn prepare(
     node: &Node,
@@ -52,35 +59,47 @@ fn prepare(
     command: Propose,
     id: Option<&str>,
     done_below: u64,
-) -> Result<Propose, Problem> {
+) -> Result<(Propose, RepeatFlag), Problem> {
     // The default timeout would not run while the cluster is forming.
     let command = command.timeout(node.raft.propose_timeout());
-    Ok(match id {
-        Some(id) => command
-            .with_id(cluster.proposal(id)?)
-            .done_below(done_below),
-        None => command,
-    })
+    let Some(id) = id else {
+        return Ok((command, None));
+    };
+    let (command, flag) = (command.with_id(cluster.proposal(id)?), Arc::default());
+    Ok((
+        command
+            .done_below(done_below)
+            .report_repeat(Arc::clone(&flag)),
+        Some(flag),
+    ))
 }
 
 fn to_wire(
     node: &Node,
     cluster: &Cluster,
     outcome: Result<Committed, ProposeError>,
+    flag: RepeatFlag,
 ) -> Result<Applied, Problem> {
+    let repeated = flag.is_some_and(|flag| flag.load(Ordering::Acquire));
     match outcome {
-        Ok(committed) => Ok(node.api.applied(committed)),
+        Ok(committed) => Ok(Applied {
+            repeated,
+            ..node.api.applied(committed)
+        }),
         Err(error @ ProposeError::Unknown { id: Some(id), .. }) => {
             Err(Problem::from(error).of_proposal(cluster.qualify(id)))
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(Problem {
+            repeated,
+            ..error.into()
+        }),
     }
 }
 
 /// Propose a command
 ///
 /// The response comes when the command is committed and applied. A retry with the same proposal id, on any node, gets
-/// the same response.
+/// the same response, with `repeated`.
 #[utoipa::path(
     post,
     path = "/v1/commands",
@@ -105,9 +124,9 @@ async fn propose(node: Node, _: Query<Nothing>, body: Body) -> Result<Reply<Appl
         false => Propose::new(body.bytes.clone()),
     };
     let cluster = node.cluster().await?;
-    let proposal = prepare(&node, cluster, command, id, done_below)?;
+    let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
     let outcome = node.pacing.run(node.raft.propose(proposal)).await;
-    to_wire(&node, cluster, outcome).map(Reply)
+    to_wire(&node, cluster, outcome, flag).map(Reply)
 }
 
 /// Propose several commands
@@ -124,7 +143,7 @@ async fn propose_batch(
     node: Node,
     _: Query<Nothing>,
     body: Body,
-) -> Result<Reply<BatchResults>, Problem> {
+) -> Result<impl IntoResponse, Problem> {
     let Batch {
         done_below,
         commands,
@@ -138,8 +157,9 @@ async fn propose_batch(
             _ => return Err(invalid("give either `command` or `command_base64`")),
         };
         let (id, done_below) = (item.proposal.as_deref(), done_below.unwrap_or(0));
-        proposals.push(prepare(&node, cluster, command, id, done_below)?);
-        Ok(())
+        let (proposal, flag) = prepare(&node, cluster, command, id, done_below)?;
+        proposals.push(proposal);
+        Ok(flag)
     };
     let accepted: Vec<_> = commands
         .into_iter()
@@ -159,7 +179,7 @@ async fn propose_batch(
     });
     let results = accepted.into_iter().filter_map(|(accepted, id)| {
         let outcome = match accepted {
-            Ok(()) => to_wire(&node, cluster, outcomes.next()?),
+            Ok(flag) => to_wire(&node, cluster, outcomes.next()?, flag),
             Err(problem) => Err(problem),
         };
         let (result, error) = match (outcome, id) {
@@ -169,8 +189,12 @@ async fn propose_batch(
         };
         Some(BatchResult { result, error })
     });
-    let results = results.collect();
-    Ok(Reply(BatchResults { results }))
+    let results: Vec<_> = results.collect();
+    let mut errors = results.iter().filter_map(|result| result.error.as_ref());
+    let close = errors
+        .any(|error| closes_connection(error.status))
+        .then_some((CONNECTION, "close"));
+    Ok((AppendHeaders(close), Reply(BatchResults { results })))
 }
 
 fn parse_batch(body: &Body) -> Result<Batch, Problem> {
@@ -307,6 +331,7 @@ fn proposal_status(
                 term,
                 response,
                 response_base64,
+                ..
             } = node.api.applied(committed);
             (status.state, status.index, status.term) =
                 (ProposalState::Applied, Some(index), Some(term));

@@ -28,6 +28,7 @@ pub struct HttpConfig {
     pub(super) client_ca: Option<(PathBuf, Vec<Right>)>,
     pub(super) max_connections: usize,
     pub(super) idle_timeout: Duration,
+    pub(super) keep_alive: Duration,
     pub(super) threads: usize,
     pub(super) keeps_own_routes_open: bool,
 }
@@ -44,6 +45,7 @@ impl HttpConfig {
             client_ca: None,
             max_connections: 4096,
             idle_timeout: Duration::from_secs(10),
+            keep_alive: Duration::from_secs(120),
             threads: (processors / 2).clamp(1, 8),
             keeps_own_routes_open: false,
         }
@@ -56,7 +58,7 @@ impl HttpConfig {
         self
     }
 
-    /// Serves `https` (TLS 1.3) with a certificate chain and its key, both PEM files. If the files change, new
+    /// Serves `https` (TLS 1.2 and 1.3) with a certificate chain and its key, both PEM files. If the files change, new
     /// connections use the new content.
     #[must_use]
     pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
@@ -80,19 +82,27 @@ impl HttpConfig {
     /// Sets the maximum number of connections. The default is 4,096. The server uses at most three quarters of the
     /// process's limit of open files, so that the node can always open its own.
     ///
-    /// At the limit, further connections can make one request each. Commands, queries and the log then answer `busy`,
-    /// while health checks, metrics and administration continue to work.
+    /// At the limit, a new connection replaces the one that has been idle longest. If none is idle, it can make one
+    /// request. Commands, queries and the log then answer `busy`, while health checks, metrics and administration work.
     #[must_use]
     pub fn max_connections(mut self, count: usize) -> Self {
         self.max_connections = count;
         self
     }
 
-    /// Sets how long a client may take to send the headers of its next request, and how long it may read nothing of a
-    /// response. The connection is then closed. The default is 10 s.
+    /// Sets how long a client may take to send the headers of a request, and how long it may read nothing of a response.
+    /// The connection is then closed. The default is 10 s. This also sets [`keep_alive`](Self::keep_alive).
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = timeout;
+        self.keep_alive(timeout)
+    }
+
+    /// Sets how long a connection stays open between two requests, from 1 ms to a day. The default is 120 s. Use more
+    /// than your clients and load balancers do, because a request that crosses the close has an unknown outcome.
+    #[must_use]
+    pub fn keep_alive(mut self, time: Duration) -> Self {
+        self.keep_alive = time.clamp(Duration::from_millis(1), Duration::from_secs(24 * 60 * 60));
         self
     }
 
@@ -165,6 +175,11 @@ pub enum ServeError {
     /// The node cannot be attached. The text is the reason.
     #[error("cannot serve the node: {0}")]
     Node(String),
+    /// An allowed origin is invalid.
+    #[error(
+        "the origin {0:?} must have the form https://HOST[:PORT], without a path or a wildcard"
+    )]
+    Origin(String),
 }
 
 impl ServeError {

@@ -1,7 +1,7 @@
 //! Responses with server-sent events.
 //!
 //! Invariants:
-//! - The data of an event is one line of JSON.
+//! - The data of an event is one line of JSON, also for clients that split lines at every Unicode line break.
 //! - A temporary problem is a 200 with the event `end`, because `EventSource` does not reconnect after another status.
 
 use std::convert::Infallible;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::wire::Problem;
 
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
+pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 /// Appends an event to `chunk`. JSON that `data` keeps as text must not contain line breaks.
 pub(super) fn write(chunk: &mut Vec<u8>, name: &str, id: Option<&str>, data: &impl Serialize) {
@@ -23,7 +23,15 @@ pub(super) fn write(chunk: &mut Vec<u8>, name: &str, id: Option<&str>, data: &im
     chunk.extend_from_slice(name.as_bytes());
     chunk.extend_from_slice(b"\ndata: ");
     // Wire types contain nothing that JSON cannot represent.
+    let start = chunk.len();
     let _ = serde_json::to_writer(&mut *chunk, data);
+    if !chunk[start..].is_ascii() {
+        let json = String::from_utf8_lossy(&chunk[start..]).replace('\u{85}', r"\u0085");
+        let json = json
+            .replace('\u{2028}', r"\u2028")
+            .replace('\u{2029}', r"\u2029");
+        chunk.splice(start.., json.into_bytes());
+    }
     // The id comes last, because some clients store it at once, and would skip an event that is then cut off.
     if let Some(id) = id {
         chunk.extend_from_slice(b"\nid: ");
@@ -52,6 +60,8 @@ pub(super) fn response(
     });
     let headers = [
         ("content-type", EVENT_STREAM),
+        // The client may reach another node when it reconnects.
+        ("connection", "close"),
         // Without these two headers, proxies hold events back to compress or to buffer them.
         ("cache-control", "no-store, no-transform"),
         ("x-accel-buffering", "no"),

@@ -90,7 +90,7 @@ async fn leader(node: Node) -> Result<&'static str, Problem> {
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "The text format", body = String)))]
 async fn metrics(node: Node) -> impl IntoResponse {
     (
-        [(CONTENT_TYPE, "text/plain; version=0.0.4")],
+        [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
         node.raft.metrics(),
     )
 }

@@ -2,32 +2,25 @@
 //!
 //! Invariants:
 //! - The connections never use up the files that the process may open.
-//! - At the limit, a new connection still gets an answer: it replaces the oldest one of a small reserve.
-//! - A client that stops sending headers, or stops reading, loses its connection after the idle timeout.
+//! - At the limit, a new connection still gets an answer. It replaces an idle one, or the oldest one of a small reserve.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::pin::{Pin, pin};
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use futures_util::future::select_all;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Sleep, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
-use tower_service::Service as _;
+use tokio::task::{AbortHandle, Id, JoinSet};
+use tokio::time::{interval, sleep, timeout};
 
 use super::access::{Peer, host_name};
+use super::connection::{Activity, Connections};
 use super::node::Shared;
 use super::platform;
 use super::tls::Tls;
@@ -35,30 +28,22 @@ use super::{HttpConfig, ServeError, routes};
 
 /// The number of connections that are accepted beyond the limit, for one request each.
 const RESERVE_CONNECTIONS: usize = 64;
-/// The size of a connection's buffer, which is also the limit for the headers of a request.
-const BUFFER_BYTES: usize = 32 << 10;
+/// A connection is replaced only after this much idle time. A busy client may have sent its next request already.
+const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
+/// How often the metrics are updated while no connection opens or closes.
+const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long running requests may take when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a closing connection discards the rest of a refused request. Closing at once would reset the connection,
-/// and the client could lose the response.
-const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A server whose threads run.
 pub(super) struct Running {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) runtime: Handle,
+    pub(super) client_ca: Option<PathBuf>,
     /// All routes, once a node is attached.
     pub(super) router: Arc<OnceLock<Router>>,
     /// Closes when the server has stopped.
     pub(super) finished: watch::Receiver<()>,
-}
-
-/// What all connections of a server need.
-struct Connections {
-    shared: Arc<Shared>,
-    router: Arc<OnceLock<Router>>,
-    starting_router: Router,
-    idle_timeout: Duration,
 }
 
 pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeError> {
@@ -77,9 +62,15 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
     if let Some(public) = addresses
         .iter()
         .find(|address| !address.ip().to_canonical().is_loopback())
-        && !(is_protected || access.is_insecure || access.keeps_own_routes_open)
+        && !(is_protected || access.is_insecure)
     {
-        return Err(ServeError::Unprotected(*public));
+        if !access.keeps_own_routes_open {
+            return Err(ServeError::Unprotected(*public));
+        }
+        tracing::warn!(
+            "any host that reaches {public} can use this program's own routes without credentials, including those that \
+             change data or remove the node: listen on 127.0.0.1, or set --http-tokens, --http-cert and --http-key"
+        );
     }
     addresses.sort();
     addresses.dedup();
@@ -100,6 +91,8 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         shared: Arc::clone(&shared),
         router: Arc::clone(&router),
         idle_timeout: config.idle_timeout,
+        keep_alive: config.keep_alive,
+        log_limiter: Mutex::default(),
     });
     let (limit, threads) = (connection_limit(config.max_connections), config.threads);
 
@@ -141,6 +134,7 @@ pub(super) fn start(config: HttpConfig) -> Result<(Arc<Shared>, Running), ServeE
         Running {
             addresses,
             runtime,
+            client_ca: config.client_ca.map(|(path, _)| path),
             router,
             finished,
         },
@@ -189,15 +183,38 @@ async fn accept(
     let mut stop = connections.shared.stop.subscribe();
     let (mut regular, mut reserve) = (JoinSet::new(), JoinSet::new());
     let mut oldest_first = VecDeque::<AbortHandle>::new();
+    let (mut activities, mut ticks) = (HashMap::new(), interval(METRICS_INTERVAL));
     loop {
+        if let Some(metrics) = connections.shared.metrics() {
+            metrics.set(
+                "raft_http_connections",
+                (regular.len() + reserve.len()) as u64,
+            );
+            metrics.set("raft_http_connections_limit", limit as u64);
+            if let Some(tls) = &tls {
+                metrics.set("raft_http_certificate_expiry_timestamp_seconds", tls.expiry);
+            }
+        }
+        // A connection that was aborted keeps its file until its task has ended.
+        let has_room = regular.len() <= limit && reserve.len() <= RESERVE_CONNECTIONS;
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         let accepted = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
-            Some(_) = regular.join_next() => continue,
+            Some(ended) = regular.join_next_with_id() => {
+                activities.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                continue;
+            }
             Some(_) = reserve.join_next() => continue,
-            // A connection that was aborted keeps its file until its task has ended.
-            (accepted, ..) = accepting, if reserve.len() <= RESERVE_CONNECTIONS => accepted,
+            () = connections.shared.reload.notified() => {
+                tls.iter_mut().for_each(|tls| tls.reload(true));
+                continue;
+            }
+            _ = ticks.tick() => {
+                tls.iter_mut().for_each(|tls| tls.reload(false));
+                continue;
+            }
+            (accepted, ..) = accepting, if has_room => accepted,
         };
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
@@ -207,14 +224,17 @@ async fn accept(
                 continue;
             }
         };
+        let is_over_limit = regular.len() >= limit && !close_longest_idle(&activities);
         let peer = Peer {
             is_loopback: address.ip().to_canonical().is_loopback(),
-            has_certificate: false,
-            is_over_limit: regular.len() >= limit,
+            certificate: None,
+            is_over_limit,
         };
-        let serving = Arc::clone(&connections).serve(stream, tls.as_mut().map(Tls::acceptor), peer);
-        if !peer.is_over_limit {
-            regular.spawn(serving);
+        let (activity, tls) = (Activity::new(), tls.as_mut().map(Tls::acceptor));
+        let serving = Arc::clone(&connections).serve(stream, tls, peer, activity.clone());
+        if !is_over_limit {
+            let task = regular.spawn(serving);
+            activities.insert(task.id(), (task, activity));
             continue;
         }
         oldest_first.retain(|task| !task.is_finished());
@@ -232,118 +252,12 @@ async fn accept(
     .await;
 }
 
-impl Connections {
-    async fn serve(self: Arc<Self>, stream: TcpStream, tls: Option<TlsAcceptor>, mut peer: Peer) {
-        let _ = stream.set_nodelay(true);
-        platform::limit_unsent_bytes(&stream);
-        let stream = WriteTimeout {
-            stream,
-            timeout: self.idle_timeout,
-            deadline: None,
-        };
-        let Some(tls) = tls else {
-            return self.serve_requests(stream, peer).await;
-        };
-        if let Ok(Ok(stream)) = timeout(self.idle_timeout, Box::pin(tls.accept(stream))).await {
-            peer.has_certificate = stream.get_ref().1.peer_certificates().is_some();
-            Box::pin(self.serve_requests(stream, peer)).await;
-        }
-    }
-
-    async fn serve_requests(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Peer) {
-        let service = hyper::service::service_fn(|mut request: http::Request<Incoming>| {
-            request.extensions_mut().insert(peer);
-            self.router
-                .get()
-                .unwrap_or(&self.starting_router)
-                .clone()
-                .call(request)
-        });
-        {
-            let mut connection = pin!(
-                http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(self.idle_timeout)
-                    .max_buf_size(BUFFER_BYTES)
-                    .keep_alive(!peer.is_over_limit)
-                    .serve_connection(TokioIo::new(&mut stream), service)
-            );
-            let mut stop = self.shared.stop.subscribe();
-            let result = tokio::select! {
-                biased;
-                result = &mut connection => result,
-                () = async { drop(stop.wait_for(|stop| *stop).await) } => {
-                    connection.as_mut().graceful_shutdown();
-                    return drop(connection.await);
-                }
-            };
-            if result.is_err_and(|error| !error.is_parse()) {
-                return;
-            }
-        }
-        let _ = timeout(LINGER_TIMEOUT, async {
-            stream.shutdown().await?;
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-        })
-        .await;
-    }
-}
-
-/// A socket whose writes fail if the client reads nothing for `timeout`.
-struct WriteTimeout {
-    stream: TcpStream,
-    timeout: Duration,
-    deadline: Option<Pin<Box<Sleep>>>,
-}
-
-impl AsyncRead for WriteTimeout {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for WriteTimeout {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        if let written @ Poll::Ready(_) = Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
-        {
-            self.deadline = None;
-            return written;
-        }
-        let timeout = self.timeout;
-        let deadline = self
-            .deadline
-            .get_or_insert_with(|| Box::pin(sleep(timeout)));
-        deadline
-            .as_mut()
-            .poll(cx)
-            .map(|()| Err(io::ErrorKind::TimedOut.into()))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
+/// Closes the connection that has waited longest for a request, and returns whether there was one.
+fn close_longest_idle(activities: &HashMap<Id, (AbortHandle, Activity)>) -> bool {
+    let idle = activities
+        .values()
+        .filter_map(|(task, activity)| Some((activity.idle_since()?, task)));
+    let longest = idle.min_by_key(|(since, _)| *since);
+    let longest = longest.filter(|(since, _)| since.elapsed() >= MIN_IDLE_TIME);
+    longest.inspect(|(_, task)| task.abort()).is_some()
 }

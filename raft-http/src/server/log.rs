@@ -73,6 +73,14 @@ struct LogOptions {
     /// Return every command as `command_base64`.
     #[serde(default)]
     bytes: bool,
+    /// Like the header `Last-Event-ID`, for libraries that cannot send it.
+    #[serde(rename = "lastEventId")]
+    #[param(nullable = false)]
+    last_event_id: Option<String>,
+    /// A token that has only the right `read`, for `EventSource`, which cannot send headers. Proxies may log it.
+    #[serde(rename = "access_token")]
+    #[param(nullable = false)]
+    _access_token: Option<String>,
 }
 
 /// Read the log
@@ -110,7 +118,10 @@ async fn read_log(
             );
             return Err(Problem::new(Code::Invalid, detail));
         }
-        let last_event = header(&headers, "last-event-id")?.filter(|id| !id.is_empty());
+        let last_event = header(&headers, "last-event-id")?.into_iter();
+        let last_event = last_event
+            .chain(options.last_event_id.as_deref())
+            .find(|id| !id.is_empty());
         let after = last_event.or(options.after.as_deref()).unwrap_or("start");
         let node = node?;
         let read = async {

@@ -1,7 +1,8 @@
 //! The server: a listener with threads of its own, or a router for an existing axum application.
 //!
-//! A request passes through `listener.rs` (limits on connections), `routes.rs` (which right a route needs), `access.rs`
-//! (whether the client has it) and `request.rs` (limits on the body) to its handler.
+//! A request passes through `listener.rs` (the limit of connections), `connection.rs` (timeouts), `observe.rs`
+//! (metrics and the log), `routes.rs` (which right a route needs), `access.rs` (whether the client has it) and
+//! `request.rs` (limits on the body) to its handler.
 //!
 //! Invariants:
 //! - The server uses only the public API of raft-actor, and sends the node nothing while it is idle.
@@ -18,12 +19,14 @@ mod budget;
 mod cluster;
 mod commands;
 mod config;
+mod connection;
 mod dashboard;
 mod events;
 mod health;
 mod listener;
 mod log;
 mod node;
+mod observe;
 mod pacing;
 mod platform;
 mod prediction;
@@ -31,6 +34,7 @@ mod request;
 mod response;
 mod routes;
 mod tls;
+mod tokens;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -82,7 +86,7 @@ pub async fn serve(
 /// application.
 ///
 /// # Errors
-/// [`ServeError::Token`] if a token is invalid, and [`ServeError::Node`] if the node has ended.
+/// [`ServeError`] if `access` is invalid, or the node has ended.
 pub async fn router(
     node: impl Into<NodeHandle>,
     api: Api,
@@ -128,13 +132,17 @@ impl Server {
         Ok(Self { shared, running })
     }
 
-    /// Starts to serve `node`, which is a `Raft` or an `Addr<RaftActor>`.
+    /// Starts to serve `node`, which is a `Raft`, a `TypedRaft` or an `Addr<RaftActor>`.
     ///
     /// # Errors
     /// [`ServeError::Node`] if the node has ended, or the server already has one.
     pub async fn attach(&self, node: impl Into<NodeHandle>, api: Api) -> Result<(), ServeError> {
         let router = Node::attach(&self.shared, node.into(), api).await?;
         let _ = self.running.router.set(router);
+        let node_ca = self.shared.node().ok().and_then(|node| node.raft.tls_ca());
+        if let Some((client_ca, node_ca)) = self.running.client_ca.as_ref().zip(node_ca) {
+            tls::warn_if_shared(client_ca, node_ca);
+        }
         let shared = Arc::clone(&self.shared);
         self.running.runtime.spawn(async move {
             if let Ok(node) = shared.node() {
@@ -143,6 +151,15 @@ impl Server {
             shared.stop.send_replace(true);
         });
         Ok(())
+    }
+
+    /// Reads the files of the tokens and the certificates again, for example on SIGHUP. The server also does this by
+    /// itself when their content changes.
+    pub fn reload(&self) {
+        if let Some(file) = &self.shared.access.token_file {
+            file.tokens(true);
+        }
+        self.shared.reload.notify_one();
     }
 
     /// Returns the addresses on which the server listens. There are several if a host name has several.

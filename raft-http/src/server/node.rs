@@ -6,8 +6,11 @@ use actix::Addr;
 use axum::Router;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
-use raft_actor::{LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId};
-use tokio::sync::{Semaphore, watch};
+use raft_actor::metrics::HttpMetrics;
+use raft_actor::{
+    LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId, StateMachine, TypedRaft,
+};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::budget::MAX_BUFFERED_BYTES;
 use super::{Access, Api, ServeError, routes};
@@ -16,8 +19,8 @@ use crate::wire::{Code, Problem};
 /// The number of digits of the cluster id with which positions and sessions begin.
 const CLUSTER_DIGITS: usize = 8;
 
-/// A node, as the argument of [`serve`](crate::serve). It is converted from a `Raft` or an `Addr<RaftActor>`, or a
-/// reference to one.
+/// A node, as the argument of [`serve`](crate::serve). It is converted from a `Raft`, a `TypedRaft` or an
+/// `Addr<RaftActor>`, or a reference to one.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NodeHandle {
@@ -30,6 +33,12 @@ pub enum NodeHandle {
 impl From<Raft> for NodeHandle {
     fn from(raft: Raft) -> Self {
         Self::Raft(raft)
+    }
+}
+
+impl<M: StateMachine> From<TypedRaft<M>> for NodeHandle {
+    fn from(raft: TypedRaft<M>) -> Self {
+        raft.raft().into()
     }
 }
 
@@ -52,6 +61,8 @@ pub(super) struct Shared {
     pub(super) url: Option<String>,
     /// Becomes `true` when the server stops.
     pub(super) stop: watch::Sender<bool>,
+    /// Tells the listener to read its certificates again.
+    pub(super) reload: Notify,
     /// The bytes that the bodies of requests and responses may still occupy.
     pub(super) body_budget: Arc<Semaphore>,
     node: OnceLock<Node>,
@@ -63,9 +74,14 @@ impl Shared {
             access,
             url,
             stop: watch::Sender::new(false),
+            reload: Notify::new(),
             body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
             node: OnceLock::new(),
         })
+    }
+
+    pub(super) fn metrics(&self) -> Option<&HttpMetrics> {
+        self.node.get().map(|node| &node.metrics)
     }
 
     pub(super) fn node(&self) -> Result<&Node, Problem> {
@@ -86,6 +102,7 @@ pub(super) struct NodeState {
     pub(super) raft: Raft,
     pub(super) id: NodeId,
     pub(super) api: Api,
+    pub(super) metrics: HttpMetrics,
     pub(super) streams: super::log::Streams,
     pub(super) pacing: super::pacing::Pacing,
     stop: watch::Receiver<bool>,
@@ -126,6 +143,7 @@ impl Node {
         let router = routes::router(shared, Some(&mut api));
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
+            metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded))?,
             raft,
             api,
             streams: Default::default(),

@@ -9,16 +9,20 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
+use hyper::body::Body as _;
+use serde_json::Value;
 use utoipa::OpenApi as _;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::access::Peer;
+use super::access::{Credentials, Peer};
 use super::dashboard::Dashboard;
 use super::node::{Shared, starting};
+use super::observe::{Administrative, observe};
 use super::request::{receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
+use super::tokens::end_when_revoked;
 use super::{Api, Right, admin, backup, budget, cluster, commands, events, health, log};
 use crate::wire::{Code, Problem};
 
@@ -49,6 +53,15 @@ enum Group {
 
 /// Returns all routes. `api` is `None` while no node is attached.
 pub(super) fn router(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
+    let router = shared
+        .access
+        .cors()
+        .into_iter()
+        .fold(guarded_routes(shared, api), Router::layer);
+    router.layer(from_fn_with_state(Arc::clone(shared), observe))
+}
+
+fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
     let guard = |right, group| from_fn_with_state((Arc::clone(shared), right, group), guard);
     let mut all =
         Routes::with_openapi(Description::openapi()).merge(describe(health::routes(), None));
@@ -105,7 +118,16 @@ async fn guard(
     let peer = request.extensions().get::<Peer>();
     let is_refused =
         peer.is_some_and(|peer| peer.is_over_limit) && matches!(group, Group::Clients | Group::Own);
-    let response = match shared.access.authorize(&request, right, is_open) {
+    let revocable = shared
+        .access
+        .token_file
+        .as_ref()
+        .map(|_| Credentials::of(&request));
+    let mut client = None;
+    let response = match shared
+        .access
+        .authorize(&request, right, is_open, &mut client)
+    {
         Err(problem) => problem.into_response(),
         Ok(()) if is_refused => {
             let busy = Problem::new(
@@ -122,14 +144,26 @@ async fn guard(
             .into_response(),
         Ok(()) => next.run(request).await,
     };
-    let mut response = match group {
-        Group::Operators | Group::Metrics => response,
+    let is_stream = response.size_hint().exact().is_none();
+    let mut response = match (revocable, group) {
+        (Some(given), _) if is_stream => end_when_revoked(response, move || {
+            shared.access.check_credentials(&given, right, &mut None)
+        }),
+        (_, Group::Operators | Group::Metrics) => response,
         _ => budget::count_response(&shared, response, right),
     };
-    match proposal.and_then(|id| Some((id, response.extensions_mut().remove::<Problem>()?))) {
-        Some((id, problem)) => problem.of_proposal(id).into_response(),
-        None => response,
+    if let Some(id) = proposal
+        && let Some(problem) = response.extensions_mut().remove::<Problem>()
+    {
+        response = problem.of_proposal(id).into_response();
     }
+    if let Some(client) = client {
+        response.extensions_mut().insert(client);
+    }
+    if right == Right::Admin {
+        response.extensions_mut().insert(Administrative);
+    }
+    response
 }
 
 /// Receives the body first, so that the limits also apply to it.
@@ -188,7 +222,16 @@ fn to_json(mut description: OpenApi) -> Bytes {
         .components
         .get_or_insert_default()
         .add_security_scheme("token", token);
-    // utoipa describes unsigned integers with the formats of signed ones, which have half the range.
-    let json = description.to_json().unwrap_or_default();
-    json.replace(r#""format":"int"#, r#""format":"uint"#).into()
+    let mut json = serde_json::to_value(description).unwrap_or_default();
+    // Generated clients fail on a value that an enum does not list.
+    for name in ["Code", "MemberState"] {
+        if let Value::Object(schema) = &mut json["components"]["schemas"][name] {
+            let known = schema.remove("enum").unwrap_or_default();
+            schema.insert("x-extensible-enum".to_owned(), known);
+        }
+    }
+    // Generators know only signed integers, and 32 signed bits are too few for a `u32`.
+    json.to_string()
+        .replace(r#""format":"int32""#, r#""format":"int64""#)
+        .into()
 }

@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
+use x509_parser::parse_x509_certificate;
 
 use super::{HttpConfig, ServeError};
 
@@ -16,6 +17,8 @@ pub(super) struct Tls {
     files: Files,
     modified: Vec<Option<SystemTime>>,
     acceptor: TlsAcceptor,
+    /// The Unix time at which the certificate expires.
+    pub(super) expiry: u64,
 }
 
 struct Files {
@@ -36,27 +39,82 @@ impl Tls {
             key,
             client_ca,
         };
-        let (modified, acceptor) = (files.modified(), files.read()?);
+        let (modified, (acceptor, expiry)) = (files.modified(), files.read()?);
         Ok(Some(Self {
             files,
             modified,
             acceptor,
+            expiry,
         }))
     }
 
-    /// Returns the acceptor for a new connection. If the files have changed but are invalid, it is the previous one.
+    /// Returns the acceptor for a new connection.
     pub(super) fn acceptor(&mut self) -> TlsAcceptor {
+        self.reload(false);
+        self.acceptor.clone()
+    }
+
+    /// Reads the files if they have changed, or with `force`. If they are invalid, the previous ones stay in use.
+    pub(super) fn reload(&mut self, force: bool) {
         let modified = self.files.modified();
-        if modified != self.modified {
+        if force || modified != self.modified {
             self.modified = modified;
             match self.files.read() {
-                Ok(acceptor) => self.acceptor = acceptor,
+                Ok(read) => (self.acceptor, self.expiry) = read,
                 Err(error) => {
                     tracing::warn!("the HTTP server keeps its previous certificates: {error}")
                 }
             }
         }
-        self.acceptor.clone()
+    }
+}
+
+/// Returns the subject of a client's certificate, or else its first alternative name.
+pub(super) fn client_name(certificate: &CertificateDer<'_>) -> Arc<str> {
+    let name = parse_x509_certificate(certificate)
+        .ok()
+        .and_then(|(_, it)| {
+            let alternative = || {
+                Some(
+                    it.subject_alternative_name()
+                        .ok()??
+                        .value
+                        .general_names
+                        .first()?
+                        .to_string(),
+                )
+            };
+            Some(it.subject().to_string())
+                .filter(|name| !name.is_empty())
+                .or_else(alternative)
+        });
+    name.as_deref()
+        .unwrap_or("a certificate without a name")
+        .into()
+}
+
+/// Warns if a CA for clients has the key of a CA for nodes.
+pub(super) fn warn_if_shared(client_ca: &Path, node_ca: &Path) {
+    let keys = |path| {
+        let key = |der: &CertificateDer<'_>| {
+            Some(
+                parse_x509_certificate(der)
+                    .ok()?
+                    .1
+                    .public_key()
+                    .raw
+                    .to_vec(),
+            )
+        };
+        Vec::from_iter(read_certificates(path).iter().flatten().filter_map(key))
+    };
+    let node_keys = keys(node_ca);
+    if keys(client_ca).iter().any(|key| node_keys.contains(key)) {
+        tracing::warn!(
+            "the CA for HTTP clients, {}, is also the CA of the nodes, so every client can pose as a node: use a separate CA \
+             (--http-client-ca)",
+            client_ca.display()
+        );
     }
 }
 
@@ -70,7 +128,7 @@ impl Files {
             .collect()
     }
 
-    fn read(&self) -> Result<TlsAcceptor, ServeError> {
+    fn read(&self) -> Result<(TlsAcceptor, u64), ServeError> {
         // raft-actor uses the same provider, because the alternative takes much longer to compile.
         #[allow(deprecated)]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -89,6 +147,8 @@ impl Files {
             }
         };
         let chain = read_certificates(&self.certificate)?;
+        let expiry = parse_x509_certificate(&chain[0])
+            .map_or(0, |(_, it)| it.validity().not_after.timestamp());
         let bad_key = |why: &dyn std::fmt::Display| {
             let certificate = self.certificate.display();
             ServeError::file(
@@ -104,7 +164,8 @@ impl Files {
                     .with_client_cert_verifier(verifier)
                     .with_single_cert(chain, key)
             });
-        Ok(Arc::new(config.map_err(|error| bad_key(&error))?).into())
+        let config = Arc::new(config.map_err(|error| bad_key(&error))?);
+        Ok((config.into(), expiry.try_into().unwrap_or(0)))
     }
 }
 

@@ -19,6 +19,10 @@ wire_types! {
         /// The response, if JSON cannot represent it.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub response_base64: Option<Base64>,
+        /// Whether this is the outcome of an earlier request with the same proposal id. After a first attempt, `true`
+        /// means that the id was used before, and this command was dropped. Earlier releases omit the field.
+        #[serde(default)]
+        pub repeated: bool,
     }
 
     /// Commands that are applied in the given order. Each has its own outcome: a batch is not atomic.

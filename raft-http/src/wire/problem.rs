@@ -30,6 +30,9 @@ wire_types! {
         /// The index of the first entry that the node still has, for `compacted`.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub first: Option<u64>,
+        /// `true` if `refused` or `response_forgotten` is the outcome of an earlier request with the same proposal id.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub repeated: bool,
     }
 }
 

@@ -32,6 +32,7 @@ pub(crate) struct SharedState {
     pub(super) unconfirmed: UnconfirmedCommands,
     pub(super) propose_timeout: Duration,
     pub(super) max_command_bytes: usize,
+    pub(super) tls_ca: Option<std::path::PathBuf>,
 }
 
 /// Asks for the [`SharedState`] of a node.
@@ -48,6 +49,7 @@ impl Handler<GetSharedState> for RaftActor {
             unconfirmed: self.unconfirmed.clone(),
             propose_timeout: self.propose_timeout,
             max_command_bytes: self.max_command_bytes,
+            tls_ca: self.tls_ca.clone(),
         })
     }
 }

@@ -5,6 +5,7 @@ use raft_core::LogId;
 use super::*;
 use crate::delivery::Returned;
 use crate::ledger::EntryOutcome;
+use crate::proposals::DUPLICATE_BIT;
 use crate::proposals::outcome::{Settled, from_not_applied, from_response};
 use crate::view::GroupView;
 
@@ -60,6 +61,9 @@ impl ProposalRouter {
         let now = view.now.instant;
         for PeerAnswer { request, outcome } in answers {
             let Some(mut proposal) = self.take_answered(request, from) else {
+                if let Some(sent) = self.forwarded.get_mut(&(request ^ DUPLICATE_BIT)) {
+                    sent.proposal.is_duplicate = true;
+                }
                 continue;
             };
             let is_in_run = request >= self.run.first_request;

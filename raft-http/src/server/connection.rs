@@ -1,0 +1,263 @@
+//! One connection: its TLS handshake, its requests and its timeouts.
+//!
+//! Invariant: a client that stops sending headers, or stops reading, loses its connection after the idle timeout.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use futures_util::TryFutureExt as _;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use raft_actor::LogRateLimiter;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tower_service::Service as _;
+
+use super::access::Peer;
+use super::node::Shared;
+use super::{platform, tls};
+
+/// The size of a connection's buffer, which is also the limit for the headers of a request.
+const BUFFER_BYTES: usize = 32 << 10;
+/// How long a closing connection discards the rest of a refused request. Closing at once would reset the connection,
+/// and the client could lose the response.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What all connections of a server need.
+pub(super) struct Connections {
+    pub(super) shared: Arc<Shared>,
+    pub(super) router: Arc<OnceLock<Router>>,
+    pub(super) starting_router: Router,
+    pub(super) idle_timeout: Duration,
+    pub(super) keep_alive: Duration,
+    pub(super) log_limiter: Mutex<LogRateLimiter>,
+}
+
+enum Phase {
+    /// No request has begun since this time.
+    Idle(Instant),
+    /// The connection has had no complete headers since this time, although it is new or has received bytes.
+    Headers(Instant),
+    Handling,
+    /// The response is complete, but a part of it is still in a buffer.
+    Flushing,
+}
+
+/// What a connection is doing.
+#[derive(Clone)]
+pub(super) struct Activity(Arc<Mutex<Phase>>);
+
+impl Activity {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Phase::Headers(Instant::now()).into()))
+    }
+
+    fn phase(&self) -> MutexGuard<'_, Phase> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns since when the connection has been waiting for a request, if it is.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        match *self.phase() {
+            Phase::Idle(since) | Phase::Headers(since) => Some(since),
+            Phase::Handling | Phase::Flushing => None,
+        }
+    }
+}
+
+/// A request that is being handled. It is dropped with the body of the response.
+struct Handling(Activity);
+
+impl Drop for Handling {
+    fn drop(&mut self) {
+        *self.0.phase() = Phase::Flushing;
+    }
+}
+
+impl Connections {
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        stream: TcpStream,
+        tls: Option<TlsAcceptor>,
+        mut peer: Peer,
+        activity: Activity,
+    ) {
+        let _ = stream.set_nodelay(true);
+        platform::limit_unsent_bytes(&stream);
+        let address = stream.peer_addr().ok();
+        let stream = Socket {
+            stream,
+            activity: activity.clone(),
+            timeout: self.idle_timeout,
+            read_deadline: None,
+            write_deadline: None,
+        };
+        let Some(tls) = tls else {
+            return self.serve_requests(stream, peer, activity).await;
+        };
+        match Box::pin(tls.accept(stream)).await {
+            Ok(stream) => {
+                let chain = stream.get_ref().1.peer_certificates();
+                peer.certificate = chain.and_then(<[_]>::first).map(tls::client_name);
+                Box::pin(self.serve_requests(stream, peer, activity)).await;
+            }
+            // Other errors are closed connections, such as those of port checks.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let allow = |mut limiter: MutexGuard<'_, LogRateLimiter>| {
+                    limiter.allow(Instant::now().into_std())
+                };
+                if let Some((suppressed, address)) =
+                    self.log_limiter.lock().ok().and_then(allow).zip(address)
+                {
+                    tracing::warn!(
+                        suppressed,
+                        "the TLS handshake with the HTTP client {address} failed: {error}"
+                    );
+                }
+            }
+            Err(_) => {}
+        }
+    }
+
+    async fn serve_requests(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        peer: Peer,
+        activity: Activity,
+    ) {
+        let service = hyper::service::service_fn(|mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(peer.clone());
+            *activity.phase() = Phase::Handling;
+            let handling = Handling(activity.clone());
+            let keep = move |error| {
+                let _ = &handling;
+                error
+            };
+            let mut router = self.router.get().unwrap_or(&self.starting_router).clone();
+            router
+                .call(request)
+                .map_ok(|response| response.map(|body| body.map_err(keep)))
+        });
+        {
+            let mut connection = pin!(
+                http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    // hyper starts this timeout at the end of the previous response.
+                    .header_read_timeout(self.keep_alive)
+                    .half_close(true)
+                    .max_buf_size(BUFFER_BYTES)
+                    .keep_alive(!peer.is_over_limit)
+                    .serve_connection(TokioIo::new(&mut stream), service)
+            );
+            let mut stop = self.shared.stop.subscribe();
+            let result = tokio::select! {
+                biased;
+                result = &mut connection => result,
+                () = async { drop(stop.wait_for(|stop| *stop).await) } => {
+                    connection.as_mut().graceful_shutdown();
+                    return drop(connection.await);
+                }
+            };
+            if result.is_err_and(|error| !error.is_parse()) {
+                return;
+            }
+        }
+        let _ = timeout(LINGER_TIMEOUT, async {
+            stream.shutdown().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        })
+        .await;
+    }
+}
+
+/// A socket that fails if the headers of a request take longer than `timeout`, or the client reads nothing for that long.
+struct Socket {
+    stream: TcpStream,
+    activity: Activity,
+    timeout: Duration,
+    read_deadline: Option<Pin<Box<Sleep>>>,
+    write_deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let socket = self.get_mut();
+        let read = Pin::new(&mut socket.stream).poll_read(cx, buffer);
+        let mut phase = socket.activity.phase();
+        match *phase {
+            Phase::Idle(_) if read.is_ready() => {
+                (*phase, socket.read_deadline) = (Phase::Headers(Instant::now()), None)
+            }
+            Phase::Headers(since) if read.is_pending() => {
+                let left = socket.timeout.saturating_sub(since.elapsed());
+                ready!(
+                    socket
+                        .read_deadline
+                        .get_or_insert_with(|| Box::pin(sleep(left)))
+                        .as_mut()
+                        .poll(cx)
+                );
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            _ => {}
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if let written @ Poll::Ready(_) = Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        {
+            self.write_deadline = None;
+            return written;
+        }
+        let timeout = self.timeout;
+        let deadline = self
+            .write_deadline
+            .get_or_insert_with(|| Box::pin(sleep(timeout)));
+        deadline
+            .as_mut()
+            .poll(cx)
+            .map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let phase @ Phase::Flushing = &mut *self.activity.phase() {
+            *phase = Phase::Idle(Instant::now());
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,66 @@
+//! The metrics and the log line of each request.
+//!
+//! Invariant: a client without rights cannot put text into a label or a log line.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use http::HeaderValue;
+use http::header::CONNECTION;
+
+use super::access::ClientName;
+use super::node::Shared;
+use super::response::closes_connection;
+
+const METHODS: [&str; 7] = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
+
+/// Marks the response to a request that needs the right `admin`.
+#[derive(Clone)]
+pub(super) struct Administrative;
+
+pub(super) async fn observe(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (started, uri) = (Instant::now(), request.uri().clone());
+    let method = METHODS
+        .into_iter()
+        .find(|it| request.method() == it)
+        .unwrap_or("other");
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let route = route.as_ref().map_or("other", MatchedPath::as_str);
+    let mut response = next.run(request).await;
+    let (status, took) = (response.status().as_u16(), started.elapsed());
+    if let Some(metrics) = shared.metrics() {
+        metrics.record_request(method, route, status, took);
+    }
+    let client = response
+        .extensions()
+        .get::<ClientName>()
+        .map(|name| &*name.0);
+    if response.extensions().get::<Administrative>().is_some() {
+        // Only the path says which member was concerned.
+        let path = if (400..500).contains(&status) {
+            route
+        } else {
+            uri.path()
+        };
+        let dry_run = uri
+            .query()
+            .is_some_and(|it| it.contains("dry_run=true"))
+            .then_some(true);
+        tracing::info!(client, %method, %path, dry_run, status, ?took, "HTTP request");
+    } else {
+        tracing::debug!(client, %method, %route, status, ?took, "HTTP request");
+    }
+    if closes_connection(status) {
+        response
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}

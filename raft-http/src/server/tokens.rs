@@ -1,0 +1,164 @@
+//! Tokens, the file that lists them, and the end of a response whose token is revoked.
+//!
+//! Invariant: no error and no log line quotes the file, except for the names of tokens.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use axum::BoxError;
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
+use http::header::CONTENT_TYPE;
+use tokio::time::timeout;
+
+use super::{Right, ServeError, events};
+use crate::wire::Problem;
+
+/// Shorter tokens could be guessed.
+const MIN_TOKEN_LEN: usize = 16;
+/// How often a stream without events checks its token, and for how long an empty file counts as being written.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Token {
+    pub(super) name: Arc<str>,
+    pub(super) secret: String,
+    pub(super) rights: Vec<Right>,
+}
+
+pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
+    let is_valid = |secret: &str| {
+        secret.len() >= MIN_TOKEN_LEN && secret.bytes().all(|byte| byte.is_ascii_graphic())
+    };
+    let invalid = tokens.iter().position(|token| !is_valid(&token.secret));
+    invalid.map_or(Ok(()), |index| Err(ServeError::Token(index + 1)))
+}
+
+/// The time of a file's last change, and its length.
+type Version = Option<(SystemTime, u64)>;
+
+/// The tokens of a file, which is read again whenever it has changed.
+pub(super) struct TokenFile {
+    path: PathBuf,
+    loaded: Mutex<(Version, Arc<[Token]>)>,
+}
+
+impl TokenFile {
+    pub(super) fn new(path: PathBuf) -> Self {
+        let loaded = Mutex::default();
+        Self { path, loaded }
+    }
+
+    /// Reads the file at the start, when an error has no earlier tokens to keep.
+    pub(super) fn load(&self) -> Result<(), ServeError> {
+        let (version, tokens) = (self.version(), self.read()?);
+        if tokens.is_empty() {
+            return Err(ServeError::file(&self.path, "it contains no token"));
+        }
+        *self.loaded.lock().unwrap_or_else(PoisonError::into_inner) = (version, tokens);
+        Ok(())
+    }
+
+    /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
+    pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.version();
+        let is_recent = |at: SystemTime| at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL);
+        let is_being_written = matches!(version, Some((at, 0)) if is_recent(at));
+        if force || version != loaded.0 && !is_being_written {
+            loaded.0 = version;
+            match self.read() {
+                Ok(tokens) => {
+                    tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
+                    loaded.1 = tokens;
+                }
+                Err(error) => tracing::warn!("the HTTP server keeps its previous tokens: {error}"),
+            }
+        }
+        Arc::clone(&loaded.1)
+    }
+
+    fn version(&self) -> Version {
+        let file = self.path.metadata().ok()?;
+        Some((file.modified().ok()?, file.len()))
+    }
+
+    fn read(&self) -> Result<Arc<[Token]>, ServeError> {
+        let failed = |why: String| ServeError::file(&self.path, why);
+        let text =
+            std::fs::read_to_string(&self.path).map_err(|error| failed(error.to_string()))?;
+        let lines = text
+            .trim_start_matches('\u{feff}')
+            .lines()
+            .map(str::trim)
+            .zip(1..);
+        let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+        let invalid = |number| {
+            failed(format!(
+                "line {number} must have the form `[NAME:] RIGHTS TOKEN`, with rights such as read,write,admin"
+            ))
+        };
+        let tokens = lines.map(|(line, number)| parse(line, number).ok_or_else(|| invalid(number)));
+        let tokens = tokens.collect::<Result<Arc<[_]>, _>>()?;
+        check(&tokens).map_err(|error| failed(error.to_string()))?;
+        Ok(tokens)
+    }
+}
+
+fn parse(line: &str, number: usize) -> Option<Token> {
+    let (start, secret) = line.rsplit_once(char::is_whitespace)?;
+    let (name, rights) = match start.rsplit_once(':') {
+        Some((name, rights)) => (name.trim().into(), rights),
+        None => (format!("the token in line {number}").into(), start),
+    };
+    let parse_right = |name: &str| {
+        let mut all = [Right::Read, Right::Write, Right::Admin].into_iter();
+        all.find(|right| name.trim().eq_ignore_ascii_case(&right.to_string()))
+    };
+    let rights = rights.split(',').map(parse_right).collect::<Option<_>>()?;
+    let secret = secret.to_owned();
+    Some(Token {
+        name,
+        secret,
+        rights,
+    })
+}
+
+/// Sends a streamed response only as long as `authorize` succeeds. Between two events, the error becomes the event
+/// `end`. Anywhere else, it breaks the connection, so that the client sees that the response is incomplete.
+pub(super) fn end_when_revoked(
+    response: Response,
+    authorize: impl Fn() -> Result<(), Problem> + Send + 'static,
+) -> Response {
+    if let Err(problem) = authorize() {
+        return problem.into_response();
+    }
+    let has_events = response
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|it| it == events::EVENT_STREAM);
+    response.map(|body| {
+        let state = Some((body.into_data_stream(), authorize, has_events));
+        Body::from_stream(stream::unfold(state, move |state| async move {
+            let (mut chunks, authorize, is_between_events) = state?;
+            loop {
+                let next = timeout(CHECK_INTERVAL, chunks.next()).await;
+                match (authorize(), next) {
+                    (Err(problem), _) if is_between_events => {
+                        return Some((Ok(events::event("end", None, &problem)), None));
+                    }
+                    (Err(problem), _) => return Some((Err(BoxError::from(problem)), None)),
+                    (Ok(()), Ok(next)) => {
+                        let chunk = next?.map_err(BoxError::from);
+                        let is_end =
+                            has_events && chunk.as_ref().is_ok_and(|it| it.ends_with(b"\n\n"));
+                        return Some((chunk, Some((chunks, authorize, is_end))));
+                    }
+                    (Ok(()), Err(_)) => {}
+                }
+            }
+        }))
+    })
+}
