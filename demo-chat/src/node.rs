@@ -3,12 +3,14 @@
 
 use std::error::Error;
 use std::future::Future;
+use std::io::{self, IsTerminal as _};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::{Addr, MailboxError, Recipient};
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use raft_actor::{
     Committed, Compacted, Config, DeliveredBatch, GetStatus, NodeFailure, NodeId, NodeStatus,
     Phase, Propose, ProposeError, RaftActor, Shutdown, StartError, Subscribe, WaitForEnd,
@@ -20,7 +22,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 use crate::args::{Mode, Start};
 use crate::chat::{Message, MessageCodec};
 use crate::demo::{self, Control, Demo};
-use crate::platform::Signals;
+use crate::platform::{ReloadSignal, Signals};
 use crate::remote::{Connection, Remote};
 use crate::status;
 use crate::wish::{self, Said, Wish};
@@ -151,6 +153,8 @@ pub(crate) struct Node {
     /// It was asked to leave, so that its end is no surprise.
     may_leave: bool,
     signals: Signals,
+    /// Only a service has this. On a terminal, SIGHUP means that the terminal was closed.
+    reload: Option<ReloadSignal>,
 }
 
 impl Node {
@@ -158,6 +162,13 @@ impl Node {
     pub(crate) async fn start(mode: Mode, status_interval: Duration) -> Result<Self, Exit> {
         let no_signals = |error| Exit::failed_start(format!("cannot listen for signals: {error}"));
         let mut signals = Signals::listen().map_err(no_signals)?;
+        let has_terminal =
+            io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
+        let is_service = !has_terminal && matches!(mode, Mode::Node { .. });
+        let reload = is_service
+            .then(ReloadSignal::listen)
+            .transpose()
+            .map_err(no_signals)?;
         let (link, server, demo, ended) = match mode {
             Mode::Client(client) => (Link::Client(Remote::start(client)), None, None, None),
             Mode::Node {
@@ -198,6 +209,7 @@ impl Node {
             status_times,
             took_part: false,
             may_leave: false,
+            reload,
             signals,
         })
     }
@@ -366,6 +378,13 @@ impl Node {
                     Err(error) => Event::Over(disconnected(&error, self.took_part)),
                 },
                 number = self.signals.recv() => return self.signalled(number),
+                Some(()) = OptionFuture::from(self.reload.as_mut().map(ReloadSignal::recv)) => match &self.server {
+                    Some(server) => {
+                        tracing::info!("received SIGHUP, reloading the HTTP tokens and certificates");
+                        server.reload();
+                    }
+                    None => tracing::info!("received SIGHUP, but there is no HTTP server to reload"),
+                },
             }
         }
     }

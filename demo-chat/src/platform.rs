@@ -1,4 +1,4 @@
-//! What differs between operating systems: the signals that end the program, line ends, and the user's name.
+//! What differs between operating systems: signals, line ends, and the user's name.
 //!
 //! Invariant: no signal is lost when a future that waits for it is dropped.
 
@@ -72,6 +72,26 @@ impl Signals {
             _ = self.2.recv() => SIGTERM,
             _ = self.3.recv() => SIGTERM,
         }
+    }
+}
+
+/// SIGHUP as the request to reload files, which a service gets from its supervisor. Windows has no such signal.
+pub(crate) struct ReloadSignal(#[cfg(unix)] Signal);
+
+impl ReloadSignal {
+    pub(crate) fn listen() -> io::Result<Self> {
+        Ok(Self(
+            #[cfg(unix)]
+            signal(SignalKind::hangup())?,
+        ))
+    }
+
+    pub(crate) async fn recv(&mut self) {
+        #[cfg(unix)]
+        if self.0.recv().await.is_some() {
+            return;
+        }
+        std::future::pending().await
     }
 }
 

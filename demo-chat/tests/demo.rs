@@ -1,4 +1,4 @@
-//! Runs `demo-chat demo` as processes, and uses it as the page does.
+//! Runs `demo-chat demo` as processes, and uses it as the page does. Also runs one node as a service.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{Read, Write};
@@ -113,4 +113,42 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
         is_free(port + 1) && is_free(port + 2)
     });
     let _ = std::fs::remove_dir_all(data);
+}
+
+#[test]
+fn a_node_without_a_terminal_reloads_on_sighup() {
+    if cfg!(windows) {
+        return;
+    }
+    let port = (5800..5900).find(|port| is_free(*port)).unwrap();
+    let folder = format!(
+        "{}/service-{}",
+        env!("CARGO_TARGET_TMPDIR"),
+        std::process::id()
+    );
+    std::fs::create_dir_all(&folder).unwrap();
+    let log = format!("{folder}/log");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_demo-chat"));
+    command.args(["lead", "--http=127.0.0.1:0", "--data=data"]);
+    command
+        .arg(format!("--at=127.0.0.1:{port}"))
+        .current_dir(&folder);
+    command
+        .env_remove("RUST_LOG")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null());
+    command.stderr(std::fs::File::create(&log).unwrap());
+    let mut node = Process(command.spawn().unwrap());
+    let count = |text| std::fs::read_to_string(&log).unwrap().matches(text).count();
+    wait_until("the node serves", || count("serving http") == 1);
+    for reloads in 1..=2 {
+        let kill = format!("kill -HUP {}", node.0.id());
+        Command::new("sh").args(["-c", &kill]).status().unwrap();
+        wait_until("the node reloads", || {
+            assert_eq!(node.0.try_wait().unwrap(), None);
+            count("received SIGHUP, reloading") == reloads
+        });
+    }
+    drop(node);
+    let _ = std::fs::remove_dir_all(folder);
 }

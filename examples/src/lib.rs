@@ -1,6 +1,8 @@
-//! Code that several examples share: free ports for their nodes, child processes, and what differs between systems.
-//! [`sqlite`] and `rocks` turn these databases into state machines, and can be copied into other programs.
+//! Code that several examples share: free ports for their nodes, child processes, parts of an HTTP server, and what
+//! differs between systems. [`sqlite`] and `rocks` turn these databases into state machines, and can be copied into
+//! other programs.
 
+mod http;
 mod platform;
 mod processes;
 #[cfg(feature = "rocksdb")]
@@ -12,6 +14,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use raft_actor::NodeId;
 
+pub use http::{Signals, strict_api};
 pub use platform::{shutdown_signal, sync_folder};
 pub use processes::{Processes, stdin_lines};
 

@@ -1,4 +1,4 @@
-//! What differs between operating systems: syncing a folder, and the signals that ask a program to shut down.
+//! What differs between operating systems: syncing a folder, and the signals that ask a program to shut down or reload.
 
 use std::fs::File;
 use std::io;
@@ -58,4 +58,24 @@ pub fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
         // Without a listener, a further signal would end the process.
         std::mem::forget(signals);
     })
+}
+
+/// SIGHUP, which asks a service to reload its files. Windows has no such signal.
+pub(crate) struct ReloadSignal(#[cfg(unix)] tokio::signal::unix::Signal);
+
+impl ReloadSignal {
+    pub(crate) fn listen() -> io::Result<Self> {
+        Ok(Self(
+            #[cfg(unix)]
+            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?,
+        ))
+    }
+
+    pub(crate) async fn recv(&mut self) {
+        #[cfg(unix)]
+        if self.0.recv().await.is_some() {
+            return;
+        }
+        std::future::pending().await
+    }
 }

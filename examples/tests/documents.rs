@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use examples::rocks::{Application, Rocks, Transaction, write_first_state};
-use processes::{Capture, Process, command, wait_for};
+use processes::{Capture, Process, Signal, command, wait_for};
 use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};
 use serde_json::{Value, json};
 
@@ -98,6 +98,32 @@ fn documents_reach_all_nodes_and_survive_kills() {
         assert_eq!(node.find(None), ["sea", "sky"]);
         assert_eq!(node.find(Some("sea")), ["sky"]);
     }
+}
+
+#[test]
+fn unknown_fields_are_refused_and_sighup_reloads() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), processes::free_ports(1).unwrap()[0], "lead");
+    assert_eq!(node.put("sky", "blue", None)["response"], 1);
+    for (route, body) in [
+        (
+            "commands",
+            json!({"Put": {"id": "sky", "document": {}, "revision": 0}}),
+        ),
+        (
+            "commands",
+            json!({"Delete": {"id": "sky", "if_revision": 7}}),
+        ),
+        (
+            "queries",
+            json!({"Find": {"field": "colour", "equals": "blue", "before": "a"}}),
+        ),
+    ] {
+        assert_eq!(node.post(route, &body)["status"], 400, "{body}");
+    }
+    node.process.signal(Signal::HUP);
+    wait_for(TIMEOUT, || node.process.read_log().find("received SIGHUP")).unwrap();
+    assert_eq!(node.find(None), ["sky"]);
 }
 
 /// Appends bytes to the key `k`. The byte 0 is refused after it was written.

@@ -36,14 +36,19 @@ impl Node {
         command.args(flag);
         let output = Capture::in_memory().unwrap();
         command.stdout(output.stdio().unwrap());
-        let process = Process::start("kv", command, None).unwrap();
+        let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
         let http = wait_for(TIMEOUT, || {
             let line = output.text();
             let (_, rest) = line.split_once("http://")?;
             rest.split_once('/').map(|(http, _)| http.to_owned())
         });
-        let http = http.unwrap_or_else(|| panic!("kv did not start: {:?}", output.text()));
+        let http = http.unwrap_or_else(|| panic!("{}", process.error_with_log("did not start")));
         Self { process, http }
+    }
+
+    /// Starts a cluster of one node.
+    fn alone(folder: &Path) -> Self {
+        Self::start(processes::free_ports(1).unwrap()[0], folder, None)
     }
 
     /// Sends a request, and returns the status and the body of the response.
@@ -56,6 +61,14 @@ impl Node {
 
     /// Sends a request with these headers, and returns the whole response.
     fn exchange(&self, method: &str, path: &str, headers: &str, body: &str) -> String {
+        let mut response = String::new();
+        self.send(method, path, headers, body)
+            .read_to_string(&mut response)
+            .unwrap();
+        response
+    }
+
+    fn send(&self, method: &str, path: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.http).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let length = body.len();
@@ -63,9 +76,25 @@ impl Node {
             "{method} {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
         );
         stream.write_all((head + body).as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
+        stream
+    }
+
+    /// Sends JSON to a route of raft-http, and returns the whole response.
+    fn post(&self, route: &str, json: &str) -> String {
+        let headers = "host: localhost\r\ncontent-type: application/json";
+        self.exchange("POST", &format!("/v1/{route}"), headers, json)
+    }
+
+    /// Sends SIGHUP, and waits until the node has logged it.
+    fn reload(&self) {
+        let count = || self.process.read_log().matches("received SIGHUP").count();
+        let before = count();
+        self.process.signal(Signal::HUP);
+        wait_for(TIMEOUT, || {
+            (count() > before || self.process.exit_status().is_some()).then_some(())
+        })
+        .unwrap();
+        assert_eq!(self.process.exit_status(), None);
     }
 
     fn put(&self, key: &str, value: &str) {
@@ -233,7 +262,7 @@ fn own_routes_and_those_of_raft_http_share_the_store_and_the_tokens() {
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_is_live_and_obeys_a_signal() {
+fn a_node_that_waits_for_its_cluster_is_live_and_obeys_signals() {
     let folder = tempfile::tempdir().unwrap();
     let ports = processes::free_ports(3).unwrap();
     let [http, at, absent] = [0, 1, 2].map(|n| format!("127.0.0.1:{}", ports[n]));
@@ -243,9 +272,10 @@ fn a_node_that_waits_for_its_cluster_is_live_and_obeys_a_signal() {
         .arg(folder.path());
     // A list from the environment also replaces the default, which is to start a new cluster.
     command.env("RAFT_CLUSTER_START", format!("{at},{absent}"));
-    let process = Process::start("kv", command, None).unwrap();
+    let process = Process::start("kv", command, Capture::in_memory().ok()).unwrap();
     wait_for(TIMEOUT, || TcpStream::connect(&at).ok()).unwrap();
     let node = Node { process, http };
+    node.reload();
     assert_eq!(node.request("GET", "/livez", ""), (200, "live".into()));
     assert_eq!(node.request("GET", "/readyz", "").0, 503);
     assert_eq!(node.get("a").0, 503);
@@ -273,4 +303,146 @@ fn wrong_arguments_are_reported_with_their_flag() {
     }
     // No node was started.
     assert!(!data.exists());
+}
+
+#[test]
+fn writes_with_unknown_fields_or_parameters_are_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::alone(folder.path());
+    node.put("a", "1");
+    let put = r#"{"Put": {"key": "a", "value": "2", "if_absent": true}}"#;
+    let delete = r#"{"Delete": {"key": "a", "if_absent": true}}"#;
+    let batch = format!(r#"{{"commands": [{{"command": {put}}}]}}"#);
+    for (route, json) in [("commands", put), ("commands", delete), ("batches", &batch)] {
+        let response = node.post(route, json);
+        assert!(response.contains(r#""status":400"#), "{response}");
+        assert!(response.contains("unknown field `if_absent`"), "{response}");
+    }
+    for (method, path) in [("PUT", "/kv/a"), ("DELETE", "/kv/a"), ("POST", "/leave")] {
+        let (status, body) = node.request(method, &format!("{path}?if_absent"), "2");
+        assert!(
+            status == 400 && body.contains("`if_absent`"),
+            "{status} {body}"
+        );
+    }
+    assert_eq!(node.get("a"), (200, "1".into()));
+
+    // The log can have commands of a newer version.
+    let newer = serde_json::json!({"Put": {"key": "a", "value": "3", "new": true}});
+    let bytes = rmp_serde::to_vec(&newer).unwrap();
+    let mut stream = TcpStream::connect(&node.http).unwrap();
+    let head =
+        "POST /v1/commands HTTP/1.0\r\nhost: localhost\r\ncontent-type: application/octet-stream";
+    write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n", bytes.len()).unwrap();
+    stream.write_all(&bytes).unwrap();
+    wait_for(TIMEOUT, || (node.get("a").1 == "3").then_some(())).unwrap();
+    let log = node.exchange("GET", "/v1/log", "host: localhost", "");
+    assert!(log.contains(r#"{"Put":{"key":"a","value":"3"}}"#), "{log}");
+}
+
+#[test]
+fn a_node_without_a_majority_answers_only_stale_reads() {
+    let folder = tempfile::tempdir().unwrap();
+    let ports = processes::free_ports(2).unwrap();
+    let first = Node::start(ports[0], folder.path(), None);
+    let second = Node::start(ports[1], folder.path(), Some(ports[0]));
+    second.put("a", "1");
+    assert_eq!(second.get("a").0, 200);
+    drop(first);
+    let stale = ["", "=", "=true", "=1"].map(|value| (value, 200));
+    let others = [("=false", 503), ("=0", 503), ("=no", 400)];
+    std::thread::scope(|scope| {
+        for (value, status) in stale.into_iter().chain(others) {
+            let (node, path) = (&second, format!("/kv/a?stale{value}"));
+            scope.spawn(move || assert_eq!(node.request("GET", &path, "").0, status, "{path}"));
+        }
+    });
+}
+
+#[test]
+fn concurrent_reads_share_a_large_value() {
+    // More answers would exceed the memory that the server allows them, and get 503.
+    const READS: usize = 40;
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::alone(folder.path());
+    let value = "x".repeat(1_000_000);
+    node.post(
+        "commands",
+        &format!(r#"{{"Put": {{"key": "a", "value": "{value}"}}}}"#),
+    );
+    // Only Linux has this file.
+    let peak_kib = || -> Option<usize> {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", node.process.pid())).ok()?;
+        let (_, rest) = status.split_once("VmHWM:").unwrap();
+        Some(rest.split_whitespace().next().unwrap().parse().unwrap())
+    };
+    let before = peak_kib();
+    // The paused node finds all requests at once.
+    node.process.signal(Signal::STOP);
+    let streams = [(); READS].map(|()| node.send("GET", "/kv/a", "host: kv", ""));
+    node.process.signal(Signal::CONT);
+    for stream in streams {
+        let response = std::io::read_to_string(stream).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        assert!(
+            head.contains("content-type: text/plain; charset=utf-8"),
+            "{head}"
+        );
+        assert!(body.strip_suffix('\n') == Some(&value), "{head}");
+    }
+    if let Some((before, after)) = before.zip(peak_kib()) {
+        assert!(after < before + 20_000, "from {before} to {after} KiB");
+    }
+}
+
+#[test]
+fn sighup_keeps_the_node_running_with_the_new_tokens() {
+    let folder = tempfile::tempdir().unwrap();
+    let tokens = folder.path().join("tokens");
+    std::fs::write(&tokens, "read token-of-reader-1").unwrap();
+    let flag = format!("--http-tokens={}", tokens.display());
+    let node = Node::start_with(
+        processes::free_ports(1).unwrap()[0],
+        folder.path(),
+        Some(flag),
+    );
+    let is_accepted = |reader: u8| {
+        let headers = format!("host: kv\r\nauthorization: Bearer token-of-reader-{reader}");
+        node.exchange("GET", "/members", &headers, "")
+            .starts_with("HTTP/1.1 200 ")
+    };
+    for reader in [2, 3] {
+        std::fs::write(&tokens, format!("read token-of-reader-{reader}")).unwrap();
+        node.reload();
+        assert!(is_accepted(reader) && !is_accepted(reader - 1));
+    }
+    node.process.signal(Signal::TERM);
+    node.wait_for_success();
+}
+
+#[test]
+fn routes_that_are_open_to_other_hosts_cause_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    let tokens = folder.path().join("tokens");
+    std::fs::write(&tokens, "read token-of-a-reader").unwrap();
+    let tokens = format!("--http-tokens={}", tokens.display());
+    for (flags, warns) in [
+        (["--http=0.0.0.0:0"].as_slice(), true),
+        (&["--http=0.0.0.0:0", &tokens], false),
+        (&["--http=127.0.0.1:0"], false),
+    ] {
+        let mut command = command(KV);
+        let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+        // The node cannot start in a folder that is a file, so the server never serves the routes.
+        command
+            .args(flags)
+            .arg(at)
+            .arg("--data")
+            .arg(folder.path().join("tokens"));
+        let log = processes::run("kv", command, TIMEOUT).unwrap().stderr;
+        let is_warning =
+            |line: &str| line.contains("WARN") && line.contains("any host that reaches");
+        assert_eq!(log.lines().any(is_warning), warns, "{flags:?}: {log}");
+    }
 }

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use examples::rocks::{Application, Pinned, Rocks, Transaction};
 use raft_actor::{ApplyError, ConfigArgs, EntryContext, Fatal, OnDisk, Raft};
-use raft_http::{Api, HttpArgs, Server};
+use raft_http::{HttpArgs, Server};
 use rocksdb::{Direction, IteratorMode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,6 +43,7 @@ enum Command {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 enum Query {
     Get {
         id: String,
@@ -145,28 +146,30 @@ fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
+    let mut signals = examples::Signals::listen()?;
     let args = Args::parse();
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
     let log = tracing_subscriber::fmt()
         .with_writer(io::stderr)
+        // The program outlives its terminal. Reporting a failed write there would panic.
+        .log_internal_errors(false)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()));
     log.with_env_filter(filter.from_env_lossy()).init();
-    let mut signal = Box::pin(examples::shutdown_signal()?);
     let config = args.node.config()?;
 
     // The server comes first, so that it answers `/livez` while the node starts.
     let server = Server::bind(args.server.config()?.context("--http is missing")?)?;
     let raft = tokio::select! {
         raft = Raft::start_with(config, OnDisk::<Rocks<Documents>>::new()) => raft?,
-        () = &mut signal => return Ok(()),
+        () = signals.wait_for_shutdown(&server) => return Ok(()),
     };
-    let api = Api::of::<OnDisk<Rocks<Documents>>>()
+    let api = examples::strict_api::<OnDisk<Rocks<Documents>>>()
         .blocking_queries(|db: &Rocks<Documents>| Ok(db.pin()), answer);
     server.attach(&raft, api).await?;
     println!("serving {}/v1/", server.url());
 
     let result = tokio::select! {
-        () = signal => raft.shutdown().await,
+        () = signals.wait_for_shutdown(&server) => raft.shutdown().await,
         result = raft.ended() => result,
     };
     server.shutdown().await;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use actix::{Addr, MailboxError};
 use anyhow::Context as _;
@@ -22,12 +23,13 @@ use raft_actor::{
     WaitForEnd, read_snapshot, write_snapshot,
 };
 use raft_http::axum::Router;
-use raft_http::axum::extract::{DefaultBodyLimit, Path, RawQuery, State};
+use raft_http::axum::body::Bytes;
+use raft_http::axum::extract::{DefaultBodyLimit, Path, Query, State};
 use raft_http::axum::http::StatusCode;
 use raft_http::axum::response::{IntoResponse, Response};
 use raft_http::axum::routing::{get, post, put};
 use raft_http::{Api, HttpArgs, Right, Server};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -87,17 +89,40 @@ enum Command {
     Delete { key: String },
 }
 
+/// A value with the line break that ends a response. The store, its snapshots and all responses share one copy.
+#[derive(Clone, Deserialize)]
+#[serde(from = "String")]
+struct Value(Arc<str>);
+
+impl Value {
+    fn text(&self) -> &str {
+        &self.0[..self.0.len() - 1]
+    }
+}
+
+impl From<String> for Value {
+    fn from(text: String) -> Self {
+        Self((text + "\n").into())
+    }
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.text())
+    }
+}
+
 #[derive(Default)]
-struct Store(BTreeMap<String, String>);
+struct Store(BTreeMap<String, Value>);
 
 impl StateMachine for Store {
     type Command = Command;
     /// The previous value of the key.
-    type Response = Option<String>;
+    type Response = Option<Value>;
 
-    fn apply(&mut self, _: EntryContext, command: Command) -> Result<Option<String>, ApplyError> {
+    fn apply(&mut self, _: EntryContext, command: Command) -> Result<Option<Value>, ApplyError> {
         Ok(match command {
-            Command::Put { key, value } => self.0.insert(key, value),
+            Command::Put { key, value } => self.0.insert(key, value.into()),
             Command::Delete { key } => self.0.remove(&key),
         })
     }
@@ -121,22 +146,45 @@ fn api(node: &Addr<RaftActor>) -> Api {
         .route("/kv/{key}", put(put_value).delete(delete_value))
         .layer(DefaultBodyLimit::max(MAX_VALUE_BYTES));
     let admin = Router::new().route("/leave", post(leave));
-    Api::of::<Store>()
+    examples::strict_api::<Store>()
         .queries(|store: &Store, key: String| store.0.get(&key).cloned())
         .routes(Right::Read, read.with_state(node.clone()))
         .routes(Right::Write, write.with_state(node.clone()))
         .routes(Right::Admin, admin.with_state(node.clone()))
 }
 
+/// Refuses all query parameters with the status 400, because one could be meant as a condition.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoParameters {}
+
+#[derive(Deserialize)]
+struct ReadParameters {
+    stale: Option<Flag>,
+}
+
+#[derive(Deserialize)]
+enum Flag {
+    #[serde(rename = "true", alias = "1", alias = "")]
+    On,
+    #[serde(rename = "false", alias = "0")]
+    Off,
+}
+
 async fn put_value(
     node: Node,
     Path(key): Path<String>,
+    _: Query<NoParameters>,
     value: String,
 ) -> Result<Response, Failure> {
     apply(&node, &Command::Put { key, value }).await
 }
 
-async fn delete_value(node: Node, Path(key): Path<String>) -> Result<Response, Failure> {
+async fn delete_value(
+    node: Node,
+    Path(key): Path<String>,
+    _: Query<NoParameters>,
+) -> Result<Response, Failure> {
     apply(&node, &Command::Delete { key }).await
 }
 
@@ -150,12 +198,11 @@ async fn apply(node: &Node, command: &Command) -> Result<Response, Failure> {
 async fn get_value(
     node: Node,
     Path(key): Path<String>,
-    RawQuery(query): RawQuery,
+    Query(parameters): Query<ReadParameters>,
 ) -> Result<Response, Failure> {
-    let is_stale = |parameter: &str| parameter.split('=').next() == Some("stale");
-    let consistency = match query.unwrap_or_default().split('&').any(is_stale) {
-        true => Consistency::Stale,
-        false => Consistency::Linearizable,
+    let consistency = match parameters.stale {
+        Some(Flag::On) => Consistency::Stale,
+        Some(Flag::Off) | None => Consistency::Linearizable,
     };
     let read = Read::new(move |store: &Store| store.0.get(&key).cloned());
     let read = node.send(read.consistency(consistency)).await??;
@@ -166,9 +213,15 @@ async fn get_value(
 }
 
 /// Creates a response with a value. The header `index` is the last log entry that the value reflects.
-fn respond(index: LogIndex, value: Option<String>) -> Response {
-    let body = value.map(|value| value + "\n").unwrap_or_default();
-    ([("index", index.to_string())], body).into_response()
+fn respond(index: LogIndex, value: Option<Value>) -> Response {
+    let body = value.map(|value| Bytes::from_owner(Arc::<[u8]>::from(value.0)));
+    let text = [("content-type", "text/plain; charset=utf-8")];
+    (
+        text,
+        [("index", index.to_string())],
+        body.unwrap_or_default(),
+    )
+        .into_response()
 }
 
 async fn list_members(node: Node) -> Result<String, Failure> {
@@ -190,7 +243,7 @@ async fn list_members(node: Node) -> Result<String, Failure> {
 }
 
 /// Removes this node from the cluster permanently. The program then ends.
-async fn leave(node: Node) -> Result<&'static str, Failure> {
+async fn leave(node: Node, _: Query<NoParameters>) -> Result<&'static str, Failure> {
     node.send(Leave::default()).await??;
     Ok("removed from the cluster\n")
 }
@@ -257,13 +310,15 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
+    let mut signals = examples::Signals::listen()?;
     // The log of the node. RUST_LOG selects other lines, for example RUST_LOG=debug.
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
     let log = tracing_subscriber::fmt()
         .with_writer(io::stderr)
+        // The program outlives its terminal. Reporting a failed write there would panic.
+        .log_internal_errors(false)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()));
     log.with_env_filter(filter.from_env_lossy()).init();
-    let mut signal = Box::pin(examples::shutdown_signal()?);
     let config = match args.node.config_over(Config::lead) {
         Err(missing @ ConfigArgsError::Missing { .. }) => Args::command()
             .error(ErrorKind::MissingRequiredArgument, missing)
@@ -285,7 +340,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     };
     let node = tokio::select! {
         node = start => node?,
-        () = &mut signal => return Ok(()),
+        () = signals.wait_for_shutdown(&server) => return Ok(()),
     };
     server.attach(&node, api(&node)).await?;
     let id = node.send(GetStatus).await?.id;
@@ -295,7 +350,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
 
     let result = tokio::select! {
-        () = signal => node.send(Shutdown).await?,
+        () = signals.wait_for_shutdown(&server) => node.send(Shutdown).await?,
         // The node has left the cluster, or has failed.
         result = node.send(WaitForEnd) => result?,
     };
