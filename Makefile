@@ -110,7 +110,7 @@ verify: ## run the short form of every verification tool (after make test)
 	@scripts/verify $(if $(CHANGED),--changed) $(filter-out $(SKIPPED),$(VERIFY))
 
 .PHONY: lint
-lint: setup-lint types rocksdb ## check format, clippy, JavaScript, API documentation, licences, and that raft-core does no I/O
+lint: setup-lint types lint-python rocksdb ## check format, clippy, JavaScript, Python, API documentation, licences, and that raft-core does no I/O
 	for folder in $(WORKSPACES); do cargo fmt --all --check --manifest-path $$folder/Cargo.toml; done
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/portability
@@ -253,6 +253,17 @@ types:
 	@scripts/setup types
 	$(TSC) raft-http/src/dashboard/*.js $$(find demo-chat/src -name '*.js')
 	$(TSC) --module nodenext --typeRoots tests/dashboard/node_modules/@types --types node tests/dashboard/*.mjs
+
+# Checks the Python client and its tests.
+PYTHON_FILES = examples/raft_client.py $(wildcard tests/harness/src/http/python_*.py)
+RUFF_FLAGS = --no-cache --line-length 120 --target-version py39
+.PHONY: lint-python
+lint-python:
+	@scripts/setup python
+	source scripts/lib.sh; PATH=$$cache/tools/http/clients/bin:$$PATH; \
+	ruff format --check $(RUFF_FLAGS) $(PYTHON_FILES); \
+	ruff check $(RUFF_FLAGS) --select E,F,W,B,UP,SIM $(PYTHON_FILES); \
+	mypy --strict --cache-dir $(TARGET)/mypy $(PYTHON_FILES)
 
 # Network namespaces need root. Without it, the short form lists what it skips.
 .PHONY: kubernetes

@@ -29,6 +29,8 @@ pub(super) enum Role {
     Writer,
     /// The same with `raft_http::Client`.
     RustWriter,
+    /// Uses the Python client from threads and forked processes. After a kill, it continues with new commands.
+    PythonWriter,
     /// Sends each command once, without an id. Only its errors can say that a command had no effect.
     SingleAttempts,
     /// Repeats commands without an id. This is wrong, and the test must notice it.
@@ -39,12 +41,21 @@ pub(super) enum Role {
     RustEvents,
     /// Polls `/v1/log` for pages of JSON instead of opening a stream.
     Pages,
+    /// The same with the Python client. After `compacted`, it continues at the position of a query.
+    PythonPages,
 }
 
 impl Role {
     /// Returns the text of a writer's command.
     pub(super) fn text(self, sequence: u64) -> String {
-        format!("{self:?} {sequence}")
+        format!("{self:?} {sequence} Zoë\u{2028}")
+    }
+
+    pub(super) fn is_writer(self) -> bool {
+        !matches!(
+            self,
+            Self::Events | Self::RustEvents | Self::Pages | Self::PythonPages
+        )
     }
 }
 
@@ -76,6 +87,11 @@ pub(super) enum Record {
     /// The indexes and texts of commands, and the position after them.
     Received {
         commands: Vec<(u64, String)>,
+        position: String,
+    },
+    /// The log was compacted, and a query has replaced the commands up to this index.
+    Compacted {
+        index: u64,
         position: String,
     },
 }
@@ -129,6 +145,7 @@ pub(crate) fn run_client(args: ClientArgs) -> Result<bool> {
             }
             Role::Events => client.read_events(ports[0]),
             Role::Pages => client.read_page(ports[0]),
+            Role::PythonWriter | Role::PythonPages => bail!("python_client.py has this role"),
             Role::RustWriter | Role::RustEvents => {
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
@@ -167,7 +184,9 @@ impl Client {
                 self.sequence = sequence + 1
             }
             Record::NoEffect { .. } => {}
-            Record::Received { position, .. } => self.position = position,
+            Record::Received { position, .. } | Record::Compacted { position, .. } => {
+                self.position = position
+            }
         }
     }
 

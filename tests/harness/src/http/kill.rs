@@ -4,9 +4,12 @@
 //! The next kill comes when the node is ready and new commands were acknowledged. The rounds are spread over clusters
 //! of both programs. At the end of each cluster, the journals of the clients are compared with its log.
 //!
+//! One more cluster compacts its log while the Python reader is down.
+//!
 //! With `--without-ids`, the test fails because commands are applied twice.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -15,8 +18,8 @@ use processes::{Capture, Process, command};
 
 use super::clients::{Record, Role};
 use super::cluster::{Cluster, Program, index_and_text};
-use super::eventually;
-use super::request::call;
+use super::request::{call, send};
+use super::{eventually, python};
 use crate::programs;
 use crate::random::Random;
 use crate::report::Report;
@@ -34,6 +37,10 @@ struct Client {
     acknowledged: Vec<(u64, String)>,
     without_effect: Vec<String>,
     received: Vec<(u64, String)>,
+    /// The position of a reader.
+    position: String,
+    /// The indexes that a reader has replaced with a query after `compacted`.
+    compacted: Vec<RangeInclusive<u64>>,
 }
 
 fn argument(value: &impl ValueEnum) -> Option<String> {
@@ -51,15 +58,22 @@ impl Client {
             acknowledged: Vec::new(),
             without_effect: Vec::new(),
             received: Vec::new(),
+            position: "start".to_owned(),
+            compacted: Vec::new(),
         })
     }
 
     /// Starts the client, after killing it if it is running.
     fn restart(&mut self, cluster: &Cluster) -> Result<()> {
         self.kill()?;
-        let mut client = command(programs::harness_path()?);
+        let mut client = if matches!(self.role, Role::PythonWriter | Role::PythonPages) {
+            python::script("python_client.py")
+        } else {
+            let mut harness = command(programs::harness_path()?);
+            harness.arg("http-client");
+            harness
+        };
         client
-            .arg("http-client")
             .args(argument(&self.role))
             .args(argument(&cluster.program));
         client
@@ -93,7 +107,15 @@ impl Client {
                     self.acknowledged.push((index, self.role.text(sequence)))
                 }
                 Record::NoEffect { sequence } => self.without_effect.push(self.role.text(sequence)),
-                Record::Received { commands, .. } => self.received.extend(commands),
+                Record::Received { commands, position } => {
+                    self.received.extend(commands);
+                    self.position = position;
+                }
+                Record::Compacted { index, position } => {
+                    let last = self.received.last().map_or(0, |(index, _)| *index);
+                    self.compacted.push(last + 1..=index);
+                    self.position = position;
+                }
                 Record::Session(_) | Record::Spent { .. } => {}
             }
         }
@@ -121,6 +143,8 @@ fn wait_for_progress(clients: &mut [Client], count: usize) -> Result<()> {
 }
 
 pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) -> Result<()> {
+    python::check_client(report)?;
+    run_with_compaction(report, &mut random)?;
     let rounds = report.round_count(1000, 24);
     let clusters = rounds.div_ceil(MAX_ROUNDS_PER_CLUSTER).max(2);
     let (mut done, mut acks, mut without_effect) = (0, 0, 0);
@@ -136,10 +160,12 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
         let roles = [
             writer,
             Role::RustWriter,
+            Role::PythonWriter,
             Role::SingleAttempts,
             Role::Events,
             Role::RustEvents,
             Role::Pages,
+            Role::PythonPages,
         ];
         let mut clients = roles
             .map(|role| Client::new(role, &folder))
@@ -188,7 +214,73 @@ pub(super) fn run(report: &mut Report, mut random: Random, without_ids: bool) ->
     Ok(())
 }
 
-/// Kills a node and, if `with_client`, also a client. The first three `clients` are the writers.
+/// Kills nodes and the Python clients, and restarts the reader only when no node has its next command any more.
+fn run_with_compaction(report: &mut Report, random: &mut Random) -> Result<()> {
+    let folder = report.dir().join("compaction");
+    let flags = [
+        "--snapshot-every-entries=50",
+        "--snapshot-margin-entries=20",
+    ];
+    let mut cluster = Cluster::new(Program::Kv, &folder, 3, &flags)?.start()?;
+    let mut writer = [Client::new(Role::PythonWriter, &folder)?];
+    let mut reader = [Client::new(Role::PythonPages, &folder)?];
+    reader[0].restart(&cluster)?;
+    writer[0].restart(&cluster)?;
+    let rounds = report.full_or_quick(20, 1);
+    for _ in 0..rounds {
+        wait_for_progress(&mut reader, 1)?;
+        kill_and_restart(&mut cluster, &mut writer, true, random)?;
+        reader[0].kill()?;
+        reader[0].progress()?;
+        let line = format!("GET /v1/log?after={}&limit=1", reader[0].position);
+        for port in cluster.ports() {
+            eventually("the log to be compacted", || {
+                writer[0].progress()?;
+                let status = send(port, &line, &[], "")?.status;
+                ensure!(status == 410, "the status is {status}");
+                Ok(())
+            })?;
+        }
+        reader[0].restart(&cluster)?;
+    }
+    wait_for_progress(&mut reader, 1)?;
+    let ([mut writer], [mut reader]) = (writer, reader);
+    writer.kill()?;
+    writer.progress()?;
+    let last = cluster.commit(&["end".to_owned()])?[0];
+    let is_replaced =
+        |reader: &Client, index| reader.compacted.iter().any(|range| range.contains(&index));
+    eventually("the reader to reach the end", || {
+        reader.progress()?;
+        let has_last = reader.received.iter().any(|(index, _)| *index == last);
+        ensure!(has_last || is_replaced(&reader, last), "it is running");
+        Ok(())
+    })?;
+
+    for command in &writer.acknowledged {
+        if !reader.received.contains(command) && !is_replaced(&reader, command.0) {
+            let what = format!("the Python reader skipped {command:?} without an error");
+            report.record_fault_of_kind("kill_gaps", &what, None);
+        }
+    }
+    let texts: HashSet<_> = reader.received.iter().map(|(_, text)| text).collect();
+    if texts.len() < reader.received.len() {
+        let what = "the Python reader received a command twice";
+        report.record_fault_of_kind("kill_repeats", what, None);
+    }
+    let resumed = reader.compacted.len();
+    report
+        .metrics
+        .add_at_least("kill_resumed_after_compaction", resumed, "count", rounds);
+    Ok(())
+}
+
+/// Returns the writers, which come first in `clients`, and the readers.
+fn split_by_role(clients: &mut [Client]) -> (&mut [Client], &mut [Client]) {
+    clients.split_at_mut(clients.partition_point(|client| client.role.is_writer()))
+}
+
+/// Kills a node and, if `with_client`, also a client.
 fn kill_and_restart(
     cluster: &mut Cluster,
     clients: &mut [Client],
@@ -211,7 +303,7 @@ fn kill_and_restart(
         clients[victim].restart(cluster)?;
     }
     cluster.nodes[node].wait_for("/readyz")?;
-    wait_for_progress(&mut clients[..3], ACKS_PER_RESTART)
+    wait_for_progress(split_by_role(clients).0, ACKS_PER_RESTART)
 }
 
 /// Returns the commands of a node's log up to the index `last`.
@@ -235,7 +327,7 @@ fn read_log(port: u16, last: u64) -> Result<Vec<(u64, String)>> {
 
 /// Stops the writers, and compares what all clients saw with the log. Returns whether there was no fault.
 fn audit(report: &mut Report, cluster: &Cluster, clients: &mut [Client]) -> Result<bool> {
-    let (writers, readers) = clients.split_at_mut(3);
+    let (writers, readers) = split_by_role(clients);
     for writer in writers.iter_mut() {
         writer.kill()?;
         writer.progress()?;

@@ -1,0 +1,229 @@
+"""A client for raft-actor's HTTP API, to copy into your project. It needs only Python 3.9 or later.
+
+Threads and forked processes can share a `Client`. Each request has its own connection. Commands, queries and their
+answers are values that the module `json` supports.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import ssl
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple
+from urllib.parse import quote, urlsplit
+
+# No session expires sooner after its last command.
+_MIN_SESSION_SECONDS = 10
+
+
+class RaftError(Exception):
+    """A call has failed. `effect` says whether its command was applied, by any attempt.
+
+    `code` is the server's error code, `unavailable` after the timeout, `certificate`, `proxy` or `reused_id`.
+    """
+
+    def __init__(self, code: str, detail: str, effect: Literal["none", "unknown", "applied"] = "none") -> None:
+        super().__init__(code, detail, effect)
+        self.code, self.detail, self.effect = code, detail, effect
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.detail} (effect: {self.effect})"
+
+
+class CompactedError(RaftError):
+    """The next commands are no longer in the log. Run a query, and follow the log after its position."""
+
+
+class Applied(NamedTuple):
+    """The index of a command's log entry, and the response of the state machine."""
+
+    log_index: int
+    response: Any
+
+
+class Answer(NamedTuple):
+    """The value of a query, which reflects all commands up to `position`."""
+
+    value: Any
+    position: str
+
+
+class Entry(NamedTuple):
+    """A command of the log, or `None` if it is not JSON. A refused command had no effect."""
+
+    log_index: int
+    command: Any
+    refused: bool
+    position: str
+
+
+@dataclass
+class _Session:
+    id: str
+    pid: int  # the process that opened the session
+    sequence: int = 0  # the last number that was used
+
+
+class _Reply(NamedTuple):
+    body: dict[str, Any]
+    code: str | None  # the error code
+    sent_before: bool  # whether an earlier attempt may have reached a node
+
+
+class Client:
+    """Sends each call to the nodes in turn, until one answers or `timeout` seconds have passed.
+
+    `nodes` are URLs such as `https://10.0.0.1:8001`. For a private CA or a client certificate, pass `tls`, for example
+    `ssl.create_default_context(cafile="ca.pem")`. `attempt_timeout` must be longer than the slowest query.
+    """
+
+    def __init__(
+        self,
+        nodes: Sequence[str],
+        *,
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 30,
+        attempt_timeout: float = 5,
+    ) -> None:
+        self._nodes = [urlsplit(node.rstrip("/")) for node in nodes]
+        if not nodes or any(url.scheme not in ("http", "https") or not url.hostname for url in self._nodes):
+            raise ValueError("nodes must be a list of URLs that begin with http:// or https://")
+        self._headers = {"Content-Type": "application/json", "Connection": "close"}
+        if token is not None:
+            self._headers["Authorization"] = f"Bearer {token.strip()}"
+        self._tls = tls or ssl.create_default_context()
+        self._timeout, self._attempt_timeout = timeout, attempt_timeout
+        self._current = 0
+        # A session serves one call at a time. `pop` and `append` are atomic, so there is no lock for a fork to copy.
+        self._idle: list[_Session] = []
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def propose(self, command: object) -> Applied:
+        """Waits until the command is applied. It is applied at most once, also if this raises `RaftError`."""
+        if session := self._take_session():
+            try:
+                return self._propose_in(session, command)
+            except RaftError as error:
+                # A new session knows nothing of earlier attempts, so it could apply the command again.
+                if (error.code, error.effect) != ("session_expired", "none"):
+                    raise
+        session = _Session(self._call("POST", "/v1/sessions")["session"], os.getpid())
+        return self._propose_in(session, command)
+
+    def query(self, query: object) -> Answer:
+        """Returns an answer that reflects every command that was acknowledged before."""
+        answer = self._call("POST", "/v1/queries", _encode(query))
+        return Answer(answer["value"], answer["position"])
+
+    def follow(self, after: str = "start") -> Iterator[Entry]:
+        """Yields each command after a position once, in order. It waits for new commands and for unavailable nodes.
+
+        It raises `CompactedError` instead of skipping a command.
+        """
+        wait = min(int(self._attempt_timeout / 2), 60)
+        while True:
+            try:
+                page = self._call("GET", f"/v1/log?after={quote(after)}&wait={wait}")
+            except RaftError as error:
+                if error.code == "unavailable":
+                    continue
+                raise
+            for entry in page["entries"]:
+                yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
+            after = page["next"]
+
+    def close(self) -> None:
+        """Closes the sessions of this process. Call it after the last `propose`: a cluster has at most 10,000."""
+        with suppress(RaftError):  # A session that cannot be closed expires.
+            while session := self._take_session():
+                self._call("DELETE", f"/v1/sessions/{session.id}")
+
+    def _take_session(self) -> _Session | None:
+        with suppress(IndexError):
+            while True:
+                session = self._idle.pop()
+                # After a fork, only the parent may use or close its sessions.
+                if session.pid == os.getpid():
+                    return session
+        return None
+
+    def _propose_in(self, session: _Session, command: object) -> Applied:
+        session.sequence += 1
+        proposal = f"{session.id}.{session.sequence}"
+        # Without Raft-Done-Below, the session would be full after 65,536 commands.
+        headers = {"Raft-Proposal": proposal, "Raft-Done-Below": str(session.sequence)}
+        started, is_usable = time.monotonic(), True
+        try:
+            body, code, sent_before = self._request("POST", "/v1/commands", _encode(command), headers)
+            if not sent_before and (body.get("repeated") or code == "done"):
+                is_usable = False
+                raise RaftError("reused_id", f"another process or a proxy has already sent {proposal}", "unknown")
+            is_usable = code not in ("session_expired", "other_cluster")
+        finally:
+            if is_usable:
+                self._idle.append(session)
+        if code is None:
+            return Applied(body["index"], body["response"])
+        if code in ("refused", "cancelled", "response_forgotten"):  # These outcomes are final.
+            raise RaftError(code, body["detail"], body["effect"])
+        # A node also resends commands. During a slow attempt, the session may have expired after one was applied.
+        expired_late = code == "session_expired" and time.monotonic() - started >= _MIN_SESSION_SECONDS
+        may_be_applied = sent_before or expired_late or code in ("internal", "proxy")
+        raise RaftError(code, body["detail"], "unknown" if may_be_applied else "none")
+
+    def _call(self, method: str, path: str, data: bytes | None = None) -> dict[str, Any]:
+        body, code, _ = self._request(method, path, data, {})
+        if code is not None:
+            raise (CompactedError if code == "compacted" else RaftError)(code, body["detail"])
+        return body
+
+    def _request(self, method: str, path: str, data: bytes | None, headers: dict[str, str]) -> _Reply:
+        """Repeats a request until its answer is a success or a permanent error, or the timeout has passed."""
+        deadline = time.monotonic() + self._timeout
+        node, failures, was_sent, detail = self._current, 0, False, "no attempt was made"
+        while (remaining := deadline - time.monotonic()) > 0:
+            url, timeout = self._nodes[node], min(remaining, self._attempt_timeout)
+            connection = (
+                http.client.HTTPSConnection(url.netloc, timeout=timeout, context=self._tls)
+                if url.scheme == "https"
+                else http.client.HTTPConnection(url.netloc, timeout=timeout)
+            )
+            try:
+                with closing(connection):
+                    connection.connect()
+                    sent_before, was_sent = was_sent, True
+                    connection.request(method, url.path + path, data, {**self._headers, **headers})
+                    response = connection.getresponse()
+                    content = response.read()  # `json` decodes these bytes as UTF-8.
+                if response.status < 300:
+                    return _Reply({} if response.status == 204 else json.loads(content), None, sent_before)
+                problem = {"code": "proxy", "detail": f"status {response.status}"}
+                if response.getheader("Content-Type") == "application/problem+json":
+                    problem = json.loads(content)
+                if response.status not in (408, 429, 502, 503, 504):
+                    return _Reply(problem, problem["code"], sent_before)
+                detail = f"{url.netloc}: {problem['detail']}"
+            except (OSError, http.client.HTTPException, ValueError) as error:
+                detail = f"{url.netloc}: {error!r}"
+                if isinstance(error, ssl.SSLCertVerificationError) and failures == len(self._nodes) - 1:
+                    return _Reply({"detail": detail}, "certificate", was_sent)
+            node = self._current = (node + 1) % len(self._nodes)
+            failures += 1
+            if failures % len(self._nodes) == 0:
+                time.sleep(min(0.05 * failures / len(self._nodes), 0.5))
+        return _Reply({"detail": detail}, "unavailable", was_sent)
+
+
+def _encode(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
