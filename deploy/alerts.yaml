@@ -137,3 +137,38 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.
+
+      # Health checks answer 503 on purpose: a follower always does so for /leader.
+      - alert: RaftHttpErrors
+        expr: |
+          sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics", status=~"5.."}[5m]))
+            / sum by (job, node) (rate(raft_http_requests_total{route!~"/livez|/readyz|/leader|/metrics"}[5m])) > 0.05
+        for: 10m # longer than one election stays in the rate
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5% of the HTTP requests to node {{ $labels.node }} fail. The labels `route` and `status` say which.
+
+      # Other routes, such as /v1/log, wait on purpose. Replace /kv/.* with the routes on which your program writes.
+      - alert: RaftHttpSlowCommands
+        expr: |
+          histogram_quantile(0.99, sum by (job, node, le) (rate(
+            raft_http_request_duration_seconds_bucket{method!="GET", route=~"/v1/commands|/v1/batches|/kv/.*"}[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} answers commands slowly. Check the disks, the network and the state machine.
+
+      # At the limit, a new connection replaces an idle one. Streams and running requests keep theirs.
+      - alert: RaftHttpManyConnections
+        expr: raft_http_connections / raft_http_connections_limit > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} is near its limit of HTTP connections. Make the clients' pools smaller, or use more nodes.
+
+      # Without https, this metric is absent.
+      - alert: RaftHttpCertificateExpires
+        expr: raft_http_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: The HTTP certificate of node {{ $labels.node }} is valid for less than 14 days. Renew it.

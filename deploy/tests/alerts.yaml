@@ -13,6 +13,7 @@ tests:
       - { series: 'raft_failure_tolerance_possible{job="kv", node="1"}', values: "1x9 NaN 1x19" }
       - { series: 'raft_member_healthy{job="kv", node="1", peer="2"}', values: "1x9 NaN 0 0 1x17" }
       - { series: 'raft_replicas_differ{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_damage_found_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1 1 0x18" }
       - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_leader_changes_total{job="kv", node="1"}', values: "1x9 2 3 4x18" }
@@ -28,6 +29,20 @@ tests:
       - { series: 'raft_sessions{job="kv", node="1"}', values: "5000x30" }
       - { series: 'raft_refused_total{job="kv", node="1", reason="joining"}', values: "0x9 3x20" }
       - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "2592000x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="POST", route="/v1/commands", status="200"}', values: "0+100x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="POST", route="/v1/commands", status="409"}', values: "0+50x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="POST", route="/v1/commands", status="503"}', values: "0x9 100x20" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="GET", route="/leader", status="503"}', values: "0+60x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="GET", route="/readyz", status="503"}', values: "0+60x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="POST", route="/v1/commands", le="1"}', values: "0+100x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="POST", route="/v1/commands", le="2.5"}', values: "0+100x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="POST", route="/v1/commands", le="+Inf"}', values: "0+100x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="GET", route="/v1/log", le="1"}', values: "0x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="GET", route="/v1/log", le="2.5"}', values: "0+100x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="GET", route="/v1/log", le="+Inf"}', values: "0+100x30" }
+      - { series: 'raft_http_connections{job="kv", node="1"}', values: "3000x9 4096 3000x19" }
+      - { series: 'raft_http_connections_limit{job="kv", node="1"}', values: "4096x30" }
+      - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "2592000x30" }
       # A cluster of one node cannot tolerate a failure.
       - { series: 'raft_failure_tolerance{job="single", node="1"}', values: "0x30" }
       - { series: 'raft_failure_tolerance_possible{job="single", node="1"}', values: "0x30" }
@@ -245,3 +260,42 @@ tests:
           - exp_labels: { job: kv, severity: warning }
             exp_annotations:
               summary: A node of kv has lost its data folder. Check that the folder is on a lasting volume.
+
+  - name: an HTTP server fails, is slow and almost full, and its certificate expires, while its health checks succeed
+    interval: 1m
+    input_series:
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="PUT", route="/kv/{key}", status="200"}', values: "0+90x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="PUT", route="/kv/{key}", status="504"}', values: "0+10x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="GET", route="/livez", status="200"}', values: "0+600x30" }
+      - { series: 'raft_http_requests_total{job="kv", node="1", method="GET", route="/metrics", status="200"}', values: "0+600x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="PUT", route="/kv/{key}", le="1"}', values: "0+90x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="PUT", route="/kv/{key}", le="2.5"}', values: "0+100x30" }
+      - { series: 'raft_http_request_duration_seconds_bucket{job="kv", node="1", method="PUT", route="/kv/{key}", le="+Inf"}', values: "0+100x30" }
+      - { series: 'raft_http_connections{job="kv", node="1"}', values: "3500x30" }
+      - { series: 'raft_http_connections_limit{job="kv", node="1"}', values: "4096x30" }
+      - { series: 'raft_http_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "864000x30" }
+    alert_rule_test:
+      - alertname: RaftHttpErrors
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: More than 5% of the HTTP requests to node 1 fail. The labels `route` and `status` say which.
+      - alertname: RaftHttpSlowCommands
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: Node 1 answers commands slowly. Check the disks, the network and the state machine.
+      - alertname: RaftHttpManyConnections
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: Node 1 is near its limit of HTTP connections. Make the clients' pools smaller, or use more nodes.
+      - alertname: RaftHttpCertificateExpires
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: The HTTP certificate of node 1 is valid for less than 14 days. Renew it.

@@ -177,6 +177,15 @@ def check_start(cluster):
         cluster.wait_for(f"{url}/readyz")
         cluster.put(url, "a")
         require(request(f"{url}/kv/a", token=None)[0] == 401, f"{cluster.recipe}: a client needs no token")
+        # A route or status has metrics only after its first request. Followers answer /leader with 503.
+        for path in ["/leader", "/metrics", "/kv/a", "/v1/log"]:
+            request(url + path)
+        request(f"{url}/v1/batches", b'{"commands": []}')
+    # The node must outlive the unit's reload.
+    reload = unit_setting("ExecReload").replace("/bin/kill", "kill").replace("$MAINPID", str(cluster.nodes[host].pid))
+    cluster.shell(host, reload)
+    log = cluster.folder / f"{host}.log"
+    cluster.wait_for(f"{url}/livez", None, lambda _: "received SIGHUP" in log.read_text())
     # A second process cannot start on the same addresses and folder.
     options = {"env": cluster.environment, "capture_output": True, "timeout": TIMEOUT_SECONDS}
     code = subprocess.run(cluster.command_line(host), **options).returncode
@@ -227,7 +236,8 @@ def check_names(query, caption, metrics):
         for matchers in re.findall(rf"{name}\{{(.*?)\}}", query):
             for label, values in re.findall(r'(\w+)[=!~]+"(.*?)"', matchers):
                 for value in values.split("|"):
-                    require(label == "job" or f'{label}="{value}"' in series, f'{name} has no {label}="{value}"')
+                    exists = label == "job" or re.search(rf'\b{label}="{value}"', series)
+                    require(exists, f'{name} has no {label}="{value}"')
     groups = re.findall(r"\b(?:by|on|without|ignoring) \((.*?)\)", query)
     grouped = set(re.findall(r"\w+", " ".join(groups)))
     require(grouped <= labels, f"unknown labels {grouped - labels}: {query}")
