@@ -174,7 +174,7 @@ impl Proposal {
 /// Whether an outcome shows that the cluster has seen the proposal id before.
 fn is_repeat(outcome: &Result<Applied, ClientError>) -> bool {
     match outcome {
-        Ok(applied) => applied.repeated,
+        Ok(applied) => applied.repeated == Some(true),
         Err(error) => error
             .problem()
             .is_some_and(|it| it.repeated || it.code == Code::Done),

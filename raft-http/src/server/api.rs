@@ -350,7 +350,7 @@ impl Api {
             term: term.0,
             response_base64: (has_response && json.is_none()).then(|| response.into()),
             response: json.unwrap_or_default(),
-            repeated: false,
+            repeated: None,
         }
     }
 }

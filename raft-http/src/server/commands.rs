@@ -80,7 +80,7 @@ fn to_wire(
     outcome: Result<Committed, ProposeError>,
     flag: RepeatFlag,
 ) -> Result<Applied, Problem> {
-    let repeated = flag.is_some_and(|flag| flag.load(Ordering::Acquire));
+    let repeated = flag.map(|flag| flag.load(Ordering::Acquire));
     match outcome {
         Ok(committed) => Ok(Applied {
             repeated,
@@ -90,7 +90,7 @@ fn to_wire(
             Err(Problem::from(error).of_proposal(cluster.qualify(id)))
         }
         Err(error) => Err(Problem {
-            repeated,
+            repeated: repeated == Some(true),
             ..error.into()
         }),
     }

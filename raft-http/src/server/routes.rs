@@ -223,11 +223,18 @@ fn to_json(mut description: OpenApi) -> Bytes {
         .get_or_insert_default()
         .add_security_scheme("token", token);
     let mut json = serde_json::to_value(description).unwrap_or_default();
-    // Generated clients fail on a value that an enum does not list.
-    for name in ["Code", "MemberState"] {
-        if let Value::Object(schema) = &mut json["components"]["schemas"][name] {
-            let known = schema.remove("enum").unwrap_or_default();
+    // Later releases add values and fields. Generated clients fail on those unless the description allows them.
+    let schemas = json["components"]["schemas"].as_object_mut();
+    for (name, schema) in schemas.into_iter().flatten() {
+        let Value::Object(schema) = schema else {
+            continue;
+        };
+        if name != "Effect"
+            && let Some(known) = schema.remove("enum")
+        {
             schema.insert("x-extensible-enum".to_owned(), known);
+        } else if schema.contains_key("properties") {
+            schema.entry("additionalProperties").or_insert(true.into());
         }
     }
     // Generators know only signed integers, and 32 signed bits are too few for a `u32`.

@@ -191,9 +191,9 @@ async fn other_hosts_have_rights_only_on_a_trusted_network() {
     }
 }
 
-type Ca = CertifiedIssuer<'static, KeyPair>;
+pub(crate) type Ca = CertifiedIssuer<'static, KeyPair>;
 
-fn new_ca() -> Ca {
+pub(crate) fn new_ca() -> Ca {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
@@ -207,14 +207,14 @@ fn issue(ca: &Ca) -> (rcgen::Certificate, KeyPair) {
     (params.signed_by(&key, ca).unwrap(), key)
 }
 
-fn write_certificate(ca: &Ca, folder: &Path) {
+pub(crate) fn write_certificate(ca: &Ca, folder: &Path) {
     let (certificate, key) = issue(ca);
     std::fs::write(folder.join("pem"), certificate.pem()).unwrap();
     std::fs::write(folder.join("key"), key.serialize_pem()).unwrap();
 }
 
-/// Makes a request over TLS, with a certificate from `client_ca` if there is one.
-async fn https(
+/// Makes a request over TLS 1.2, with a certificate from `client_ca` if there is one.
+pub(crate) async fn https(
     http: &Http,
     server_ca: &Ca,
     client_ca: Option<&Ca>,
@@ -223,7 +223,8 @@ async fn https(
     let mut roots = rustls::RootCertStore::empty();
     roots.add(server_ca.der().clone()).unwrap();
     #[allow(deprecated)] // The provider that the library uses.
-    let config = rustls::ClientConfig::builder().with_root_certificates(roots);
+    let config = rustls::ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS12])
+        .with_root_certificates(roots);
     let config = match client_ca.map(issue) {
         None => config.with_no_client_auth(),
         Some((certificate, key)) => {
@@ -331,4 +332,66 @@ async fn tokens_are_read_from_a_file() {
     http.post("/v1/commands", json!(1))
         .await
         .problem(403, "forbidden", "none");
+}
+
+#[tokio::test]
+async fn only_allowed_origins_can_use_the_api_from_a_browser() {
+    const APP: &str = "https://app.example.test";
+    let access = Access::new().allow_origin("https://App.example.test:443/");
+    let access = access
+        .token(token("read"), [Right::Read])
+        .token(token("all"), [Right::Read, Right::Write]);
+    let cluster = Served::plain_with(1, |config| config.access(access.clone())).await;
+    let from = |origin| {
+        cluster
+            .http(1)
+            .with("origin", origin)
+            .with("sec-fetch-site", "cross-site")
+    };
+    let preflight = from(APP).with("access-control-request-method", "POST");
+    let preflight = preflight.with(
+        "access-control-request-headers",
+        "authorization,raft-proposal",
+    );
+    let headers = preflight.send("OPTIONS", "/v1/commands", "").await.headers;
+    assert_eq!(headers["access-control-allow-origin"], APP);
+    assert_eq!(
+        headers["access-control-allow-headers"],
+        "authorization,raft-proposal"
+    );
+
+    for (path, right, status) in [
+        ("/v1/log", "read", 200),
+        ("/v1/log", "all", 401),
+        ("/v1/node", "read", 401),
+    ] {
+        let answer = from(APP)
+            .get(&format!("{path}?access_token={}", token(right)))
+            .await;
+        assert_eq!(answer.status, status, "{path} {right}");
+        assert_eq!(answer.headers["access-control-allow-origin"], APP);
+    }
+    for origin in [
+        "http://app.example.test",
+        "https://app.example.test:8443",
+        "null",
+    ] {
+        let http = from(origin).with("authorization", &format!("Bearer {}", token("all")));
+        let answer = http.post("/v1/commands", json!(1)).await;
+        assert!(!answer.headers.contains_key("access-control-allow-origin"));
+        answer.problem(403, "foreign_origin", "none");
+    }
+    for origin in [
+        "*",
+        "null",
+        "app.example.test",
+        "https://*.example.test",
+        "https://example.test/app",
+    ] {
+        let config = HttpConfig::new("127.0.0.1:0").access(Access::new().allow_origin(origin));
+        assert!(
+            matches!(Server::bind(config), Err(ServeError::Origin(_))),
+            "{origin}"
+        );
+    }
 }

@@ -12,13 +12,13 @@ use raft_actor::{NodeId, SnapshotPolicy};
 use raft_http::axum::response::{IntoResponse as _, Response};
 use raft_http::axum::{self, Router, body::Body};
 use raft_http::wire::{Code, Effect, LogEntry};
-use raft_http::{Access, Api, Client, ClientConfig, ClientError, LogEvent, Method, Right};
+use raft_http::{Access, Api, Client, ClientConfig, ClientError, Command, LogEvent, Method, Right};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 
-use crate::support::{Http, PATIENCE, Served, within};
+use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, within};
 
 fn add(by: u64) -> Value {
     json!({"key": "a", "by": by})
@@ -190,10 +190,9 @@ async fn commands_are_applied_once_behind_a_proxy_that_drops_each_tenth_response
     let url = proxy(async move |request| {
         let number = count.fetch_add(1, Relaxed);
         let response = request.forward(&nodes[number % 3]).await;
-        match number % 30 {
-            0 => request.forward(&nodes[1]).await,
-            10 => StatusCode::BAD_GATEWAY.into_response(),
-            20 => broken(),
+        match number % 20 {
+            0 => StatusCode::BAD_GATEWAY.into_response(),
+            10 => broken(),
             _ => response,
         }
     });
@@ -560,4 +559,43 @@ fn invalid_settings_name_their_cause() {
         connect(["[::1]:8001/raft/"]).url(),
         "http://[::1]:8001/raft"
     );
+}
+
+#[tokio::test]
+async fn a_number_that_another_process_has_used_is_an_error_and_ends_the_session() {
+    let cluster = Served::counters(1).await;
+    let (node, is_forked) = (cluster.http(1), Arc::new(Mutex::new(true)));
+    let client = connect([proxy(async move |request| {
+        if request.session().is_some() && std::mem::take(&mut *is_forked.lock().unwrap()) {
+            let mut other = request.json();
+            other["commands"][0]["command"] = add(10);
+            node.post("/v1/batches", other).await.ok();
+        }
+        request.forward(&node).await
+    })
+    .await]);
+    let error = client.propose(add(1)).await.unwrap_err();
+    assert!(error.to_string().contains(".1 was already used"), "{error}");
+    assert_eq!(
+        (error.effect(), error.is_temporary()),
+        (Effect::Unknown, false)
+    );
+    let applied = client.propose(add(1)).await.unwrap();
+    assert_eq!(applied.response.as_str(), "11");
+    assert!(cluster.raft(1).metrics().contains("raft_http_requests_total{node=\"1\",method=\"POST\",route=\"/v1/sessions\",status=\"201\"} 2"));
+}
+
+#[tokio::test]
+async fn a_typed_node_can_be_served_and_receives_typed_commands() {
+    let cluster = Served::counters(1).await;
+    let typed = cluster.raft(1).of::<Counters>();
+    let server = raft_http::serve("127.0.0.1:0", &typed, counters_api())
+        .await
+        .unwrap();
+    let command = Command::of(&Add {
+        key: "a".to_owned(),
+        by: 3,
+    });
+    let applied = connect([server.url()]).propose(command.unwrap()).await;
+    assert_eq!(applied.unwrap().response.as_str(), "3");
 }

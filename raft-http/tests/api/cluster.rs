@@ -331,7 +331,10 @@ async fn the_stream_continues_without_a_leader_and_ends_with_the_node() {
     let http = served.http(1).with("accept", "text/event-stream");
     let socket = TcpStream::connect(&http.address).await.unwrap();
     let response = http.open_on(socket, "GET", "/v1/cluster", "").await;
-    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert_eq!(
+        response.headers()["content-type"],
+        "text/event-stream; charset=utf-8"
+    );
     let (mut body, mut text) = (response.into_body(), String::new());
     let mut next = async || {
         while !text.contains("\n\n") {

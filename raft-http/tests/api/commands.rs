@@ -116,12 +116,19 @@ async fn without_a_state_machine_json_and_bytes_are_stored_as_they_are() {
 
 #[tokio::test]
 async fn a_retry_with_a_proposal_id_counts_once() {
-    let cluster = Served::counters(3).await;
+    let cluster = Served::counters_with(3, patient).await;
     let session = open_session(&cluster.http(1)).await;
     let id = |sequence: u64| format!("{session}.{sequence}");
     let http = |node, sequence| cluster.http(node).with("raft-proposal", &id(sequence));
     let first = http(1, 1).post("/v1/commands", add(5)).await.ok();
-    assert_eq!(http(2, 1).post("/v1/commands", add(5)).await.ok(), first);
+    let mut again = first.clone();
+    assert_eq!(
+        std::mem::replace(&mut again["repeated"], json!(true)),
+        false
+    );
+    for node in 1..=3 {
+        assert_eq!(http(node, 1).post("/v1/commands", add(5)).await.ok(), again);
+    }
     assert_eq!(value(&cluster.http(3)).await, 5);
 
     let status = async |method, sequence| {
@@ -149,6 +156,10 @@ async fn a_retry_with_a_proposal_id_counts_once() {
         .post("/v1/commands", add(0))
         .await
         .problem(422, "refused", "none");
+    for node in 1..=3 {
+        let again = http(node, 3).post("/v1/commands", add(1)).await;
+        assert_eq!(again.problem(422, "refused", "none")["repeated"], true);
+    }
     let refused = status("GET", 3).await.ok();
     assert_eq!(
         (&refused["state"], &refused["reason"]),
@@ -220,6 +231,14 @@ async fn an_error_that_does_not_settle_a_proposal_claims_nothing() {
     );
     let answer = http.post("/v1/commands", add(1)).await;
     assert_eq!(answer.headers["retry-after"], "1");
+    assert_eq!(answer.headers["connection"], "close");
+    let batch = http
+        .post("/v1/batches", json!({"commands": [{"command": add(1)}]}))
+        .await;
+    assert_eq!(
+        (batch.status, &batch.headers["connection"]),
+        (200, &"close".parse().unwrap())
+    );
     answer.problem(503, "no_leader", "none");
 
     assert_eq!(
@@ -433,4 +452,99 @@ async fn the_router_works_below_a_prefix() {
         .post("/ops/raft/v1/commands", json!(1))
         .await
         .problem(403, "foreign_origin", "none");
+}
+
+#[tokio::test]
+async fn of_concurrent_first_attempts_with_one_id_only_one_is_not_a_repeat() {
+    let cluster = Served::counters_with(3, patient).await;
+    let session = open_session(&cluster.http(1)).await;
+    for sequence in 1..=25 {
+        let attempt = async |node| {
+            let http = cluster
+                .http(node)
+                .with("raft-proposal", &format!("{session}.{sequence}"));
+            http.post("/v1/commands", add(1)).await.ok()
+        };
+        let answers = futures_util::future::join_all([1, 2, 3, 3].map(attempt)).await;
+        assert_eq!(
+            answers.iter().filter(|it| it["repeated"] == false).count(),
+            1,
+            "{answers:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_number_of_a_nodes_own_session_drops_no_other_command() {
+    let cluster = Served::counters_with(3, patient).await;
+    for (own, other) in [(1, 2), (2, 3), (3, 1)] {
+        let (http, other) = (cluster.http(own), cluster.http(other));
+        let index = http.post("/v1/commands", add(1)).await.ok()["index"]
+            .as_u64()
+            .unwrap();
+        let position = http.post("/v1/queries", json!("a")).await.ok()["position"].take();
+        // The node has opened its session with the entry before its first command.
+        let id = |sequence| {
+            format!(
+                "{}-{}.{sequence}",
+                &position.as_str().unwrap()[..8],
+                index - 1
+            )
+        };
+        let retry = http
+            .with("raft-proposal", &id(1))
+            .post("/v1/commands", add(1))
+            .await;
+        assert_eq!(retry.ok()["index"], index);
+        let next = http
+            .with("raft-proposal", &id(2))
+            .post("/v1/commands", add(10))
+            .await;
+        next.problem(409, "beyond_window", "unknown");
+        assert_eq!(
+            http.send("DELETE", &format!("/v1/proposals/{}", id(2)), "")
+                .await
+                .status,
+            409
+        );
+
+        // Other nodes cannot know which numbers were issued, so the node itself must notice the loss.
+        other
+            .with("raft-proposal", &id(2))
+            .post("/v1/commands", add(10))
+            .await
+            .ok();
+        assert_eq!(
+            http.post("/v1/commands", add(100)).await.json["effect"],
+            "none"
+        );
+        assert_eq!(
+            http.post("/v1/commands", add(100)).await.ok()["response"],
+            111 * own
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_description_suits_generated_clients() {
+    let description = Served::plain(1)
+        .await
+        .http(1)
+        .get("/v1/openapi.json")
+        .await
+        .ok();
+    let text = description.to_string();
+    assert!(text.contains("int64") && !text.contains("uint64") && !text.contains("int32"));
+    let code = &description["components"]["schemas"]["Code"];
+    assert_eq!(
+        (&code["type"], &code["enum"]),
+        (&json!("string"), &Value::Null)
+    );
+    assert_eq!(code["x-extensible-enum"][0], "invalid");
+    for (name, is_open) in [("Applied", true), ("Batch", false)] {
+        assert_eq!(
+            description["components"]["schemas"][name]["additionalProperties"],
+            is_open
+        );
+    }
 }

@@ -166,20 +166,96 @@ async fn at_the_connection_limit_clients_are_refused_and_operators_are_served() 
     })
     .await;
     let http = cluster.http(1);
-    let mut idle = Vec::new();
+    let mut busy = Vec::new();
     for _ in 0..100 {
-        idle.push(TcpStream::connect(&http.address).await.unwrap());
+        let mut stream =
+            begin_command(&http, "content-length: 1\r\nexpect: 100-continue", b"").await;
+        // The answer shows that the request has begun.
+        within(stream.read(&mut [0; 100])).await.unwrap();
+        busy.push(stream);
     }
     http.post("/v1/commands", json!(1))
         .await
         .problem(503, "busy", "none");
+    let mut silent = Vec::new();
+    for _ in 0..100 {
+        silent.push(TcpStream::connect(&http.address).await.unwrap());
+    }
     for path in ["/livez", "/metrics"] {
         assert_eq!(http.get(path).await.status, 200);
     }
-    assert_eq!(within(idle[10].read(&mut [0])).await.unwrap(), 0);
-    drop(idle);
+    assert_eq!(within(silent[0].read(&mut [0])).await.unwrap(), 0);
+    drop(busy);
     eventually(async || (http.post("/v1/commands", json!(1)).await.status == 200).then_some(()))
         .await;
+}
+
+#[tokio::test]
+async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
+    for sent in [
+        "GET /livez HTTP/1.1\r\n\r\n",
+        "GET /livez HTTP/1.1\r\nhost: ",
+        "",
+    ] {
+        let cluster = Served::plain_with(1, |config| {
+            config.max_connections(2).idle_timeout(PATIENCE * 2)
+        })
+        .await;
+        let (http, mut idle) = (cluster.http(1), Vec::new());
+        for _ in 0..2 {
+            idle.push(TcpStream::connect(&http.address).await.unwrap());
+            idle.last_mut()
+                .unwrap()
+                .write_all(sent.as_bytes())
+                .await
+                .unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        eventually(async || {
+            (http.post("/v1/commands", json!(1)).await.status == 200).then_some(())
+        })
+        .await;
+        let _ = within(idle[0].read_to_end(&mut Vec::new())).await;
+    }
+}
+
+#[tokio::test]
+async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
+    let timeout = Duration::from_secs(2);
+    let cluster = Served::plain_with(1, |config| {
+        config.idle_timeout(timeout).keep_alive(PATIENCE * 2)
+    })
+    .await;
+    let mut stream = TcpStream::connect(&cluster.http(1).address).await.unwrap();
+    stream
+        .write_all(b"GET /livez HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    tokio::time::sleep(timeout + timeout / 2).await;
+    stream
+        .write_all(b"GET /livez HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    tokio::time::sleep(timeout / 2).await;
+    let mut answers = String::new();
+    // Bytes that arrive during a request would not start the timeout, so keep sending.
+    let (mut reader, mut writer) = stream.split();
+    let send_slowly = async {
+        writer.write_all(b"GET /").await.unwrap();
+        while writer.write_all(b"a").await.is_ok() {
+            tokio::time::sleep(timeout / 10).await;
+        }
+    };
+    let _ = within(async { tokio::join!(reader.read_to_string(&mut answers), send_slowly) }).await;
+    assert_eq!(answers.matches("200 OK").count(), 2);
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_half_of_the_connection_gets_its_answer() {
+    let cluster = Served::plain(1).await;
+    let mut stream = begin_command(&cluster.http(1), "content-length: 1", b"x").await;
+    stream.shutdown().await.unwrap();
+    assert_eq!(status_line(stream).await, "HTTP/1.1 200");
 }
 
 #[tokio::test]

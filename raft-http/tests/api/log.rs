@@ -21,14 +21,14 @@ struct Event {
 }
 
 /// A stream, which is parsed by the rules of the HTML standard.
-struct Events {
+pub(crate) struct Events {
     headers: http::HeaderMap,
     body: Incoming,
     buffer: Vec<u8>,
 }
 
 impl Events {
-    async fn open(http: &Http, query: &str) -> Self {
+    pub(crate) async fn open(http: &Http, query: &str) -> Self {
         // With a small buffer, the server soon notices that a test does not read.
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(128 << 10).unwrap();
@@ -54,7 +54,12 @@ impl Events {
                 let rest = self.buffer.split_off(end);
                 let line = std::mem::replace(&mut self.buffer, rest);
                 assert!(!line.contains(&b'\r'), "a browser would end the line there");
-                return Some(String::from_utf8(line[..end - 1].to_vec()).unwrap());
+                let line = String::from_utf8(line[..end - 1].to_vec()).unwrap();
+                assert!(
+                    !line.contains(['\u{85}', '\u{2028}', '\u{2029}']),
+                    "Python would end the line there"
+                );
+                return Some(line);
             }
             searched = self.buffer.len();
             let frame = within(self.body.frame()).await?.ok()?;
@@ -94,7 +99,7 @@ impl Events {
     }
 
     /// Returns the data of the next event, which must have this name. `progress` is skipped unless it is asked for.
-    async fn expect(&mut self, name: &str) -> Value {
+    pub(crate) async fn expect(&mut self, name: &str) -> Value {
         let event = match name {
             "progress" => self.next().await,
             _ => self.next_but_progress().await,
@@ -104,7 +109,7 @@ impl Events {
         event.data
     }
 
-    async fn expect_end(mut self, code: &str) -> Value {
+    pub(crate) async fn expect_end(mut self, code: &str) -> Value {
         let problem = self.expect("end").await;
         assert_eq!(problem["code"], code, "{problem}");
         assert!(self.next().await.is_none());
@@ -207,7 +212,10 @@ async fn an_idle_stream_starts_at_once_and_reports_progress() {
     let new = propose(&served.raft(1), ["2"]).await;
     assert_eq!(events.expect("progress").await["index"], old);
     assert_eq!(events.expect("command").await["index"], new);
-    assert_eq!(events.headers["content-type"], "text/event-stream");
+    assert_eq!(
+        events.headers["content-type"],
+        "text/event-stream; charset=utf-8"
+    );
     assert_eq!(events.headers["x-accel-buffering"], "no");
     assert_eq!(events.headers["cache-control"], "no-store, no-transform");
 
@@ -521,4 +529,22 @@ async fn stalled_readers_give_up_their_memory_for_others() {
         }
     }
     panic!("no stalled reader has lost its response");
+}
+
+#[tokio::test]
+async fn a_stream_names_its_charset_and_resumes_from_a_parameter() {
+    let cluster = Served::plain(1).await;
+    let (http, text) = (cluster.http(1), json!("Zoë \u{85}\u{2028}\u{2029}"));
+    let first = http.post("/v1/commands", json!(1)).await.ok();
+    http.post("/v1/commands", text.clone()).await.ok();
+    let mut events = Events::open(
+        &http,
+        &format!("after=start&lastEventId={}", first["index"]),
+    )
+    .await;
+    assert_eq!(
+        events.headers["content-type"],
+        "text/event-stream; charset=utf-8"
+    );
+    assert_eq!(events.expect("command").await["command"], text);
 }

@@ -10,5 +10,6 @@ mod commands;
 mod dashboard;
 mod limits;
 mod log;
+mod operation;
 mod queries;
 mod support;

@@ -1,4 +1,4 @@
-//! Queries that run on other threads.
+//! Queries that run on other threads, and the limit of running queries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -151,4 +151,29 @@ async fn queries_of_clients_that_have_left_count_towards_the_limit() {
 
     probe.released.store(1, SeqCst);
     eventually(async || (query(&http, "a").await.status == 200).then_some(())).await;
+}
+
+#[tokio::test]
+async fn few_answers_of_concurrent_queries_exist_at_a_time() {
+    /// Counts the answers that exist. Encoding it takes a while, as for a large value.
+    struct Large(Arc<()>);
+    impl serde::Serialize for Large {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            std::thread::sleep(Duration::from_millis(1));
+            to.serialize_u64(Arc::strong_count(&self.0) as u64 - 1)
+        }
+    }
+    let nodes = TestCluster::new(1).unwrap().start_with(Counters::default);
+    let api = || {
+        let answers = Arc::new(());
+        Api::new().queries(move |_: &Counters, _: String| Large(Arc::clone(&answers)))
+    };
+    let served = Served::serve(nodes.await.unwrap(), 1, api, |config| config).await;
+    let http = served.http(1);
+    let answers = futures_util::future::join_all((0..200).map(|_| query(&http, "a"))).await;
+    let most = answers
+        .into_iter()
+        .map(|it| it.ok()["value"].as_u64())
+        .max();
+    assert!(most.flatten().unwrap() <= 16, "{most:?}");
 }
