@@ -1,16 +1,16 @@
 //! Clients that stop reading, stop sending or only connect must not harm a node.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use socket2::{Domain, Socket, Type};
 
 use super::cluster::{Cluster, Node, Program};
-use super::request::{ACCEPT_EVENTS, call, connect, get, head, subscribe};
+use super::request::{ACCEPT_EVENTS, call, connect, get, head, receive_head, subscribe};
 use super::{TIMEOUT, add_duration, eventually};
 use crate::replicas::memory::{read_usage, reset_peak_memory};
 use crate::report::Report;
@@ -23,8 +23,11 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
 
     // In the short form, other programs can keep the processors from a leader for a second.
     let patient = ["--election-timeout-min=2s", "--election-timeout-max=3s"];
-    let flags = report.full_or_quick(&[][..], &patient);
-    let mut cluster = Cluster::new(Program::Chat, &report.dir().join("chat"), 3, flags)?.start()?;
+    let mut flags = report.full_or_quick(vec![], patient.to_vec());
+    // A reader whose page fits into its buffers has an idle connection.
+    flags.push("--http-keep-alive=10s");
+    let mut cluster =
+        Cluster::new(Program::Chat, &report.dir().join("chat"), 3, &flags)?.start()?;
     // Even after the last reader's position, more follows than the buffers of its connection hold.
     let readers = report.full_or_quick(1000, 200);
     let large_bytes = report.full_or_quick(1_000_000, 64 << 10);
@@ -40,7 +43,19 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
         .context("stalled connections")?;
     shut_down_with_streams(report, &mut cluster).context("a shutdown with open streams")?;
     drop(cluster);
-    exceed_open_files(report).context("more connections than open files")
+    exceed_open_files(report).context("more connections than open files")?;
+    if files.maximum.is_some_and(|maximum| maximum < 8192) {
+        report.record_skip("idle connections and large answers need a limit of 8,192 open files");
+        return Ok(());
+    }
+    fill_with_idle_connections(report).context("idle connections")?;
+    for (name, line, body) in [
+        ("queries", "POST /v1/queries", "\"1\""),
+        ("own_route", "GET /kv/1", ""),
+    ] {
+        query_large_value(report, name, line, body).context(line)?;
+    }
+    Ok(())
 }
 
 /// Requests the log, and reads nothing.
@@ -225,4 +240,98 @@ fn exceed_open_files(report: &mut Report) -> Result<()> {
     let _idle = (!report.is_quick).then_some(idle);
     wait_until_closed(node, files)?;
     cluster.commit(&["after".to_owned()]).map(drop)
+}
+
+/// Fills the node's limit with connections that wait for their second request, as those of a pool do.
+fn fill_with_idle_connections(report: &mut Report) -> Result<()> {
+    const LIMIT: usize = 4096;
+    let cluster = Cluster::new(Program::Kv, &report.dir().join("idle"), 1, &[])?.start()?;
+    let node = &cluster.nodes[0];
+    let request = |line: &str, body: &str| {
+        let mut stream = connect(node.port)?;
+        stream.write_all((head(line, &[], body.len()) + body).as_bytes())?;
+        receive_head(stream, line)
+    };
+    let mut pool = (0..LIMIT)
+        .map(|_| request("GET /livez", ""))
+        .collect::<Result<Vec<_>>>()?;
+    // Only a connection that has been idle for 100 ms can be replaced.
+    thread::sleep(Duration::from_millis(200));
+    report
+        .metrics
+        .add_at_least("idle_pool_open_files", open_files(node)?, "count", LIMIT);
+
+    // The new clients keep their connections too, and there are more of them than the node has in reserve.
+    let command = cluster.program.command("new", "client").to_string();
+    for _ in 0..100 {
+        pool.extend([
+            request("POST /v1/commands", &command)?,
+            request("GET /readyz", "")?,
+        ]);
+    }
+    let refused = pool
+        .iter()
+        .filter(|response| response.status != 200)
+        .count();
+    report
+        .metrics
+        .add_exactly("idle_pool_refused", refused, "count", 0);
+    Ok(())
+}
+
+/// Requests a value of 1 MB on many connections, and only then begins to read the answers.
+fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) -> Result<()> {
+    const VALUE_BYTES: usize = 1_000_000;
+    let cluster = Cluster::new(Program::Kv, &report.dir().join(name), 1, &[])?.start()?;
+    cluster.commit(&["x".repeat(VALUE_BYTES)])?;
+    let node = &cluster.nodes[0];
+    let pid = node.process()?.pid();
+    reset_peak_memory(pid)?;
+    let (before, started) = (read_usage(pid)?, Instant::now());
+
+    let streams = (0..1200)
+        .map(|_| connect(node.port))
+        .collect::<Result<Vec<_>>>()?;
+    let request = head(line, &["Connection: close"], body.len()) + body;
+    for mut stream in &streams {
+        stream.write_all(request.as_bytes())?;
+    }
+    // Clients on a real network are slower than the node.
+    thread::sleep(Duration::from_secs(1));
+    let is_answered = |stream| {
+        let response = receive_head(stream, line)?;
+        let (status, bytes) = (response.status, usize::try_from(response.discard()?)?);
+        let is_complete = status == 200 && bytes >= VALUE_BYTES;
+        ensure!(
+            is_complete || matches!(status, 503 | 504),
+            "status {status} with {bytes} bytes"
+        );
+        Ok(usize::from(is_complete))
+    };
+    let answered = thread::scope(|scope| {
+        let readers = streams
+            .into_iter()
+            .map(|stream| scope.spawn(move || is_answered(stream)));
+        Vec::from_iter(readers)
+            .into_iter()
+            .map(|reader| reader.join().ok().context("a reader panicked")?)
+            .sum::<Result<usize>>()
+    })?;
+
+    let growth_mib = read_usage(pid)?.peak.saturating_sub(before.resident_kib) / 1024;
+    let figures = &mut report.metrics;
+    figures.add_at_most(
+        &format!("large_{name}_memory_growth"),
+        growth_mib,
+        "MiB",
+        192,
+    );
+    // A slow machine can refuse the answers that do not fit into the 48 MiB.
+    figures.add_at_least(&format!("large_{name}_answered"), answered, "count", 40);
+    figures.add_without_limit(
+        &format!("large_{name}_duration"),
+        started.elapsed().as_millis(),
+        "ms",
+    );
+    Ok(())
 }

@@ -4,6 +4,7 @@
 //! - [`limits`] slow and idle connections
 //! - [`probes`] what supervisors and operators see when nodes are behind, frozen or dead
 //! - [`tools`] proxies, a client and a fuzzer from other projects
+//! - [`ordinary`] connection pools, HTTP libraries, a browser and a generated client
 //! - [`kubernetes`] the StatefulSet of the recipes, as a subcommand of its own
 //! - [`cluster`] the nodes, and [`request`] an HTTP client that shares no code with raft-http
 //!
@@ -14,7 +15,9 @@ mod cluster;
 mod kill;
 pub(crate) mod kubernetes;
 mod limits;
+mod ordinary;
 mod probes;
+mod python;
 mod request;
 mod tools;
 
@@ -37,7 +40,7 @@ pub(crate) enum HttpScenario {
     Limits,
     /// Checks health, status and backups while nodes are behind, frozen or killed, and that no token is logged.
     Probes,
-    /// Runs nginx, haproxy, eventsource and schemathesis against a cluster.
+    /// Runs proxies, HTTP libraries, Chromium, a generated client and schemathesis against `kv`.
     Tools,
 }
 

@@ -20,7 +20,8 @@ use crate::workers::WorkerThreads;
 
 const TOKEN: &str = "right-Kq7vX2mZp9LwT4";
 const WRONG_TOKEN: &str = "wrong-Kq7vX2mZp9LwT4";
-/// The part of both tokens that must appear nowhere.
+const READ_TOKEN: &str = "read-Kq7vX2mZp9LwT4";
+/// The part of all tokens that must appear nowhere.
 const SECRET: &str = "Kq7vX2mZp9LwT4";
 
 pub(super) fn run(report: &mut Report) -> Result<()> {
@@ -35,7 +36,10 @@ pub(super) fn run(report: &mut Report) -> Result<()> {
     drop(cluster);
     freeze_nodes(report).context("frozen nodes")?;
     let tokens = report.dir().join("tokens");
-    fs::write(&tokens, format!("read,write,admin {TOKEN}\n"))?;
+    fs::write(
+        &tokens,
+        format!("read,write,admin {TOKEN}\nread {READ_TOKEN}\n"),
+    )?;
     let flag = format!("--http-tokens={}", tokens.display());
     start_slowly(report, &flag).context("a slow start")?;
     search_for_tokens(report, &flag).context("tokens")
@@ -284,6 +288,13 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
                 printed += &response.text()?;
             }
         }
+    }
+    // Only the log accepts a token in its URL, and only one that can do nothing but read.
+    for (path, status) in [("/v1/log", 200), ("/v1/node", 401)] {
+        let line = format!("GET {path}?access_token={READ_TOKEN}");
+        let response = send(node.port, &line, &[], "")?;
+        ensure!(response.status == status, "{line}: {}", response.status);
+        printed += &response.text()?;
     }
     printed += &send(node.port, "GET /metrics", &[&right], "")?
         .successful()?

@@ -59,13 +59,18 @@ pub(super) fn send_on(
     headers: &[&str],
     body: &str,
 ) -> Result<Response> {
-    let mut stream = BufReader::new(stream);
     let head = head(
         line,
         &[headers, &["Connection: close"]].concat(),
         body.len(),
     );
-    stream.get_mut().write_all((head + body).as_bytes())?;
+    (&stream).write_all((head + body).as_bytes())?;
+    receive_head(stream, line)
+}
+
+/// Waits for the headers of the response to the request `line`.
+pub(super) fn receive_head(stream: TcpStream, line: &str) -> Result<Response> {
+    let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         let read = stream
@@ -130,6 +135,11 @@ impl Response {
         self.stream.read_exact(&mut chunk)?;
         self.unread.extend(&chunk[..size]);
         Ok(size > 0)
+    }
+
+    /// Discards the rest of the connection's data, and returns its length.
+    pub(super) fn discard(mut self) -> Result<u64> {
+        Ok(std::io::copy(&mut self.stream, &mut std::io::sink())?)
     }
 
     pub(super) fn text(mut self) -> Result<String> {

@@ -10,7 +10,7 @@ use processes::{Capture, Process, command, free_ports};
 
 use super::cluster::{Cluster, Program, index_and_text};
 use super::request::{call, connect, get, subscribe};
-use super::{add_duration, eventually};
+use super::{add_duration, eventually, ordinary};
 use crate::report::Report;
 use crate::workers::WorkerThreads;
 
@@ -18,6 +18,7 @@ type Check = fn(&mut Report, &mut Cluster, &Path) -> Result<()>;
 
 pub(super) fn run(report: &mut Report) -> Result<()> {
     let tools = tools_folder().context("neither RAFT_ACTOR_CACHE nor HOME is set")?;
+    ordinary::run(report, &tools)?;
     let mut cluster = Cluster::new(Program::Kv, &report.dir().join("kv"), 3, &[])?.start()?;
     // schemathesis comes last, because it can remove members.
     for (name, path, check) in [
@@ -55,49 +56,55 @@ fn tools_folder() -> Option<PathBuf> {
 }
 
 /// Starts a proxy whose last argument is a file with `config`, and waits until it listens on `port`.
-fn start_proxy(
-    report: &Report,
+pub(super) fn start_proxy(
+    folder: &Path,
     program: &Path,
     arguments: &[&str],
     config: &str,
     port: u16,
 ) -> Result<Process> {
-    let (config_path, mut proxy) = (report.dir().join("proxy.conf"), command(program));
+    let (config_path, mut proxy) = (folder.join("proxy.conf"), command(program));
     fs::write(&config_path, config)?;
-    proxy
-        .args(arguments)
-        .arg(config_path)
-        .current_dir(report.dir());
-    let proxy = Process::logging_to(&report.dir().join("proxy.log"), "the proxy", proxy)?;
+    proxy.args(arguments).arg(config_path).current_dir(folder);
+    let proxy = Process::logging_to(&folder.join("proxy.log"), "the proxy", proxy)?;
     eventually("the proxy", || connect(port))
         .with_context(|| proxy.error_with_log("does not listen"))?;
     Ok(proxy)
 }
 
-fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path) -> Result<()> {
-    let (ports, node) = (free_ports(2)?, cluster.nodes[0].port);
-    let (plain, impatient) = (ports[0], ports[1]);
+/// Starts nginx with `servers` in its section `http`.
+pub(super) fn start_nginx(
+    folder: &Path,
+    nginx: &Path,
+    servers: &str,
+    port: u16,
+) -> Result<Process> {
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path temp;"));
     let config = format!(
-        "daemon off; master_process off; pid nginx.pid; events {{}}
-        http {{
-            access_log off; {}
-            server {{ listen 127.0.0.1:{plain}; location / {{ proxy_pass http://127.0.0.1:{node}; }} }}
-            server {{
-                listen 127.0.0.1:{impatient};
-                location / {{ proxy_pass http://127.0.0.1:{node}; proxy_read_timeout 15s; }}
-            }}
-        }}",
+        "daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {} {servers} }}",
         folders.join(" ")
     );
-    let _nginx = start_proxy(
-        report,
+    start_proxy(
+        folder,
         nginx,
         &["-e", "stderr", "-p", ".", "-c"],
         &config,
-        plain,
-    )?;
+        port,
+    )
+}
+
+fn stream_through_nginx(report: &mut Report, cluster: &mut Cluster, nginx: &Path) -> Result<()> {
+    let (ports, node) = (free_ports(2)?, cluster.nodes[0].port);
+    let (plain, impatient) = (ports[0], ports[1]);
+    let config = format!(
+        "server {{ listen 127.0.0.1:{plain}; location / {{ proxy_pass http://127.0.0.1:{node}; }} }}
+        server {{
+            listen 127.0.0.1:{impatient};
+            location / {{ proxy_pass http://127.0.0.1:{node}; proxy_read_timeout 15s; }}
+        }}"
+    );
+    let _nginx = start_nginx(&report.dir(), nginx, &config, plain)?;
     let propose = |text| {
         call(
             plain,
@@ -145,7 +152,7 @@ fn follow_leader_with_haproxy(
     for node in cluster.ports() {
         config += &format!(" server node{node} 127.0.0.1:{node} check inter 100ms fall 1 rise 1\n");
     }
-    let _haproxy = start_proxy(report, haproxy, &["-db", "-f"], &config, port)?;
+    let _haproxy = start_proxy(&report.dir(), haproxy, &["-db", "-f"], &config, port)?;
     let id_at = |port| {
         anyhow::Ok(
             call(port, "GET /v1/node", "")?["id"]
