@@ -54,6 +54,8 @@ func main() {
 	check("an error:", problem.Code == "invalid", err)
 	err = decodeChanged(response, &problem, func(problem map[string]any) { problem["code"] = "from_a_later_version" })
 	check("an unknown error code:", err == nil && problem.Code == "from_a_later_version", err)
+	err = json.Unmarshal([]byte(`{"entries": [], "next": "", "up_to_date": true, "from_a_later_version": 1}`), &later)
+	check("an unknown field:", err == nil, err)
 
 	if failed {
 		os.Exit(1)

@@ -309,7 +309,7 @@ fn generate_go_client(setup: &Setup) -> Result<()> {
     let mut generator = command(setup.tools.join(GENERATOR));
     // Java starts faster with this.
     generator.env("JAVA_OPTS", "-XX:TieredStopAtLevel=1");
-    let line = "generate -g go -i openapi.json -p packageName=main,withGoMod=false,enumClassPrefix=true \
+    let line = "generate -g go -i openapi.json -p packageName=main,withGoMod=false \
                 --global-property apiTests=false,apiDocs=false,modelDocs=false";
     setup.run(generator, &Vec::from_iter(line.split(' ')))?;
     let mut go = command(setup.tools.join("go"));
