@@ -96,6 +96,8 @@ class Client:
             raise ValueError("nodes must be a list of URLs that begin with http:// or https://")
         self._headers = {"Content-Type": "application/json", "Connection": "close"}
         if token is not None:
+            if len(token.split()) != 1 or not token.isascii():
+                raise ValueError("the token must be one word of ASCII characters, without its rights")
             self._headers["Authorization"] = f"Bearer {token.strip()}"
         self._tls = tls or ssl.create_default_context()
         self._timeout, self._attempt_timeout = timeout, attempt_timeout
@@ -131,6 +133,11 @@ class Client:
 
         It raises `CompactedError` instead of skipping a command.
         """
+        if after == "now":  # Fix the position before the caller proposes, and before a retry.
+            after = self._call("GET", "/v1/log?after=now")["next"]
+        return self._follow(after)
+
+    def _follow(self, after: str) -> Iterator[Entry]:
         wait = min(int(self._attempt_timeout / 2), 60)
         while True:
             try:
@@ -142,6 +149,8 @@ class Client:
             for entry in page["entries"]:
                 yield Entry(entry["index"], entry.get("command"), bool(entry["refused"]), entry["position"])
             after = page["next"]
+            if wait == 0 and page["up_to_date"]:
+                time.sleep(0.1)
 
     def close(self) -> None:
         """Closes the sessions of this process. Call it after the last `propose`: a cluster has at most 10,000."""

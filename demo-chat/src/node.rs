@@ -380,7 +380,7 @@ impl Node {
                 number = self.signals.recv() => return self.signalled(number),
                 Some(()) = OptionFuture::from(self.reload.as_mut().map(ReloadSignal::recv)) => match &self.server {
                     Some(server) => {
-                        tracing::info!("received SIGHUP, reloading the HTTP tokens and certificates");
+                        tracing::info!("received SIGHUP, reloading the HTTP tokens");
                         server.reload();
                     }
                     None => tracing::info!("received SIGHUP, but there is no HTTP server to reload"),

@@ -32,13 +32,13 @@ impl Signals {
         })
     }
 
-    /// Waits for a [`shutdown_signal`]. Until then, each SIGHUP makes `server` reload its tokens and certificates.
+    /// Waits for a [`shutdown_signal`]. Until then, each SIGHUP makes `server` reload its tokens.
     pub async fn wait_for_shutdown(&mut self, server: &Server) {
         loop {
             tokio::select! {
                 () = &mut self.shutdown => return,
                 () = self.reload.recv() => {
-                    tracing::info!("received SIGHUP, reloading the HTTP tokens and certificates");
+                    tracing::info!("received SIGHUP, reloading the HTTP tokens");
                     server.reload();
                 }
             }

@@ -349,8 +349,8 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
     second.put("a", "1");
     assert_eq!(second.get("a").0, 200);
     drop(first);
-    let stale = ["", "=", "=true", "=1"].map(|value| (value, 200));
-    let others = [("=false", 503), ("=0", 503), ("=no", 400)];
+    let stale = ["", "=", "=True", "=1"].map(|value| (value, 200));
+    let others = [("=false", 503), ("=0", 503), ("=False", 503)];
     std::thread::scope(|scope| {
         for (value, status) in stale.into_iter().chain(others) {
             let (node, path) = (&second, format!("/kv/a?stale{value}"));

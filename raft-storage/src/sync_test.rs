@@ -55,7 +55,7 @@ fn content(path: &Path) -> Vec<u8> {
 /// Returns the name of a file without leading zeros and generated suffixes.
 fn short_name(path: &Path) -> &str {
     let name = path.file_name().unwrap().to_str().unwrap();
-    let stems = [".part", ".temporary", "MANIFEST"].into_iter();
+    let stems = [".part", ".unfinished-copy", "MANIFEST"].into_iter();
     let end = stems.filter_map(|stem| Some(name.find(stem)? + stem.len()));
     name[..end.min().unwrap_or(name.len())].trim_start_matches('0')
 }
@@ -130,7 +130,8 @@ fn each_operation_on_a_data_folder_syncs_what_it_has_changed() {
     store.write(&batch).unwrap();
     assert_syncs(root, "mark mark", || store.close().unwrap());
 
-    let copied = "db 1.segment 9-2.snap snapshots mark.new mark.new mark.new copy.temporary .";
+    let copied =
+        "db 1.segment 9-2.snap snapshots mark.new mark.new mark.new copy.unfinished-copy .";
     assert_syncs(root, copied, || {
         offline::backup(dir, &root.join("copy")).unwrap()
     });

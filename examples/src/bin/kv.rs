@@ -160,15 +160,7 @@ struct NoParameters {}
 
 #[derive(Deserialize)]
 struct ReadParameters {
-    stale: Option<Flag>,
-}
-
-#[derive(Deserialize)]
-enum Flag {
-    #[serde(rename = "true", alias = "1", alias = "")]
-    On,
-    #[serde(rename = "false", alias = "0")]
-    Off,
+    stale: Option<String>,
 }
 
 async fn put_value(
@@ -200,9 +192,10 @@ async fn get_value(
     Path(key): Path<String>,
     Query(parameters): Query<ReadParameters>,
 ) -> Result<Response, Failure> {
-    let consistency = match parameters.stale {
-        Some(Flag::On) => Consistency::Stale,
-        Some(Flag::Off) | None => Consistency::Linearizable,
+    let stale = parameters.stale.map(|value| value.to_ascii_lowercase());
+    let consistency = match stale.as_deref() {
+        None | Some("false" | "0" | "no" | "off") => Consistency::Linearizable,
+        Some(_) => Consistency::Stale,
     };
     let read = Read::new(move |store: &Store| store.0.get(&key).cloned());
     let read = node.send(read.consistency(consistency)).await??;

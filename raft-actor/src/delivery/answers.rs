@@ -38,7 +38,8 @@ impl AnswerBatch {
         }
     }
 
-    pub(super) fn resolve(&mut self, mut proposal: Proposal, settled: Settled) {
+    /// Like [`resolve`](Self::resolve), for a proposal whose own entry has just been applied.
+    pub(super) fn on_applied(&mut self, mut proposal: Proposal, settled: Settled) {
         if let EntryOutcome::Applied { applied_at, .. }
         | EntryOutcome::ResponseForgotten { applied_at } = settled.outcome
             && applied_at != settled.at
@@ -52,6 +53,10 @@ impl AnswerBatch {
                     .push(Answer { request, outcome });
             }
         }
+        self.resolve(proposal, settled);
+    }
+
+    pub(super) fn resolve(&mut self, proposal: Proposal, settled: Settled) {
         let may_retry = proposal.ticket.is_some()
             && matches!(
                 settled.outcome,

@@ -313,7 +313,7 @@ impl<P: ApplierPorts> Applier<P> {
             let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
             match (proposal, outcome) {
                 (Some(proposal), Some(outcome)) => {
-                    answers.resolve(proposal, Settled { at, outcome });
+                    answers.on_applied(proposal, Settled { at, outcome });
                 }
                 (Some(proposal), None) => answers.on_unknown(proposal, UnknownCause::NodeEnded),
                 (None, _) => {}

@@ -253,6 +253,48 @@ async fn all_callers_are_answered_at_shutdown() {
 }
 
 #[actix::test]
+async fn only_the_single_copy_of_a_duplicate_is_a_repeat() {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::answers::AnswerBatch;
+
+    let (budget, at) = (Budget::new(9, 99), |index| {
+        LogId::new(Term(1), LogIndex(index))
+    });
+    // An outcome from a snapshot has the snapshot's index, which says nothing about duplicates.
+    for (copies, index, is_from_snapshot, expected) in [
+        (1, 7, false, true),
+        (2, 7, false, false),
+        (1, 5, false, false),
+        (1, 7, true, false),
+    ] {
+        let (mut proposal, flag) = (
+            pending_proposal(&budget, LONG_TIMEOUT).0,
+            Arc::<AtomicBool>::default(),
+        );
+        (proposal.copy_count, proposal.repeat_flag) = (copies, Some(Arc::clone(&flag)));
+        let outcome = EntryOutcome::Applied {
+            applied_at: at(5),
+            response: Ok(Bytes::new()),
+        };
+        let resolve = if is_from_snapshot {
+            AnswerBatch::resolve
+        } else {
+            AnswerBatch::on_applied
+        };
+        resolve(
+            &mut AnswerBatch::new(Instant::now()),
+            proposal,
+            crate::proposals::Settled {
+                at: at(index),
+                outcome,
+            },
+        );
+        assert_eq!(flag.load(Ordering::Acquire), expected, "{copies} {index}");
+    }
+}
+
+#[actix::test]
 async fn a_refusal_is_not_final_while_another_copy_may_be_applied() {
     let budget = Budget::new(9, 99);
     for (copies, outcome, is_known) in [

@@ -254,12 +254,13 @@ impl Proposal {
             // This copy of the proposal had no effect, but another copy may still be applied.
             outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
         }
-        if self.is_duplicate && self.copy_count == 1 {
-            if let Some(flag) = &self.repeat_flag {
-                flag.store(true, Ordering::Release);
-            } else if self.ticket.is_some() {
+        if self.copy_count == 1 {
+            let is_done = |it: &Settled| it.outcome == EntryOutcome::AlreadyAcknowledged;
+            if self.ticket.is_some() && (self.is_duplicate || outcome.as_ref().is_ok_and(is_done)) {
                 // A client has used this number of the node's session on another node, so this is not our outcome.
                 outcome = Err(ProposeError::Superseded);
+            } else if let Some(flag) = &self.repeat_flag {
+                flag.store(self.is_duplicate, Ordering::Release);
             }
         }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {

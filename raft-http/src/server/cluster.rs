@@ -114,6 +114,7 @@ fn reports(node: Node) -> impl Stream<Item = Result<bytes::Bytes, Problem>> {
 fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
     let (status, versions) = (&report.status, &report.versions);
     let resources = report.resources.clone().unwrap_or_default();
+    let warnings = resources.warnings.iter().map(ToString::to_string);
     let subscribers = resources.subscribers.into_iter();
     let subscribers = subscribers.map(|subscriber| wire::SubscriberReport {
         name: subscriber.name,
@@ -157,7 +158,9 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             automatic: versions.automatic,
             waits_for_program: versions.waits_for_program,
         },
-        warnings: resources.warnings.iter().map(ToString::to_string).collect(),
+        warnings: warnings
+            .chain(node.token_file.as_ref().and_then(|file| file.warning()))
+            .collect(),
         log_bytes: resources.log_bytes,
         snapshot_bytes: resources.snapshot_bytes,
         free_bytes: resources.free_bytes,

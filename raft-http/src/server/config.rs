@@ -94,15 +94,15 @@ impl HttpConfig {
     /// The connection is then closed. The default is 10 s. This also sets [`keep_alive`](Self::keep_alive).
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
-        self.idle_timeout = timeout;
-        self.keep_alive(timeout)
+        (self.idle_timeout, self.keep_alive) = (timeout, timeout);
+        self
     }
 
-    /// Sets how long a connection stays open between two requests, from 1 ms to a day. The default is 120 s. Use more
+    /// Sets how long a connection stays open between two requests, from a second to a day. The default is 120 s. Use more
     /// than your clients and load balancers do, because a request that crosses the close has an unknown outcome.
     #[must_use]
     pub fn keep_alive(mut self, time: Duration) -> Self {
-        self.keep_alive = time.clamp(Duration::from_millis(1), Duration::from_secs(24 * 60 * 60));
+        self.keep_alive = time.clamp(Duration::from_secs(1), Duration::from_secs(24 * 60 * 60));
         self
     }
 

@@ -9,13 +9,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
-use futures_util::TryFutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_actor::LogRateLimiter;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -42,7 +42,7 @@ pub(super) struct Connections {
 }
 
 enum Phase {
-    /// No request has begun since this time.
+    /// No request has begun since this time, or the client has closed its half of the connection.
     Idle(Instant),
     /// The connection has had no complete headers since this time, although it is new or has received bytes.
     Headers(Instant),
@@ -251,8 +251,15 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let phase @ Phase::Flushing = &mut *self.activity.phase() {
-            *phase = Phase::Idle(Instant::now());
+        // A client that has closed its half may still wait for the response, but has more likely left.
+        let has_left = || {
+            let ready = self.stream.ready(Interest::READABLE).now_or_never();
+            ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))
+        };
+        match &mut *self.activity.phase() {
+            Phase::Handling if !has_left() => {}
+            phase @ (Phase::Handling | Phase::Flushing) => *phase = Phase::Idle(Instant::now()),
+            Phase::Idle(_) | Phase::Headers(_) => {}
         }
         Pin::new(&mut self.stream).poll_flush(cx)
     }

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, Id, JoinSet};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::access::{Peer, host_name};
 use super::connection::{Activity, Connections};
@@ -30,8 +30,8 @@ use super::{HttpConfig, ServeError, routes};
 const RESERVE_CONNECTIONS: usize = 64;
 /// A connection is replaced only after this much idle time. A busy client may have sent its next request already.
 const MIN_IDLE_TIME: Duration = Duration::from_millis(100);
-/// How often the metrics are updated while no connection opens or closes.
-const METRICS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the files and the metrics are updated while no connection opens or closes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long running requests may take when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -183,7 +183,7 @@ async fn accept(
     let mut stop = connections.shared.stop.subscribe();
     let (mut regular, mut reserve) = (JoinSet::new(), JoinSet::new());
     let mut oldest_first = VecDeque::<AbortHandle>::new();
-    let (mut activities, mut ticks) = (HashMap::new(), interval(METRICS_INTERVAL));
+    let mut activities = HashMap::new();
     loop {
         if let Some(metrics) = connections.shared.metrics() {
             metrics.set(
@@ -206,12 +206,9 @@ async fn accept(
                 continue;
             }
             Some(_) = reserve.join_next() => continue,
-            () = connections.shared.reload.notified() => {
-                tls.iter_mut().for_each(|tls| tls.reload(true));
-                continue;
-            }
-            _ = ticks.tick() => {
-                tls.iter_mut().for_each(|tls| tls.reload(false));
+            () = sleep(CHECK_INTERVAL) => {
+                tls.iter_mut().for_each(Tls::reload);
+                connections.shared.access.token_file.iter().for_each(|file| drop(file.tokens(false)));
                 continue;
             }
             (accepted, ..) = accepting, if has_room => accepted,

@@ -153,13 +153,12 @@ impl Server {
         Ok(())
     }
 
-    /// Reads the files of the tokens and the certificates again, for example on SIGHUP. The server also does this by
-    /// itself when their content changes.
+    /// Reads the file of the tokens again and logs the result, for example on SIGHUP. The server also notices changed
+    /// tokens and certificates by itself.
     pub fn reload(&self) {
         if let Some(file) = &self.shared.access.token_file {
             file.tokens(true);
         }
-        self.shared.reload.notify_one();
     }
 
     /// Returns the addresses on which the server listens. There are several if a host name has several.

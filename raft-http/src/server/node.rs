@@ -10,7 +10,7 @@ use raft_actor::metrics::HttpMetrics;
 use raft_actor::{
     LogIndex, NodeEnded, NodeId, ProposalId, Raft, RaftActor, SessionId, StateMachine, TypedRaft,
 };
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use super::budget::MAX_BUFFERED_BYTES;
 use super::{Access, Api, ServeError, routes};
@@ -61,8 +61,6 @@ pub(super) struct Shared {
     pub(super) url: Option<String>,
     /// Becomes `true` when the server stops.
     pub(super) stop: watch::Sender<bool>,
-    /// Tells the listener to read its certificates again.
-    pub(super) reload: Notify,
     /// The bytes that the bodies of requests and responses may still occupy.
     pub(super) body_budget: Arc<Semaphore>,
     node: OnceLock<Node>,
@@ -74,7 +72,6 @@ impl Shared {
             access,
             url,
             stop: watch::Sender::new(false),
-            reload: Notify::new(),
             body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
             node: OnceLock::new(),
         })
@@ -103,6 +100,7 @@ pub(super) struct NodeState {
     pub(super) id: NodeId,
     pub(super) api: Api,
     pub(super) metrics: HttpMetrics,
+    pub(super) token_file: Option<Arc<super::tokens::TokenFile>>,
     pub(super) streams: super::log::Streams,
     pub(super) pacing: super::pacing::Pacing,
     stop: watch::Receiver<bool>,
@@ -144,6 +142,7 @@ impl Node {
         let node = Self(Arc::new(NodeState {
             id: raft.status().await.map_err(|e| failed(&e))?.id,
             metrics: HttpMetrics::of(&raft).ok_or_else(|| failed(&NodeEnded))?,
+            token_file: shared.access.token_file.clone(),
             raft,
             api,
             streams: Default::default(),

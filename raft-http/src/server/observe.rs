@@ -1,6 +1,6 @@
 //! The metrics and the log line of each request.
 //!
-//! Invariant: a client without rights cannot put text into a label or a log line.
+//! Invariant: an unknown client cannot put text into a label or a log line.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -44,7 +44,7 @@ pub(super) async fn observe(
         .map(|name| &*name.0);
     if response.extensions().get::<Administrative>().is_some() {
         // Only the path says which member was concerned.
-        let path = if (400..500).contains(&status) {
+        let path = if client.is_none() && status >= 400 {
             route
         } else {
             uri.path()

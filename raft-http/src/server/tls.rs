@@ -16,6 +16,7 @@ use super::{HttpConfig, ServeError};
 pub(super) struct Tls {
     files: Files,
     modified: Vec<Option<SystemTime>>,
+    has_failed: bool,
     acceptor: TlsAcceptor,
     /// The Unix time at which the certificate expires.
     pub(super) expiry: u64,
@@ -43,6 +44,7 @@ impl Tls {
         Ok(Some(Self {
             files,
             modified,
+            has_failed: false,
             acceptor,
             expiry,
         }))
@@ -50,20 +52,23 @@ impl Tls {
 
     /// Returns the acceptor for a new connection.
     pub(super) fn acceptor(&mut self) -> TlsAcceptor {
-        self.reload(false);
+        self.reload();
         self.acceptor.clone()
     }
 
-    /// Reads the files if they have changed, or with `force`. If they are invalid, the previous ones stay in use.
-    pub(super) fn reload(&mut self, force: bool) {
+    /// Reads the files if they have changed, or were unusable. Until they are valid, the previous ones stay in use.
+    pub(super) fn reload(&mut self) {
         let modified = self.files.modified();
-        if force || modified != self.modified {
-            self.modified = modified;
-            match self.files.read() {
+        let has_changed = modified != self.modified;
+        if has_changed || self.has_failed {
+            let read = self.files.read();
+            (self.modified, self.has_failed) = (modified, read.is_err());
+            match read {
                 Ok(read) => (self.acceptor, self.expiry) = read,
-                Err(error) => {
+                Err(error) if has_changed => {
                     tracing::warn!("the HTTP server keeps its previous certificates: {error}")
                 }
+                Err(_) => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Invariant: no error and no log line quotes the file, except for the names of tokens.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use axum::BoxError;
@@ -42,7 +42,15 @@ type Version = Option<(SystemTime, u64)>;
 /// The tokens of a file, which is read again whenever it has changed.
 pub(super) struct TokenFile {
     path: PathBuf,
-    loaded: Mutex<(Version, Arc<[Token]>)>,
+    loaded: Mutex<Loaded>,
+}
+
+#[derive(Default)]
+struct Loaded {
+    version: Version,
+    tokens: Arc<[Token]>,
+    /// Why the tokens are those of an earlier version.
+    warning: Option<String>,
 }
 
 impl TokenFile {
@@ -57,27 +65,46 @@ impl TokenFile {
         if tokens.is_empty() {
             return Err(ServeError::file(&self.path, "it contains no token"));
         }
-        *self.loaded.lock().unwrap_or_else(PoisonError::into_inner) = (version, tokens);
+        *self.lock() = Loaded {
+            version,
+            tokens,
+            warning: None,
+        };
         Ok(())
     }
 
     /// Returns the current tokens. With `force`, the file is read even if it seems unchanged.
     pub(super) fn tokens(&self, force: bool) -> Arc<[Token]> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.lock();
         let version = self.version();
         let is_recent = |at: SystemTime| at.elapsed().is_ok_and(|age| age < CHECK_INTERVAL);
         let is_being_written = matches!(version, Some((at, 0)) if is_recent(at));
-        if force || version != loaded.0 && !is_being_written {
-            loaded.0 = version;
+        // Correcting the permissions of a file does not change its version.
+        if force || (version != loaded.version || loaded.warning.is_some()) && !is_being_written {
+            loaded.version = version;
             match self.read() {
                 Ok(tokens) => {
                     tracing::info!("read {} tokens from {}", tokens.len(), self.path.display());
-                    loaded.1 = tokens;
+                    (loaded.tokens, loaded.warning) = (tokens, None);
                 }
-                Err(error) => tracing::warn!("the HTTP server keeps its previous tokens: {error}"),
+                Err(error) => {
+                    let warning = format!("the HTTP server keeps its previous tokens: {error}");
+                    if force || loaded.warning.as_ref() != Some(&warning) {
+                        tracing::warn!("{warning}");
+                    }
+                    loaded.warning = Some(warning);
+                }
             }
         }
-        Arc::clone(&loaded.1)
+        Arc::clone(&loaded.tokens)
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.lock().warning.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Loaded> {
+        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn version(&self) -> Version {

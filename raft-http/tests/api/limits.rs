@@ -220,6 +220,25 @@ async fn a_new_client_replaces_the_connection_that_has_been_idle_longest() {
 }
 
 #[tokio::test]
+async fn a_new_client_replaces_one_that_has_left_while_it_waited_for_the_log() {
+    let cluster = Served::plain_with(1, |config| config.max_connections(1)).await;
+    let http = cluster.http(1);
+    let mut poll = TcpStream::connect(&http.address).await.unwrap();
+    poll.write_all(b"GET /v1/log?wait=60 HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    poll.shutdown().await.unwrap();
+    eventually(async || (http.get("/v1/log").await.status == 200).then_some(())).await;
+    let mut answer = Vec::new();
+    let _ = within(poll.read_to_end(&mut answer)).await;
+    assert_eq!(
+        answer, b"",
+        "the wait has ended before the new client was served"
+    );
+}
+
+#[tokio::test]
 async fn a_connection_may_be_idle_for_longer_than_its_headers_may_take() {
     let timeout = Duration::from_secs(2);
     let cluster = Served::plain_with(1, |config| {

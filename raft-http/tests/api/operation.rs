@@ -124,6 +124,8 @@ async fn a_changed_file_of_tokens_applies_at_once_and_ends_revoked_streams() {
 
     std::fs::write(&file, "the-long-token-of-invalid").unwrap();
     assert_eq!(status("newer").await, 200);
+    let warnings = http("kept").get("/v1/node").await.ok()["warnings"].to_string();
+    assert!(warnings.contains("keeps its previous tokens"), "{warnings}");
     std::fs::remove_file(&file).unwrap();
     cluster.servers[&1].reload();
     assert_eq!(status("newer").await, 200);

@@ -169,6 +169,9 @@ class Checks(unittest.TestCase):
         self.assert_log(text)
         self.assertEqual(self.direct.query("key").value, text)
         self.assertEqual(next(self.direct.follow(self.start)).command, put(text))
+        later = self.direct.follow("now")
+        self.direct.propose(put("first"))
+        self.assertEqual(next(later).command, put("first"))
         self.assertEqual(self.direct.propose(put("")).response, text)
 
     def test_permanent_errors_have_no_effect(self) -> None:

@@ -18,6 +18,9 @@ def before_call(context, case, kwargs):
     # A node connects to the address of a new member, which must not be a random host.
     if case.path == "/v1/members" and case.method.upper() == "POST":
         case.body = with_own_address(case.body)
+    # The description says int64, because generators know no uint64. The server accepts that larger range.
+    if isinstance(case.body, dict) and case.body.get("done_below") == 2**63:
+        case.body["done_below"] = 2**64
     # Node 1 answers the requests, and would exit after its removal.
     parameters = case.path_parameters or {}
     if case.path == "/v1/members/{id}" and str(parameters.get("id")).lstrip("+0") == "1":
