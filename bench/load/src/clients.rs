@@ -2,10 +2,12 @@
 //!
 //! - [`closed`] closed loop: each client waits for a response before it sends the next request
 //! - [`http`] a client of raft-http
+//! - [`library`] callers of `raft_http::Client`
 //! - [`open`] open loop: proposals are due at a fixed rate, whether or not earlier ones have completed
 
 mod closed;
 mod http;
+mod library;
 mod open;
 
 use std::future::Future;
@@ -17,14 +19,16 @@ use anyhow::{Result, anyhow};
 use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use futures_util::FutureExt as _;
 use futures_util::future::Either;
-use processes::CommandGenerator;
-use raft_actor::{Propose, RaftActor, ReadIndex};
+use raft_actor::{RaftActor, ReadIndex};
+
+use crate::commands::Commands;
+pub(crate) use library::run_with_library;
 
 /// Runs `workload` on new threads, and blocks until all requests have completed.
 pub(crate) fn run_on_threads(
     raft: &Addr<RaftActor>,
     workload: Workload,
-    commands: CommandGenerator,
+    commands: Commands,
     window: MeasurementWindow,
 ) -> Result<Responses> {
     let raft = raft.clone();
@@ -44,7 +48,7 @@ pub(crate) fn run_over_http(
     server: SocketAddr,
     batch_size: usize,
     workload: Workload,
-    commands: &CommandGenerator,
+    commands: &Commands,
     window: MeasurementWindow,
 ) -> Result<Responses> {
     let in_flight = workload.concurrency();
@@ -91,7 +95,7 @@ fn run_closed_loops<C: AsyncFnMut() -> Result<u64, String>>(
 pub(crate) async fn run_on_this_thread(
     raft: Addr<RaftActor>,
     workload: Workload,
-    commands: CommandGenerator,
+    commands: Commands,
     window: MeasurementWindow,
 ) -> Result<Responses> {
     let send = async || {
@@ -106,10 +110,13 @@ pub(crate) async fn run_on_this_thread(
 fn send_request(
     raft: &Addr<RaftActor>,
     operation: Operation,
-    commands: &CommandGenerator,
+    commands: &Commands,
 ) -> impl Future<Output = Result<(), String>> + Send + use<> {
     match operation {
-        Operation::Propose => Either::Left(raft.send(Propose::new(commands.next())).map(flatten)),
+        Operation::Propose => {
+            let sent = commands.next_proposal().map(|proposal| raft.send(proposal));
+            Either::Left(async { flatten(sent.map_err(|error| error.to_string())?.await) })
+        }
         Operation::Read => Either::Right(raft.send(ReadIndex::new()).map(flatten)),
     }
 }

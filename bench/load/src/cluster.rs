@@ -18,7 +18,8 @@ use tempfile::TempDir;
 
 use crate::certificates::Authority;
 use crate::child::Child;
-use crate::protocol::{NodeState, Request, Response, WriteCounts};
+use crate::key_value::State;
+use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
 
 /// With at least this many clients, the followers of a single-process cluster apply entries on a second thread.
 pub(crate) const MIN_CLIENTS_FOR_FOLLOWER_THREAD: usize = 64;
@@ -69,8 +70,12 @@ pub(crate) struct Setup {
     pub(crate) nodes: usize,
     /// Whether the clients run in an additional process, whose node joins the cluster as a learner.
     pub(crate) outside: bool,
-    /// If set, the clients run in an additional process, and send this many commands in each HTTP request.
-    pub(crate) http_batch_size: Option<usize>,
+    /// If set, the clients run in an additional process, and use HTTP.
+    pub(crate) http: Option<HttpClients>,
+    /// The key-value state machine of the nodes.
+    pub(crate) state: State,
+    /// The number of keys in the state, or `None` for a plain log.
+    pub(crate) keys: Option<u64>,
     /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
     /// Which nodes of a single-process cluster apply entries on a second thread. If `None`, the workload decides.
@@ -206,7 +211,7 @@ impl Cluster {
             arguments.extend(self.setup.tls.then(|| "--own-tls-name=outside".to_owned()));
             self.start_node("outside", arguments, authority.as_ref())?;
         }
-        if self.setup.http_batch_size.is_some() {
+        if self.setup.http.is_some() {
             let arguments = ["http-clients".to_owned()];
             self.children
                 .push(Child::start("clients", &arguments, self.folder.path())?);
@@ -226,10 +231,11 @@ impl Cluster {
             "node".to_owned(),
             format!("--data={}", folder.join(name).display()),
             format!("--store={}", setup.store),
+            format!("--state={}", setup.state.name()),
             format!("--subscribers={}", setup.subscribers),
         ];
         arguments.extend(own_arguments);
-        arguments.extend(setup.http_batch_size.map(|_| "--http".to_owned()));
+        arguments.extend(setup.http.map(|_| "--http".to_owned()));
         arguments.extend(setup.database.then(|| "--database".to_owned()));
         arguments.extend(setup.here.then(|| "--here".to_owned()));
         arguments.extend((setup.sync_inline == Some(true)).then(|| "--sync-inline=on".to_owned()));
@@ -242,20 +248,30 @@ impl Cluster {
 
     /// Runs `workload` at the node given by `at`, and measures throughput, latency and resource usage.
     pub(crate) fn measure(&mut self, at: ClientLocation, workload: Workload) -> Result<Row> {
+        self.measure_with_keys(at, workload, self.setup.keys)
+    }
+
+    fn measure_with_keys(
+        &mut self,
+        at: ClientLocation,
+        workload: Workload,
+        keys: Option<u64>,
+    ) -> Result<Row> {
         let states = self.wait_for_leader()?;
         let (child, node) = self.find_node(at, &states)?;
         let timeout = workload.duration() + Duration::from_secs(30);
         let load = workload;
-        let (child, request) = match states[child][node].http.zip(self.setup.http_batch_size) {
-            Some((server, batch_size)) => (
+        let (child, request) = match states[child][node].http.zip(self.setup.http) {
+            Some((server, clients)) => (
                 self.children.len() - 1,
                 Request::MeasureHttp {
                     server,
-                    batch_size,
+                    clients,
                     load,
+                    keys,
                 },
             ),
-            None => (child, Request::Measure { node, load }),
+            None => (child, Request::Measure { node, load, keys }),
         };
         self.children[child].send(request)?;
         let (start, counts_at_start) = self.sample_at_window_boundary(child, timeout)?;
@@ -303,16 +319,30 @@ impl Cluster {
         Ok((usage, counts))
     }
 
-    /// Proposes commands until the log stores have reached their steady-state performance.
+    /// Proposes commands until the log stores have reached their steady-state performance. Then sets every key.
     pub(crate) fn warm_up(&mut self) -> Result<()> {
         if self.setup.memory {
             return Ok(());
         }
         let workload = Workload::proposals(32, 16 << 10, 250);
-        self.fill_log(
-            self.committed_count + WARM_UP_BYTES / workload.payload as u64,
-            workload,
-        )
+        let workload = Workload {
+            warm_up_ms: 0,
+            ..workload
+        };
+        // The large values go to few keys, and are replaced below.
+        let few_keys = self.setup.keys.map(|keys| keys.min(32));
+        while self.committed_count < WARM_UP_BYTES / workload.payload as u64 {
+            self.measure_with_keys(ClientLocation::Leader, workload, few_keys)?;
+        }
+        if let Some(keys) = self.setup.keys {
+            let states = self.wait_for_leader()?;
+            let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
+            self.children[leader].send(Request::Fill { keys })?;
+            self.children[leader].receive(Duration::from_secs(60 + keys / 1_000))?;
+            self.committed_count += keys;
+            self.wait_until_applied()?;
+        }
+        Ok(())
     }
 
     /// Repeats `workload`, without its warm-up, until at least `commands` commands are committed in total.

@@ -9,6 +9,8 @@
 //! - [`node`] a child: runs a node, and clients on request
 //! - [`subscribers`] subscribers that count deliveries
 //! - [`command_counter`] a minimal state machine
+//! - [`key_value`] key-value state machines in memory and on disk
+//! - [`commands`] the commands that clients propose
 //! - [`metered_sqlite`] a state machine on SQLite that records what the database costs
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
@@ -24,7 +26,9 @@ mod clients;
 mod cluster;
 mod clusters;
 mod command_counter;
+mod commands;
 mod hardware;
+mod key_value;
 mod matrix;
 mod metered_sqlite;
 mod node;

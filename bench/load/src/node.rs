@@ -22,8 +22,10 @@ use tokio::task::JoinHandle;
 use crate::clients;
 use crate::cluster::SecondThreadNodes;
 use crate::command_counter::CommandCounter;
+use crate::commands::{Commands, fill_state};
+use crate::key_value::State;
 use crate::metered_sqlite::{MeteredSqlite, Usage, propose_rows};
-use crate::protocol::{NodeState, Request, Response, WriteCounts};
+use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
 use crate::subscribers;
 
 /// The node that is made the leader of a single-process cluster.
@@ -46,7 +48,10 @@ pub(crate) struct NodeOptions {
     /// The number of subscribers.
     #[arg(long, default_value_t = 1)]
     subscribers: usize,
-    /// Run a state machine.
+    /// The key-value state machine.
+    #[arg(long, value_enum, default_value_t)]
+    state: State,
+    /// Run a state machine that counts commands.
     #[arg(long)]
     tally: bool,
     /// Run a state machine on SQLite.
@@ -82,14 +87,12 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
         config = config.current_thread();
     }
     System::new().block_on(async {
-        let raft = if !options.join.is_empty() {
-            RaftActor::join(config, options.join.clone()).await?
-        } else if options.database {
+        let raft = if options.database {
             RaftActor::spawn_with(config, OnDisk::<MeteredSqlite>::new())?
         } else if options.tally {
             RaftActor::spawn_with(config, CommandCounter::default())?
         } else {
-            RaftActor::spawn(config)?
+            options.state.start(config, &options.join).await?
         };
         // By default the subscribers have their own thread, as in a typical application.
         let arbiter = if options.here {
@@ -99,8 +102,7 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
         };
         let mut member = LocalNode::new(raft, options.subscribers, &arbiter).await?;
         if options.http {
-            let server =
-                raft_http::serve("127.0.0.1:0", &member.raft, raft_http::Api::new()).await?;
+            let server = raft_http::serve("127.0.0.1:0", &member.raft, options.state.api()).await?;
             member.http = server.addresses().first().copied();
         }
         serve_requests(vec![member], options.here).await
@@ -226,20 +228,27 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             Request::Measure {
                 node,
                 load: workload,
+                keys,
             } => {
                 let raft = raft(node).context("no such node")?;
-                let measured = measure_workload(&members, raft, workload, same_thread).await;
+                let measured = measure_workload(&members, raft, workload, keys, same_thread).await;
                 measured.map(Response::Measured)
             }
             Request::MeasureHttp {
                 server,
-                batch_size,
+                clients,
                 load,
+                keys,
             } => {
-                let commands = load.commands();
+                let commands = Commands::new(load, keys);
                 let window = MeasurementWindow::after_warm_up(load);
-                let clients = actix_rt::task::spawn_blocking(move || {
-                    clients::run_over_http(server, batch_size, load, &commands, window)
+                let clients = actix_rt::task::spawn_blocking(move || match clients {
+                    HttpClients::BatchSize(size) => {
+                        clients::run_over_http(server, size, load, &commands, window)
+                    }
+                    HttpClients::Library => {
+                        clients::run_with_library(server, load.concurrency(), &commands, window)
+                    }
                 });
                 let measured = wait_for_clients(&members, clients, window, None).await;
                 measured.map(Response::Measured)
@@ -252,6 +261,10 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             Request::ProposeRows { count } => {
                 let proposed = propose_rows(&raft(0).context("no such node")?, count).await;
                 proposed.map(|()| Response::Proposed)
+            }
+            Request::Fill { keys } => {
+                let filled = fill_state(&raft(0).context("no such node")?, keys).await;
+                filled.map(|()| Response::Proposed)
             }
             Request::Usage => Usage::read().map(Response::Usage),
             Request::Stop => {
@@ -273,9 +286,10 @@ async fn measure_workload(
     members: &[LocalNode],
     raft: Addr<RaftActor>,
     workload: Workload,
+    keys: Option<u64>,
     same_thread: bool,
 ) -> Result<Measurement> {
-    let commands = workload.commands();
+    let commands = Commands::new(workload, keys);
     let window = MeasurementWindow::after_warm_up(workload);
     // A fixed-rate (open-loop) workload always needs its own threads to keep up its rate.
     let clients = if same_thread && workload.rate.is_none() {

@@ -10,6 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::metered_sqlite::Usage;
 
+/// How clients use HTTP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HttpClients {
+    /// Each connection carries this many commands in each request.
+    BatchSize(usize),
+    /// All clients share one `raft_http::Client`.
+    Library,
+}
+
 /// A message from the parent to a child.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -19,13 +29,21 @@ pub(crate) enum Request {
     WriteCounts,
     /// Runs clients. At the start and end of the measurement, the child sends [`Response::WindowBoundary`] followed by
     /// [`Response::WriteCounts`]. Finally it sends [`Response::Measured`].
-    Measure { node: usize, load: Workload },
-    /// Like `Measure`, but the clients send `batch_size` commands in each request to the HTTP server at `server`.
+    /// `keys` is the number of keys that the commands choose from, or `None` for a plain log.
+    Measure {
+        node: usize,
+        load: Workload,
+        keys: Option<u64>,
+    },
+    /// Like `Measure`, but the clients send their commands to the HTTP server at `server`.
     MeasureHttp {
         server: SocketAddr,
-        batch_size: usize,
+        clients: HttpClients,
         load: Workload,
+        keys: Option<u64>,
     },
+    /// Sets each key once. The child responds with [`Response::Proposed`].
+    Fill { keys: u64 },
     /// Replays a log of `commands` commands to a new subscriber. The child responds with [`Response::Replayed`].
     Replay { node: usize, commands: u64 },
     /// Adds `count` rows to the database. The child responds with [`Response::Proposed`].

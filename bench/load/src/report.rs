@@ -10,6 +10,7 @@ use crate::cluster::{
     MAX_CLIENTS_FOR_INLINE_SYNC, MIN_CLIENTS_FOR_FOLLOWER_THREAD, MIN_CLIENTS_FOR_LEADER_THREAD,
     SecondThreadNodes, Setup,
 };
+use crate::protocol::HttpClients;
 
 /// The results of all workloads on one kind of cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -70,11 +71,16 @@ impl Report {
                 "{nodes} voter{plural}{learner}, one process each{threads}{syncs}, {store} with fsync{tls}"
             )
         };
-        let http = setup.http_batch_size.map_or(String::new(), |size| {
-            format!("; commands per HTTP request: {size}")
+        let http = match setup.http {
+            None => String::new(),
+            Some(HttpClients::BatchSize(size)) => format!("; commands per HTTP request: {size}"),
+            Some(HttpClients::Library) => "; the clients share a raft_http::Client".to_owned(),
+        };
+        let state = setup.keys.map_or(String::new(), |keys| {
+            format!("; state: {} with {keys} keys", setup.state.name())
         });
         format!(
-            "{cluster}{http}; subscribers per node: {subscribers}\n{}",
+            "{cluster}{state}{http}; subscribers per node: {subscribers}\n{}",
             self.machine
         )
     }

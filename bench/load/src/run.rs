@@ -12,6 +12,8 @@ use raft_storage::StoreKind;
 
 use crate::cluster::{SecondThreadNodes, Setup};
 use crate::clusters::ClusterCache;
+use crate::key_value::State;
+use crate::protocol::HttpClients;
 use crate::report::Report;
 
 /// The default limit on requests in flight for a fixed-rate (open-loop) workload. The node would reject additional
@@ -56,9 +58,18 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BATCH_SIZE", num_args = 0..=1, default_missing_value = "1")]
     #[arg(value_parser = positive_number_parser(), conflicts_with_all = ["rate", "reads", "memory"])]
     http: Option<usize>,
-    /// The number of subscribers per node.
-    #[arg(long, default_value_t = 1)]
-    subscribers: usize,
+    /// Like `--http`, but each client is a task that calls `propose` of one shared `raft_http::Client`.
+    #[arg(long, conflicts_with_all = ["http", "rate", "reads", "memory"])]
+    http_client: bool,
+    /// The state machine. Each command sets a random key, and its response is the previous value.
+    #[arg(long, value_enum, default_value_t, conflicts_with = "memory")]
+    state: State,
+    /// The number of keys of `--state`. All are set before the first measurement, with 256 bytes for a key and its value.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    keys: u64,
+    /// The number of subscribers per node [default: 1; 0 with a state machine].
+    #[arg(long)]
+    subscribers: Option<usize>,
     /// Run each node on the same thread as its clients and subscribers.
     #[arg(long)]
     here: bool,
@@ -92,15 +103,19 @@ pub(crate) struct Options {
 
 impl Options {
     fn setup(&self) -> Setup {
+        let has_state = self.state != State::None;
+        let library = self.http_client.then_some(HttpClients::Library);
         Setup {
             store: self.store,
             nodes: self.nodes,
             outside: self.reads.unwrap_or(self.at) == ClientLocation::Outside,
-            http_batch_size: self.http,
+            http: self.http.map(HttpClients::BatchSize).or(library),
+            state: self.state,
+            keys: has_state.then_some(self.keys),
             memory: self.memory,
             apart: self.apart,
             tls: self.tls,
-            subscribers: self.subscribers,
+            subscribers: self.subscribers.unwrap_or(usize::from(!has_state)),
             tally: false,
             database: false,
             here: self.here,

@@ -7,7 +7,7 @@ use anyhow::Result;
 use bench_common::{MeasurementWindow, Responses};
 
 /// The pause after a failed request, because an immediate retry would probably fail too.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
+pub(super) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 
 /// Runs `clients` in the current task until `window` ends. Only responses received during `window` count. A client is a
 /// function that makes one request, and returns the number of its commands.

@@ -9,10 +9,11 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use processes::CommandGenerator;
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::commands::Commands;
 
 #[derive(Deserialize)]
 struct Applied {
@@ -31,7 +32,7 @@ struct BatchResults {
 
 pub(super) struct HttpClient {
     server: SocketAddr,
-    commands: CommandGenerator,
+    commands: Commands,
     /// The number of commands in each request. One command goes to `/v1/commands`, and several go to `/v1/batches`.
     batch_size: usize,
     /// The request up to the value of `Content-Length`.
@@ -45,9 +46,10 @@ pub(super) struct HttpClient {
 }
 
 impl HttpClient {
-    pub(super) fn new(server: SocketAddr, commands: CommandGenerator, batch_size: usize) -> Self {
-        let (route, format) = match batch_size {
-            1 => ("commands", "octet-stream"),
+    pub(super) fn new(server: SocketAddr, commands: Commands, batch_size: usize) -> Self {
+        let (route, format) = match (batch_size, &commands) {
+            (1, Commands::Bytes(_)) => ("commands", "octet-stream"),
+            (1, Commands::Puts(_)) => ("commands", "json"),
             _ => ("batches", "json"),
         };
         Self {
@@ -91,20 +93,37 @@ impl HttpClient {
 
     fn encode_request(&mut self) -> Result<()> {
         let command;
-        let body = if self.batch_size == 1 {
-            command = self.commands.next();
-            &command[..]
-        } else {
-            let json = &mut self.request_body;
-            json.replace_range(.., r#"{"commands":["#);
-            for _ in 0..self.batch_size {
-                json.push_str(r#"{"command_base64":""#);
-                STANDARD.encode_string(self.commands.next(), json);
-                json.push_str(r#""},"#);
+        let json = &mut self.request_body;
+        json.clear();
+        let body = match (self.batch_size, &self.commands) {
+            (1, Commands::Bytes(bytes)) => {
+                command = bytes.next();
+                &command[..]
             }
-            json.pop();
-            json.push_str("]}");
-            json.as_bytes()
+            (1, Commands::Puts(puts)) => {
+                let (key, value) = puts.next();
+                json.extend([r#"[""#, &key, r#"",""#, value, r#""]"#]);
+                json.as_bytes()
+            }
+            (size, commands) => {
+                json.push_str(r#"{"commands":["#);
+                for _ in 0..size {
+                    match commands {
+                        Commands::Bytes(bytes) => {
+                            json.push_str(r#"{"command_base64":""#);
+                            STANDARD.encode_string(bytes.next(), json);
+                            json.push_str(r#""},"#);
+                        }
+                        Commands::Puts(puts) => {
+                            let (key, value) = puts.next();
+                            json.extend([r#"{"command":[""#, &key, r#"",""#, value, r#""]},"#]);
+                        }
+                    }
+                }
+                json.pop();
+                json.push_str("]}");
+                json.as_bytes()
+            }
         };
         self.buffer.clear();
         write!(self.buffer, "{}{}\r\n\r\n", self.request_start, body.len())?;

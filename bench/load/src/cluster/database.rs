@@ -131,7 +131,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes are ready and have applied the same entries.
-    fn wait_until_applied(&mut self) -> Result<Vec<Vec<NodeState>>> {
+    pub(super) fn wait_until_applied(&mut self) -> Result<Vec<Vec<NodeState>>> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let states = self.wait_for_leader()?;

@@ -1,0 +1,71 @@
+//! Callers that share one [`raft_http::Client`], as the tasks of a server would.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use anyhow::Result;
+use bench_common::{MeasurementWindow, Responses};
+use raft_http::{Client, Command};
+
+use super::closed::PAUSE_AFTER_ERROR;
+use crate::commands::Commands;
+
+/// Runs one task for each caller until `window` ends. All tasks run on the current thread.
+pub(crate) fn run_with_library(
+    server: SocketAddr,
+    callers: usize,
+    commands: &Commands,
+    window: MeasurementWindow,
+) -> Result<Responses> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let client = Client::new([server])?;
+        let responses = Arc::new(Mutex::new(Responses::new()?));
+        let mut tasks = tokio::task::JoinSet::new();
+        for _ in 0..callers {
+            tasks.spawn(call(
+                client.clone(),
+                commands.clone(),
+                window,
+                Arc::clone(&responses),
+            ));
+        }
+        tasks.join_all().await;
+        let mut all = Responses::new()?;
+        all.merge(&responses.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Ok(all)
+    })
+}
+
+async fn call(
+    client: Client,
+    commands: Commands,
+    window: MeasurementWindow,
+    responses: Arc<Mutex<Responses>>,
+) {
+    loop {
+        let sent_at = Instant::now();
+        if sent_at >= window.end {
+            return;
+        }
+        let outcome = match &commands {
+            Commands::Bytes(bytes) => client.propose(bytes.next()).await,
+            Commands::Puts(puts) => match Command::of(&puts.next()) {
+                Ok(command) => client.propose(command).await,
+                Err(error) => Err(error),
+            },
+        };
+        let (now, failed) = (Instant::now(), outcome.is_err());
+        let outcome = outcome.map(|_| 1).map_err(|error| error.to_string());
+        responses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .record(outcome, now - sent_at, window.contains(now));
+        if failed {
+            tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+        }
+    }
+}
