@@ -368,12 +368,14 @@ bench-storage: rocksdb
 	$(TARGET)/release/bench storage $(STORE_FLAG) $(if $(QUICK),--quick)
 
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
-# ONLY=http measures only the clients over HTTP, beside etcd and NATS.
+# PEERS=etcd,nats builds and measures only these of etcd, nats and openraft. QUICK=1 also runs the runner's tests.
+PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
 peers: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
-	scripts/peers --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(PEERS),--peers $(PEERS)) $(if $(ONLY),--only-$(ONLY))
+	$(if $(QUICK),scripts/peers --test $(PEERS_FLAGS))
+	scripts/peers $(PEERS_FLAGS) --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick)
 
 # Checks the dependencies for known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit

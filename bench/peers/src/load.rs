@@ -24,6 +24,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 1
 /// thousand clients.
 const HISTOGRAM_COUNT: usize = 16;
 
+/// The part of a key-value command's size that the key takes. The rest is the value.
+pub(crate) const KEY_BYTES: usize = 16;
+
 /// The parameters that the main benchmark process passes to a process that runs clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Job {
@@ -37,6 +40,10 @@ pub(crate) struct Job {
     /// The process ids of the system's servers.
     pub(crate) server_pids: Vec<u32>,
     pub(crate) load: Workload,
+    /// The number of keys in a key-value store.
+    pub(crate) keys: usize,
+    /// Whether an earlier job has written all keys.
+    pub(crate) filled: bool,
 }
 
 /// A client of the measured system.

@@ -4,23 +4,25 @@
 //! - [`ours`] measures raft-actor by running `bench` from the main workspace
 //! - [`peer`] the other systems: one module each, with a common trait
 //! - [`load`] the closed-loop clients, which run in a separate process
+//! - `key_value` the clients of the other systems' key-value stores
 //! - [`process`] child processes that always stop when the runner does
-//! - [`verdict`] medians, ratios, and their required minimums
+//! - [`ratios`] what is compared with what, and the resulting ratios
 //! - [`report`] writes the tables, JSON, plot and metrics
 
+#[cfg(any(feature = "etcd", feature = "nats"))]
+mod key_value;
 mod load;
 mod ours;
 mod peer;
 mod process;
+mod ratios;
 mod report;
 mod run;
-mod verdict;
 
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Compares raft-actor with etcd, NATS JetStream and openraft.
 #[derive(Debug, Parser)]
@@ -53,10 +55,6 @@ fn main() -> ExitCode {
 
 /// The main function of a client process. Prints the result of the measurement as one line of JSON.
 fn run_job(job: &str) -> Result<()> {
-    // Raise the limit on open files, because a thousand connections exceed the usual limit.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).context("cannot raise the limit on open files")?;
     let job: load::Job = serde_json::from_str(job)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -8,14 +8,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{Machine, Row};
 use processes::command;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::process::{InterruptFlag, Process};
 use crate::run::RunPlan;
 
 /// The log stores, as `bench` names them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum StoreKind {
     Rocksdb,
     Segments,
@@ -31,66 +30,59 @@ impl StoreKind {
 }
 
 /// The way in which raft-actor and its clients are deployed for a measurement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunMode {
-    /// Runs three node processes with the default settings. The clients run in the leader's process.
-    Leader(StoreKind),
-    /// Like `Leader`, but the clients run in a separate process whose node joins the cluster and forwards requests.
-    Outside(StoreKind),
-    /// Like `Leader`, but the clients run in a separate process. Each has an HTTP connection to the leader.
-    Http(StoreKind),
-    /// Like `Http`, but 64 clients share a connection and send their commands as one batch.
-    HttpBatches(StoreKind),
+    /// A key-value store in RocksDB. The clients run in a separate process, whose node joins as a learner.
+    KeyValue,
+    /// No state machine. The clients run in the leader's process.
+    Log,
+    /// No state machine. The callers of `raft_http::Client` run in a separate process.
+    HttpClient,
     /// Three nodes in one process, with in-memory logs and no network.
     Memory,
 }
 
 impl RunMode {
-    fn bench_arguments(self) -> Vec<&'static str> {
-        match self {
-            Self::Leader(store) => vec!["--store", store.name()],
-            Self::Outside(store) => vec!["--store", store.name(), "--at", "outside"],
-            Self::Http(store) => vec!["--store", store.name(), "--http=1"],
-            Self::HttpBatches(store) => vec!["--store", store.name(), "--http=64"],
-            Self::Memory => vec!["--memory"],
-        }
+    pub(crate) const ALL: [Self; 4] = [Self::KeyValue, Self::Log, Self::HttpClient, Self::Memory];
+
+    fn bench_arguments(self, plan: &RunPlan) -> Vec<String> {
+        let (store, keys) = (plan.store.name(), plan.keys);
+        let arguments = match self {
+            Self::KeyValue => format!("--store {store} --state rocksdb --keys {keys} --at outside"),
+            Self::Log => format!("--store {store}"),
+            Self::HttpClient => format!("--store {store} --http-client"),
+            Self::Memory => "--memory".to_owned(),
+        };
+        arguments.split(' ').map(str::to_owned).collect()
     }
 
     /// Returns the name of this mode in the result tables.
-    pub(crate) fn name(self) -> String {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Leader(store) => format!("ours_{}", store.name()),
-            Self::Outside(store) => format!("ours_{}_outside", store.name()),
-            Self::Http(store) => format!("ours_{}_http", store.name()),
-            Self::HttpBatches(store) => format!("ours_{}_http_batches", store.name()),
-            Self::Memory => "ours_memory".to_owned(),
+            Self::KeyValue => "ours_key_value",
+            Self::Log => "ours_log",
+            Self::HttpClient => "ours_http_client",
+            Self::Memory => "ours_memory",
         }
     }
 
-    /// Returns a description of how raft-actor is run, and a note on how to interpret the comparison.
-    pub(crate) fn description(self) -> (&'static str, &'static str) {
+    /// Returns one line on how raft-actor is run.
+    pub(crate) fn description(self) -> &'static str {
         match self {
-            Self::Leader(_) => (
-                "raft-actor, three processes, default settings; clients in the leader's process",
-                "embedded, as applications use the library",
-            ),
-            Self::Outside(_) => (
-                "raft-actor, the same; clients in a separate process, which joins and forwards",
-                "requests cross a socket, as with the servers",
-            ),
-            Self::Http(_) => (
-                "raft-actor, three processes; clients in a separate process, one command per HTTP request to the leader",
-                "each of our clients has its own connection, while those of etcd and NATS share connections",
-            ),
-            Self::HttpBatches(_) => (
-                "raft-actor, three processes; clients in a separate process, up to 64 commands per HTTP request",
-                "compared with clients in a learner's process, with as many commands in flight",
-            ),
-            Self::Memory => (
-                "raft-actor, three nodes and the clients in one process, log in memory",
-                "for comparison with openraft_memory",
-            ),
+            Self::KeyValue => {
+                "raft-actor, three processes, a key-value store in RocksDB; each write also returns the previous \
+                 value; the clients are in a separate process, and share the connection of its learner, which keeps a \
+                 fourth copy of the log and the store"
+            }
+            Self::Log => {
+                "raft-actor, three processes, no state machine; the clients are in the leader's process, and need no \
+                 connection"
+            }
+            Self::HttpClient => {
+                "raft-actor, three processes, no state machine; the callers are in a separate process, and use \
+                 `raft_http::Client`, which opens a connection for each request in flight"
+            }
+            Self::Memory => "raft-actor, three nodes and the clients in one process, log in memory",
         }
     }
 }
@@ -112,10 +104,9 @@ pub(crate) fn run_bench(
     let clients: Vec<_> = plan.client_counts.iter().map(usize::to_string).collect();
     let mut command = command(&plan.bench_path);
     command
-        .args(mode.bench_arguments())
+        .args(mode.bench_arguments(plan))
         .args(["--json", "--clients", &clients.join(",")])
         .args(["--payload", &plan.payload_bytes.to_string()])
-        .args(plan.use_compressible_commands.then_some("--compressible"))
         .args(["--secs", &plan.secs.to_string()])
         .arg("--data")
         .arg(folder)

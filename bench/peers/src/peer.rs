@@ -32,11 +32,8 @@ pub(crate) trait System: Sync {
     /// Returns the name of the system in result tables and metric names.
     fn name(&self) -> &'static str;
 
-    /// Returns one line with the system's version and how it is run.
+    /// Returns one line with the system's version, how it is run, and how it differs from raft-actor.
     fn description(&self) -> String;
-
-    /// Returns one line on how the system's guarantees or setup differ from those of raft-actor.
-    fn differences(&self) -> &'static str;
 
     /// Returns the server program that must be installed, or `None` for a library.
     fn program(&self) -> Option<&'static str> {
@@ -61,26 +58,17 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         #[cfg(feature = "etcd")]
         &etcd::Etcd,
         #[cfg(feature = "nats")]
-        &nats::Nats { sync: true },
+        &nats::Nats::KeyValue,
         #[cfg(feature = "nats")]
-        &nats::Nats { sync: false },
+        &nats::Nats::Stream,
         #[cfg(feature = "openraft")]
         &openraft::Openraft,
     ]
 }
 
-/// The names of all compared systems, including those disabled in this build, in the order in which the first round
-/// measures them.
-pub(crate) const SYSTEM_NAMES: [&str; 4] = ["etcd", "nats", "nats_no_fsync", "openraft_memory"];
-
 pub(crate) fn find_system(name: &str) -> Result<&'static dyn System> {
     let found = all().into_iter().find(|peer| peer.name() == name);
-    found.with_context(|| {
-        format!(
-            "unknown peer {name}; the peers are {}",
-            SYSTEM_NAMES.join(", ")
-        )
-    })
+    found.with_context(|| format!("unknown peer {name}"))
 }
 
 /// Returns the version that `program --version` prints, or `None` if the program cannot be run.
@@ -139,7 +127,6 @@ mod tests {
     #[test]
     fn every_system_is_found_by_its_name() {
         for peer in all() {
-            assert!(SYSTEM_NAMES.contains(&peer.name()), "{}", peer.name());
             assert_eq!(find_system(peer.name()).unwrap().name(), peer.name());
         }
         assert!(find_system("zookeeper").is_err());

@@ -1,33 +1,28 @@
-//! Writes the results of the comparison: Markdown tables, JSON, the plot and the checked metrics.
+//! Writes the results of the comparison: Markdown tables, JSON, the plot and the metrics.
 
 use anyhow::Result;
 use bench_common::{Machine, Rounds, Row, Series, format_tables, median, plot_svg, target_folder};
-use processes::{Outcome, measurements_folder, write_measurements};
+use processes::{Measurements, Outcome, measurements_folder, write_measurements};
 use serde::Serialize;
 
-use crate::ours::{RunMode, StoreKind};
+use crate::ours::RunMode;
 use crate::peer::System;
-use crate::run::{RunPlan, SkippedSystems};
-use crate::verdict::{self, Ratio};
+use crate::ratios::{Ratio, compute_ratios};
+use crate::run::RunPlan;
 
-/// The systems in the plot, with their labels. Only these replicate and sync each command before they acknowledge it.
-const PLOTTED_SYSTEMS: [(&str, &str); 6] = [
-    ("ours_segments", "raft-actor, segments"),
-    ("ours_segments_outside", "the same, separate clients"),
-    ("ours_rocksdb", "raft-actor, RocksDB"),
-    ("ours_rocksdb_outside", "the same, separate clients"),
-    ("nats", "NATS JetStream"),
+/// The systems in the plot, with their labels. They all do the same work.
+const PLOTTED_SYSTEMS: [(&str, &str); 3] = [
+    ("ours_key_value", "raft-actor with RocksDB"),
+    ("nats_key_value", "NATS JetStream"),
     ("etcd", "etcd"),
 ];
 
 /// The description of a measured system.
 #[derive(Serialize)]
 struct SystemInfo {
-    name: String,
+    name: &'static str,
     /// The version of the system and how it was run.
     what: String,
-    /// How the system's guarantees or setup differ from those of raft-actor.
-    differs: &'static str,
 }
 
 /// The results of a run. The field names appear in `peers.json`.
@@ -35,11 +30,12 @@ struct SystemInfo {
 pub(crate) struct Report {
     machine: Machine,
     payload: usize,
+    keys: usize,
+    store: &'static str,
     rounds: usize,
     systems: Vec<SystemInfo>,
-    skipped: SkippedSystems,
     lines: Vec<Series>,
-    figures: Vec<Ratio>,
+    ratios: Vec<Ratio>,
     /// The median and the maximum fraction of the CPU that unrelated processes used during the measurements.
     foreign: Option<(f64, f64)>,
 }
@@ -49,33 +45,18 @@ impl Report {
         machine: Machine,
         plan: &RunPlan,
         peers: &[&dyn System],
-        skipped: SkippedSystems,
         rounds: &Rounds,
     ) -> Self {
-        let stores = [StoreKind::Rocksdb, StoreKind::Segments];
-        let modes = [
-            RunMode::Leader,
-            RunMode::Outside,
-            RunMode::Http,
-            RunMode::HttpBatches,
-        ];
-        let ours = modes
-            .into_iter()
-            .flat_map(|mode| stores.map(mode))
-            .chain([RunMode::Memory])
-            .map(|mode| SystemInfo {
-                name: mode.name(),
-                what: mode.description().0.to_owned(),
-                differs: mode.description().1,
-            });
+        let ours = RunMode::ALL.into_iter().map(|mode| SystemInfo {
+            name: mode.name(),
+            what: mode.description().to_owned(),
+        });
         let theirs = peers.iter().map(|peer| SystemInfo {
-            name: peer.name().to_owned(),
+            name: peer.name(),
             what: peer.description(),
-            differs: peer.differences(),
         });
         let with_results = |system: SystemInfo| {
-            let rows = rounds.rows(|group| group.split(' ').next() == Some(&system.name));
-            let line = Series::new(&system.name, rows);
+            let line = Series::new(system.name, rounds.rows(|group| group == system.name));
             (!line.cells.is_empty()).then_some((system, line))
         };
         let (systems, lines) = ours.chain(theirs).filter_map(with_results).unzip();
@@ -83,51 +64,73 @@ impl Report {
         Self {
             machine,
             payload: plan.payload_bytes,
+            keys: plan.keys,
+            store: plan.store.name(),
             rounds: plan.round_count,
             systems,
-            skipped,
             lines,
-            figures: verdict::compute_ratios(rounds, &plan.client_counts),
+            ratios: compute_ratios(rounds, &plan.client_counts),
             foreign: median(foreign()).zip(foreign().reduce(f64::max)),
         }
     }
 
-    /// Writes the report to the results folder and prints it. Returns whether every metric is within its limit.
+    /// Returns the ratios, and the numbers of failures. Failed requests of other systems are allowed.
+    fn metrics(&self, rounds: &Rounds) -> Measurements {
+        let mut figures = Measurements::new("peers");
+        for ratio in &self.ratios {
+            let name = format!("{}.{}_{}", ratio.ours, ratio.peer, ratio.clients);
+            figures.add_without_limit(&name, ratio.median.unwrap_or(f64::NAN), "ratio");
+        }
+        let missing = self
+            .ratios
+            .iter()
+            .map(|ratio| self.rounds - ratio.of_rounds.len());
+        figures.add_at_most("missing_ratios", missing.sum::<usize>(), "count", 0);
+        let ours = rounds.rows(|group| group.starts_with("ours_"));
+        let errors: u64 = ours.map(|row| row.measured.errors).sum();
+        figures.add_at_most("our_errors", errors, "count", 0);
+        figures
+    }
+
+    /// Writes the report to the results folder and prints it. Returns whether there were no failures.
     pub(crate) fn write(&self, rounds: &Rounds) -> Result<bool> {
-        let (text, figures) = (
-            self.render_markdown(),
-            verdict::checked_metrics(&self.figures, rounds),
-        );
+        let (text, figures) = (self.render_markdown(), self.metrics(rounds));
         let target = target_folder()?;
         write_measurements("peers.txt", figures.text(), &target)?;
         write_measurements("peers.md", &text, &target)?;
         write_measurements("peers.json", &serde_json::to_string_pretty(self)?, &target)?;
-        write_measurements("peers.svg", &self.render_svg()?, &target)?;
+        if let Some(svg) = self.render_svg()? {
+            write_measurements("peers.svg", &svg, &target)?;
+        }
         // Write the files before printing, so that they are saved even if standard output is a closed pipe.
         println!("\n{text}\n{}", figures.text());
         let folder = measurements_folder(&target);
-        println!(
-            "peers.md, peers.json, peers.svg and peers.txt are in {}",
-            folder.display()
-        );
+        println!("The results are saved in {}", folder.display());
         Ok(figures.overall_result() == Outcome::Ok)
     }
 
-    fn render_svg(&self) -> Result<String> {
+    /// Returns the plot, or `None` if no key-value store was measured.
+    fn render_svg(&self) -> Result<Option<String>> {
         let series = PLOTTED_SYSTEMS.into_iter().filter_map(|(name, label)| {
             let mut line = self.lines.iter().find(|line| line.name == name)?.clone();
             line.name = label.to_owned();
             Some(line)
         });
-        plot_svg("Three nodes, each command synced", &Vec::from_iter(series))
+        let series = Vec::from_iter(series);
+        let title = "A key-value store on three nodes, each write synced";
+        (!series.is_empty())
+            .then(|| plot_svg(title, &series))
+            .transpose()
     }
 
     fn render_markdown(&self) -> String {
         let (payload, rounds, machine) = (self.payload, self.rounds, &self.machine);
+        let (keys, store) = (self.keys, self.store);
         let plural = if rounds == 1 { "" } else { "s" };
         let mut text = format!(
             "All on one machine and one disk, alternating with raft-actor; {payload} bytes, closed loop, medians of \
-             {rounds} round{plural}.\nMachine: {machine}\n"
+             {rounds} round{plural}.\nThe key-value stores have {keys} keys, and each command overwrites a random one. \
+             raft-actor's log store is {store}.\nMachine: {machine}\n"
         );
         if let Some((median, max)) = self.foreign {
             let (median, max) = (median * 100.0, max * 100.0);
@@ -137,77 +140,89 @@ impl Report {
         }
         text += &format!("{}Systems:\n", format_tables(&self.lines));
         for system in &self.systems {
-            text += &format!("- `{}`: {}; {}\n", system.name, system.what, system.differs);
+            text += &format!("- `{}`: {}\n", system.name, system.what);
         }
-        for (name, why) in &self.skipped {
-            text += &format!("- `{name}` was skipped: {why}\n");
-        }
-        if !self.figures.is_empty() {
-            text += "\nRatio of raft-actor to each system, median of the rounds (minimum to maximum):\n";
-        }
-        text.extend(self.figures.iter().map(|ratio| self.ratio_line(ratio)));
+        text += "\n| ratio of commits/s | clients | median | range of the rounds |\n|---|---|---|---|\n";
+        text.extend(self.ratios.iter().map(ratio_line));
         text
     }
+}
 
-    /// Formats the performance ratio of raft-actor to another system, followed by a note on how the two systems differ.
-    fn ratio_line(&self, ratio: &Ratio) -> String {
-        let Ratio { name, target, .. } = ratio;
-        let Some(value) = ratio.median else {
-            return format!("- {name}: no ratio, the measurement failed\n");
-        };
-        let peer = self.systems.iter().find(|system| system.name == ratio.peer);
-        let differs = match ratio.mode {
-            RunMode::Outside(_) => {
-                "the clients of both connect over a socket, ours through their own learner"
-            }
-            RunMode::Http(_) | RunMode::HttpBatches(_) => ratio.mode.description().1,
-            _ => peer.map_or("", |system| system.differs),
-        };
-        let spread = match &ratio.of_rounds[..] {
-            [min, .., max] => format!(" ({min:.2} to {max:.2})"),
-            _ => String::new(),
-        };
-        let floor = ratio.floor.map(|floor| format!("floor {floor}, "));
-        let floor = floor.unwrap_or_default();
-        let not = if value >= *target { "" } else { "not " };
-        format!("- {name}: {value:.2} ×{spread}; {floor}target {target} {not}reached. {differs}\n")
-    }
+fn ratio_line(ratio: &Ratio) -> String {
+    let median = ratio
+        .median
+        .map_or("failed".to_owned(), |median| format!("{median:.2}"));
+    let range = match &ratio.of_rounds[..] {
+        [min, .., max] => format!("{min:.2} to {max:.2}"),
+        _ => String::new(),
+    };
+    format!(
+        "| {} / {} | {} | {median} | {range} |\n",
+        ratio.ours, ratio.peer, ratio.clients
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::tests::{add_pair, row};
+    use crate::ours::StoreKind;
 
-    #[test]
-    fn the_report_lists_results_ratios_and_skipped_systems() {
+    /// Returns three rounds with 64 clients, in which etcd has the given rates. The machine is ten times slower in the
+    /// second round, and the third has an outlier.
+    fn rounds_with_etcd(etcd: [u64; 3]) -> Rounds {
         let mut rounds = Rounds::default();
-        add_pair(&mut rounds, 0, "etcd", row(64, 90_000), row(64, 5_000));
-        add_pair(&mut rounds, 1, "etcd", row(64, 110_000), row(64, 7_000));
-        rounds.insert_trial(0, "ours_memory beside openraft_memory", vec![row(16, 9)]);
+        let ours = [12_000, 1_300, 90_000];
+        for (group, rates) in [("ours_key_value", ours), ("ours_log", ours), ("etcd", etcd)] {
+            for (round, commits_per_s) in rates.into_iter().enumerate() {
+                let row = Row {
+                    clients: 64,
+                    commits_per_s,
+                    ..Row::default()
+                };
+                rounds.insert_trial(round, group, vec![row]);
+            }
+        }
+        rounds
+    }
+
+    fn report(rounds: &Rounds) -> Report {
         let plan = RunPlan {
             bench_path: "bench".into(),
-            round_count: 2,
+            round_count: 3,
             secs: 1,
             client_counts: vec![64],
-            stores: Vec::new(),
+            store: StoreKind::Segments,
             payload_bytes: 256,
-            use_compressible_commands: false,
-            only_http: false,
+            keys: 10,
         };
-        let machine = Machine::default();
-        let skipped = vec![("nats", "nats-server is not installed".to_owned())];
-        let report = Report::new(machine, &plan, &[], skipped, &rounds);
-        let text = report.render_markdown();
-        for expected in [
-            "| ours_segments |  | 100,000 (0.00) |",
-            "`nats` was skipped: nats-server is not installed",
-            "etcd_64: 16.86 × (15.71 to 18.00); floor 6, target 15 reached.",
-            "Other processes used 0 % of the CPU (median), 0 % at most.",
-        ] {
-            assert!(text.contains(expected), "{expected} is not in {text}");
+        Report::new(Machine::default(), &plan, &[], rounds)
+    }
+
+    fn outcome(rounds: &Rounds) -> Outcome {
+        report(rounds).metrics(rounds).overall_result()
+    }
+
+    #[test]
+    fn a_ratio_is_the_median_of_the_ratios_of_the_rounds() {
+        let text = report(&rounds_with_etcd([1_000, 100, 1_000])).render_markdown();
+        let expected = "| ours_key_value / etcd | 64 | 13.00 | 12.00 to 90.00 |";
+        assert!(text.contains(expected), "{text}");
+        assert!(!text.contains("nats"), "{text}");
+    }
+
+    #[test]
+    fn a_round_without_commits_fails_the_run_but_a_low_ratio_does_not() {
+        assert_eq!(outcome(&rounds_with_etcd([900_000; 3])), Outcome::Ok);
+        assert_ne!(outcome(&rounds_with_etcd([100, 0, 100])), Outcome::Ok);
+    }
+
+    #[test]
+    fn only_errors_of_raft_actor_fail_the_run() {
+        for (group, passes) in [("etcd", true), ("ours_log", false)] {
+            let mut rounds = rounds_with_etcd([100; 3]);
+            let trial = rounds.trials.iter_mut().find(|trial| trial.group == group);
+            trial.unwrap().rows[0].measured.errors = 1;
+            assert_eq!(outcome(&rounds) == Outcome::Ok, passes, "{group}");
         }
-        // The in-memory mode is not plotted, so the plot has only one point, for raft-actor with the segment store.
-        assert_eq!(report.render_svg().unwrap().matches("<circle").count(), 1);
     }
 }

@@ -15,12 +15,12 @@ use bench_common::{
 };
 use processes::{command, free_ports};
 
-use crate::load::Job;
+use crate::load::{Job, KEY_BYTES};
 use crate::ours::{self, RunMode, StoreKind};
 use crate::peer::{self, START_TIMEOUT, System};
 use crate::process::{InterruptFlag, Process};
+use crate::ratios::COMPARISONS;
 use crate::report::Report;
-use crate::verdict;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -30,27 +30,21 @@ pub(crate) struct Options {
     /// Seconds per measurement, after a warm-up that is a third as long [default: 3, with --quick 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
-    /// The numbers of concurrent clients [default: 1,16,64,256,1024, with --quick 1,64,1024].
-    #[arg(long, value_delimiter = ',')]
-    clients: Option<Vec<usize>>,
-    /// The size of each command in bytes.
+    /// The numbers of concurrent clients.
+    #[arg(long, value_delimiter = ',', default_value = "1,64,1024")]
+    clients: Vec<usize>,
+    /// The size of each command in bytes. In a key-value store, this includes the key.
     #[arg(long, default_value_t = 256)]
     payload: usize,
-    /// Send commands that repeat one letter, instead of random bytes.
-    #[arg(long)]
-    compressible: bool,
-    /// The stores of raft-actor.
-    #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
-    store: Vec<StoreKind>,
+    /// The number of keys in the key-value stores.
+    #[arg(long, default_value_t = 10_000)]
+    keys: usize,
+    /// The log store of raft-actor.
+    #[arg(long, default_value = "segments")]
+    store: StoreKind,
     /// Run one round of short measurements.
     #[arg(long)]
     quick: bool,
-    /// Measure only these systems [default: all that are available].
-    #[arg(long, value_delimiter = ',')]
-    peers: Vec<String>,
-    /// Measure only what the ratios for HTTP need: etcd and NATS, with 1,024 clients.
-    #[arg(long)]
-    only_http: bool,
     /// The path of an optimized build of the main workspace's bench program [default: release/bench next to this
     /// program's target folder].
     #[arg(long)]
@@ -67,63 +61,71 @@ pub(crate) struct RunPlan {
     pub(crate) round_count: usize,
     pub(crate) secs: u64,
     pub(crate) client_counts: Vec<usize>,
-    pub(crate) stores: Vec<StoreKind>,
+    pub(crate) store: StoreKind,
     pub(crate) payload_bytes: usize,
-    pub(crate) use_compressible_commands: bool,
-    pub(crate) only_http: bool,
+    pub(crate) keys: usize,
 }
 
 impl RunPlan {
     fn new(options: &Options) -> Result<Self> {
-        let (rounds, secs, clients) = match options.quick {
-            true => (1, 1, vec![1, 64, 1_024]),
-            false => (3, 3, vec![1, 16, 64, 256, 1_024]),
-        };
-        let clients = if options.only_http {
-            vec![1_024]
-        } else {
-            clients
-        };
+        let (rounds, secs) = if options.quick { (1, 1) } else { (3, 3) };
         let default_bench = target_folder()?.join("../release/bench");
         let plan = Self {
             bench_path: ours::find_bench(options.bench.as_ref().unwrap_or(&default_bench))?,
             round_count: options.rounds.unwrap_or(rounds),
             secs: options.secs.unwrap_or(secs),
-            client_counts: options.clients.clone().unwrap_or(clients),
-            stores: options.store.clone(),
+            client_counts: options.clients.clone(),
+            store: options.store,
             payload_bytes: options.payload,
-            use_compressible_commands: options.compressible,
-            only_http: options.only_http,
+            keys: options.keys,
         };
         ensure!(
             plan.client_counts.iter().min() > Some(&0),
             "at least one client is required"
         );
         ensure!(plan.round_count > 0, "at least one round is required");
+        ensure!(plan.keys > 0, "at least one key is required");
+        ensure!(
+            plan.payload_bytes > KEY_BYTES,
+            "the payload must be larger than a key of {KEY_BYTES} bytes"
+        );
         Ok(plan)
     }
 }
 
-/// Returns the name under which the measurements of `system` are saved. If `mode` is set, returns the name for the
-/// measurements of raft-actor that are compared with `system`. The first word of the name identifies what is measured.
-pub(crate) fn group_name(system: &str, mode: Option<RunMode>) -> String {
-    mode.map_or(system.to_owned(), |mode| {
-        format!("{} beside {system}", mode.name())
-    })
+/// What one group of measurements runs.
+#[derive(Clone, Copy)]
+enum Subject {
+    Ours(RunMode),
+    Peer(&'static dyn System),
 }
 
-/// Returns the order of the measurements for one comparison. `Some` is a mode of raft-actor. `None` stands for `system`
-/// itself, which is measured in the middle.
-fn measurement_order(system: &str, stores: &[StoreKind], only_http: bool) -> Vec<Option<RunMode>> {
-    let mut modes: Vec<_> = verdict::compared_modes(system, stores, only_http)
-        .into_iter()
-        .map(Some)
-        .collect();
-    modes.insert(modes.len().div_ceil(2), None);
-    modes
+impl Subject {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ours(mode) => mode.name(),
+            Self::Peer(system) => system.name(),
+        }
+    }
 }
 
-/// Runs the comparison. Returns whether every reported metric is within its required limit.
+/// Returns what the comparisons with the systems of this build need, each once.
+fn measurement_order() -> Vec<Subject> {
+    let mut order: Vec<Subject> = Vec::new();
+    for (mode, peer) in COMPARISONS {
+        let Ok(system) = peer::find_system(peer) else {
+            continue;
+        };
+        for subject in [Subject::Peer(system), Subject::Ours(mode)] {
+            if order.iter().all(|earlier| earlier.name() != subject.name()) {
+                order.push(subject);
+            }
+        }
+    }
+    order
+}
+
+/// Runs the comparison. Returns whether every measurement was made and no request to raft-actor failed.
 pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
     let plan = RunPlan::new(options)?;
     let folder = create_data_folder(options.folder.as_deref())?;
@@ -132,22 +134,13 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
     let lock = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     lock.try_lock()
         .with_context(|| format!("another run is in progress in {}", folder.display()))?;
-    let (systems, skipped) = match options.only_http && options.peers.is_empty() {
-        true => select_systems(&["etcd", "nats"].map(String::from))?,
-        false => select_systems(&options.peers)?,
-    };
-    for (name, why) in &skipped {
-        println!("skipped {name}: {why}");
+    let systems = peer::all();
+    for program in systems.iter().filter_map(|system| system.program()) {
+        peer::program_version(program).with_context(|| format!("{program} is not installed"))?;
     }
-    ensure!(!systems.is_empty(), "no peer is available to compare with");
 
-    let (mut groups, mut names) = (Vec::new(), Vec::new());
-    for system in &systems {
-        for mode in measurement_order(system.name(), &plan.stores, plan.only_http) {
-            groups.push((*system, mode));
-            names.push(group_name(system.name(), mode));
-        }
-    }
+    let subjects = measurement_order();
+    let names = Vec::from_iter(subjects.iter().map(|subject| subject.name().to_owned()));
     let mut runner = SystemRunner {
         plan: &plan,
         data_folder: folder.join("peers-data"),
@@ -165,8 +158,7 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
         &[&plan.bench_path],
     )?;
     rounds.run(plan.round_count, &names, |_, index| {
-        let (system, mode) = groups[index];
-        let trial = repeater.measure_trial(|| runner.measure(system, mode))?;
+        let trial = repeater.measure_trial(|| runner.measure(subjects[index]))?;
         trial.rows.iter().for_each(|row| println!("{row}"));
         trial
             .failure
@@ -175,41 +167,9 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
         Ok(trial)
     })?;
 
-    let passed = Report::new(runner.machine, &plan, &systems, skipped, &rounds).write(&rounds)?;
+    let passed = Report::new(runner.machine, &plan, &systems, &rounds).write(&rounds)?;
     rounds.delete_saved_trials()?;
     Ok(passed)
-}
-
-/// The names of unavailable systems, each with the reason.
-pub(crate) type SkippedSystems = Vec<(&'static str, String)>;
-
-/// Splits the `wanted` systems into available and unavailable ones. An empty list selects all systems.
-fn select_systems(wanted: &[String]) -> Result<(Vec<&'static dyn System>, SkippedSystems)> {
-    for name in wanted {
-        ensure!(
-            peer::SYSTEM_NAMES.contains(&name.as_str()),
-            "unknown peer {name}; the peers are {}",
-            peer::SYSTEM_NAMES.join(", ")
-        );
-    }
-    let (mut systems, mut skipped) = (Vec::new(), Vec::new());
-    for name in peer::SYSTEM_NAMES {
-        if !wanted.is_empty() && !wanted.iter().any(|wanted| wanted == name) {
-            continue;
-        }
-        let Ok(system) = peer::find_system(name) else {
-            skipped.push((name, "this program was built without it".to_owned()));
-            continue;
-        };
-        match system
-            .program()
-            .filter(|name| peer::program_version(name).is_none())
-        {
-            Some(program) => skipped.push((name, format!("{program} is not installed"))),
-            None => systems.push(system),
-        }
-    }
-    Ok((systems, skipped))
 }
 
 /// Starts, measures and stops one system at a time.
@@ -224,16 +184,16 @@ struct SystemRunner<'a> {
 }
 
 impl SystemRunner<'_> {
-    /// Measures raft-actor if `mode` is set, and otherwise `system`. A failed measurement is recorded in the trial.
-    fn measure(&mut self, system: &dyn System, mode: Option<RunMode>) -> Result<Trial> {
+    /// Measures `subject` with each number of clients. A failed measurement is recorded in the trial.
+    fn measure(&mut self, subject: Subject) -> Result<Trial> {
         // A killed run may have left the folder behind.
         remove_folder(&self.data_folder)?;
         let data = create_data_folder(Some(&self.data_folder))?;
         let mut trial = Trial::new(Vec::new());
-        let outcome = match mode {
-            Some(mode) => ours::run_bench(self.plan, mode, &data, &self.interrupted)
+        let outcome = match subject {
+            Subject::Ours(mode) => ours::run_bench(self.plan, mode, &data, &self.interrupted)
                 .map(|report| (trial.rows, self.machine) = (report.rows, report.machine)),
-            None => self.measure_other_system(system, &mut trial.rows),
+            Subject::Peer(system) => self.measure_other_system(system, &mut trial.rows),
         };
         remove_folder(&data)?;
         // An interruption by a signal must not be saved as a failure of the measured system.
@@ -249,6 +209,7 @@ impl SystemRunner<'_> {
             folder: self.data_folder.clone(),
             ports: free_ports(system.ports())?,
             embedded: system.program().is_none(),
+            keys: self.plan.keys,
             ..Job::default()
         };
         let mut servers = Vec::new();
@@ -265,7 +226,7 @@ impl SystemRunner<'_> {
             self.interrupted.fail_if_set()?;
             job.load =
                 Workload::proposals(*clients, self.plan.payload_bytes, self.plan.secs * 1_000);
-            job.load.compressible = self.plan.use_compressible_commands;
+            job.filled = !rows.is_empty();
             match self.run_job(&job) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error.context(format!("{clients} clients"))),
@@ -302,12 +263,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_other_system_is_measured_between_raft_actor_modes() {
-        let [leader, outside, http] = [RunMode::Leader, RunMode::Outside, RunMode::Http]
-            .map(|mode| Some(mode(StoreKind::Segments)));
-        assert_eq!(
-            measurement_order("etcd", &[StoreKind::Segments], false),
-            [leader, outside, None, http]
-        );
+    fn every_system_is_measured_once() {
+        let order = measurement_order();
+        for system in peer::all() {
+            let name = system.name();
+            let count = order
+                .iter()
+                .filter(|subject| subject.name() == name)
+                .count();
+            assert_eq!(count, 1, "{name}");
+        }
     }
 }

@@ -4,15 +4,15 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail};
+use bytes::Bytes;
 use etcd_client::KvClient;
-use processes::{CommandGenerator, command};
+use processes::command;
 
 use super::{MeasurementFuture, System, program_version, retry};
-use crate::load::{Client, Job, run_closed_loop};
+use crate::key_value::{self, Store};
+use crate::load::Job;
 
 const NODES: usize = 3;
-
-const CLIENTS_PER_CONNECTION: usize = 16;
 
 pub(super) struct Etcd;
 
@@ -23,12 +23,10 @@ impl System for Etcd {
 
     fn description(&self) -> String {
         let version = program_version("etcd").unwrap_or_default();
-        format!("etcd {version}, three processes, fsync, gRPC to the leader")
-    }
-
-    fn differences(&self) -> &'static str {
-        "its clients connect over a socket, and it keeps every revision of a key-value store; ours are in the \
-         leader's process"
+        format!(
+            "etcd {version}, three processes, fsync; it keeps every revision of a key; the clients are in a separate \
+             process, and share one gRPC connection to the leader"
+        )
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -66,20 +64,7 @@ impl System for Etcd {
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let leader = retry("etcd's leader", || find_leader_port(&job.ports[..NODES])).await?;
-            let commands = job.load.commands();
-            let connections = job.load.clients.div_ceil(CLIENTS_PER_CONNECTION);
-            let mut kvs = Vec::new();
-            for _ in 0..connections {
-                kvs.push(connect(leader).await?.kv_client());
-            }
-            let clients = (0..job.load.clients)
-                .map(|number| PutClient {
-                    kv: kvs[number % connections].clone(),
-                    key: format!("k{number:06}").into_bytes(),
-                    commands: commands.clone(),
-                })
-                .collect();
-            run_closed_loop(clients, job).await
+            key_value::measure(connect(leader).await?.kv_client(), job).await
         })
     }
 }
@@ -99,17 +84,9 @@ async fn find_leader_port(ports: &[u16]) -> Result<u16> {
     bail!("there is no leader")
 }
 
-struct PutClient {
-    kv: KvClient,
-    key: Vec<u8>,
-    commands: CommandGenerator,
-}
-
-impl Client for PutClient {
-    async fn commit(&mut self) -> Result<()> {
-        self.kv
-            .put(self.key.clone(), self.commands.next(), None)
-            .await?;
+impl Store for KvClient {
+    async fn write(&mut self, key: String, value: Bytes) -> Result<()> {
+        self.put(key, value, None).await?;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! NATS JetStream: three servers and one file-backed stream with three replicas. It is measured with
-//! `sync_interval: always` and with the default, an fsync every two minutes.
+//! NATS JetStream: three servers with `sync_interval: always`, and a file-backed stream or key-value bucket with three
+//! replicas.
 
 use std::fs;
 use std::path::Path;
@@ -7,48 +7,44 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use async_nats::jetstream;
 use async_nats::jetstream::stream::{Config, StorageType};
+use async_nats::jetstream::{self, kv};
+use bytes::Bytes;
 use processes::{CommandGenerator, command};
 
 use super::{MeasurementFuture, System, program_version, retry};
+use crate::key_value::{self, Store};
 use crate::load::{Client, Job, run_closed_loop};
 
 const NODE_COUNT: usize = 3;
 const STREAM_NAME: &str = "log";
 const SUBJECT: &str = "log.entry";
+const BUCKET: &str = "store";
 
-const CLIENTS_PER_CONNECTION: usize = 64;
-
-pub(super) struct Nats {
-    /// Whether the servers run with `sync_interval: always`.
-    pub(super) sync: bool,
+#[derive(Clone, Copy)]
+pub(super) enum Nats {
+    Stream,
+    KeyValue,
 }
 
 impl System for Nats {
     fn name(&self) -> &'static str {
-        if self.sync { "nats" } else { "nats_no_fsync" }
+        match self {
+            Self::Stream => "nats_stream",
+            Self::KeyValue => "nats_key_value",
+        }
     }
 
     fn description(&self) -> String {
         let version = program_version("nats-server").unwrap_or_default();
-        let sync = if self.sync {
-            "sync_interval: always"
-        } else {
-            "default settings, no fsync before the response"
+        let kind = match self {
+            Self::Stream => "stream",
+            Self::KeyValue => "key-value bucket",
         };
         format!(
-            "NATS JetStream {version}, three servers, a stream of three replicas on files, {sync}; clients at the \
-             stream's leader"
+            "NATS JetStream {version}, three servers, a {kind} of three replicas on files, sync_interval: always; the \
+             clients are in a separate process, and share one connection to the leader"
         )
-    }
-
-    fn differences(&self) -> &'static str {
-        if self.sync {
-            "its clients connect over a socket; ours are in the leader's process"
-        } else {
-            "it answers before anything is on disk; its clients connect over a socket"
-        }
     }
 
     fn program(&self) -> Option<&'static str> {
@@ -65,7 +61,7 @@ impl System for Nats {
         for node in 0..NODE_COUNT {
             let file = folder.join(format!("nats{node}.conf"));
             let store = folder.join(format!("nats{node}"));
-            let text = config_text(node, &store.to_string_lossy(), clients, routes, self.sync);
+            let text = config_text(node, &store.to_string_lossy(), clients, routes);
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             let mut command = command("nats-server");
             command.arg("--config").arg(file);
@@ -77,38 +73,31 @@ impl System for Nats {
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
         Box::pin(async move {
             let clients = &job.ports[..NODE_COUNT];
-            let leader = retry("the stream's leader", || find_leader_port(clients)).await?;
-            let commands = job.load.commands();
-            let connections = job.load.clients.div_ceil(CLIENTS_PER_CONNECTION);
-            let mut contexts = Vec::new();
-            for _ in 0..connections {
-                contexts.push(connect(leader).await?);
+            let leader = retry("the stream's leader", || find_leader_port(*self, clients)).await?;
+            let context = connect(leader).await?;
+            match self {
+                Self::Stream => {
+                    let commands = job.load.commands();
+                    let publisher = Publisher { context, commands };
+                    run_closed_loop(vec![publisher; job.load.clients], job).await
+                }
+                Self::KeyValue => {
+                    key_value::measure(context.get_key_value(BUCKET).await?, job).await
+                }
             }
-            let clients = (0..job.load.clients)
-                .map(|number| Publisher {
-                    context: contexts[number % connections].clone(),
-                    commands: commands.clone(),
-                })
-                .collect();
-            run_closed_loop(clients, job).await
         })
     }
 }
 
 /// Returns the configuration file of server `node`.
-fn config_text(node: usize, store: &str, clients: &[u16], routes: &[u16], sync: bool) -> String {
+fn config_text(node: usize, store: &str, clients: &[u16], routes: &[u16]) -> String {
     let others = routes
         .iter()
         .map(|port| format!("nats://127.0.0.1:{port}"))
         .collect::<Vec<_>>()
         .join(", ");
-    let sync = if sync {
-        "\n  sync_interval: always"
-    } else {
-        ""
-    };
     format!(
-        "server_name: {}\nlisten: 127.0.0.1:{}\njetstream {{\n  store_dir: {store:?}{sync}\n}}\n\
+        "server_name: {}\nlisten: 127.0.0.1:{}\njetstream {{\n  store_dir: {store:?}\n  sync_interval: always\n}}\n\
          cluster {{\n  name: peers\n  listen: 127.0.0.1:{}\n  routes: [{others}]\n}}\n",
         server_name(node),
         clients[node],
@@ -128,19 +117,34 @@ async fn connect(port: u16) -> Result<jetstream::Context> {
         .build(client))
 }
 
-/// Creates the stream if it does not exist, and returns the client port of its leader.
-async fn find_leader_port(ports: &[u16]) -> Result<u16> {
-    let config = Config {
-        name: STREAM_NAME.to_owned(),
-        subjects: vec![SUBJECT.to_owned()],
-        storage: StorageType::File,
-        num_replicas: NODE_COUNT,
-        ..Config::default()
+/// Creates the stream or the bucket if it does not exist, and returns the client port of its leader.
+async fn find_leader_port(kind: Nats, ports: &[u16]) -> Result<u16> {
+    let context = connect(ports[0]).await?;
+    let mut stream = match kind {
+        Nats::Stream => {
+            let config = Config {
+                name: STREAM_NAME.to_owned(),
+                subjects: vec![SUBJECT.to_owned()],
+                storage: StorageType::File,
+                num_replicas: NODE_COUNT,
+                ..Config::default()
+            };
+            context.get_or_create_stream(config).await?
+        }
+        Nats::KeyValue => {
+            let config = kv::Config {
+                bucket: BUCKET.to_owned(),
+                storage: StorageType::File,
+                num_replicas: NODE_COUNT,
+                ..kv::Config::default()
+            };
+            let bucket = match context.get_key_value(BUCKET).await {
+                Ok(bucket) => bucket,
+                Err(_) => context.create_key_value(config).await?,
+            };
+            bucket.stream
+        }
     };
-    let mut stream = connect(ports[0])
-        .await?
-        .get_or_create_stream(config)
-        .await?;
     let cluster = stream.info().await?.cluster.clone();
     let cluster = cluster.context("the stream is not clustered")?;
     if cluster.replicas.len() != NODE_COUNT - 1
@@ -155,6 +159,14 @@ async fn find_leader_port(ports: &[u16]) -> Result<u16> {
         .with_context(|| format!("the leader {leader} is not one of the started servers"))
 }
 
+impl Store for kv::Store {
+    async fn write(&mut self, key: String, value: Bytes) -> Result<()> {
+        self.put(key, value).await?;
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
 struct Publisher {
     context: jetstream::Context,
     commands: CommandGenerator,
@@ -175,11 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_syncing_variant_sets_sync_interval() {
-        let config = |sync| config_text(1, "/data", &[1, 2, 3], &[4, 5, 6], sync);
-        assert!(config(true).contains("sync_interval: always"));
-        assert!(!config(false).contains("sync_interval"));
-        assert!(config(true).contains("server_name: n1\nlisten: 127.0.0.1:2\n"));
-        assert!(config(true).contains("listen: 127.0.0.1:5\n  routes: [nats://127.0.0.1:4, "));
+    fn a_server_syncs_every_write_and_listens_on_its_own_ports() {
+        let config = config_text(1, "/data", &[1, 2, 3], &[4, 5, 6]);
+        assert!(config.contains("sync_interval: always"));
+        assert!(config.contains("server_name: n1\nlisten: 127.0.0.1:2\n"));
+        assert!(config.contains("listen: 127.0.0.1:5\n  routes: [nats://127.0.0.1:4, "));
     }
 }

@@ -43,12 +43,9 @@ impl System for Openraft {
     fn description(&self) -> String {
         let version = locked_version("openraft");
         format!(
-            "openraft {version}, three nodes and the clients in one process, log in memory, no network"
+            "openraft {version}, three nodes and the clients in one process, log in memory, no network; it \
+             passes entries without encoding them, and keeps no sessions"
         )
-    }
-
-    fn differences(&self) -> &'static str {
-        "compared with our single-process memory mode; it passes entries without encoding them, and keeps no sessions"
     }
 
     fn ports(&self) -> usize {
