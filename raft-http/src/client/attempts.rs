@@ -216,18 +216,7 @@ impl Attempts {
             ClientError::permanent(format_args!("the path is invalid: {error}"))
         })?;
 
-        let is_last = self.failures + 1 >= self.client.shared.endpoints.len();
-        let connected = timeout_at(self.limit(), endpoint.connect()).await;
-        let mut connection = connected
-            .map_err(|_| self.timed_out(Effect::None))?
-            .map_err(|error| {
-                let message = self.endpoint().describe("cannot connect", &error);
-                match error.kind() {
-                    // TLS has refused the certificate, or the server does not use TLS.
-                    io::ErrorKind::InvalidData if is_last => ClientError::permanent(message),
-                    _ => ClientError::temporary(message, Effect::None),
-                }
-            })?;
+        let mut connection = self.connect().await?;
         let limit = if waits_until_deadline {
             self.deadline
         } else {
@@ -247,6 +236,21 @@ impl Attempts {
             status,
             &body,
         ))
+    }
+
+    pub(super) async fn connect(&mut self) -> Result<Connection, ClientError> {
+        let is_last = self.failures + 1 >= self.client.shared.endpoints.len();
+        let connected = timeout_at(self.limit(), self.endpoint().connect()).await;
+        connected
+            .map_err(|_| self.timed_out(Effect::None))?
+            .map_err(|error| {
+                let message = self.endpoint().describe("cannot connect", &error);
+                match error.kind() {
+                    // TLS has refused the certificate, or the server does not use TLS.
+                    io::ErrorKind::InvalidData if is_last => ClientError::permanent(message),
+                    _ => ClientError::temporary(message, Effect::None),
+                }
+            })
     }
 
     async fn receive(

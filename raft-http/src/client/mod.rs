@@ -1,7 +1,7 @@
 //! The client: proposals and queries that are repeated on any node, and streams.
 //!
 //! `endpoint.rs` connects to one server, and `attempts.rs` takes a call from one server to the next. `session.rs` makes
-//! proposals safe to repeat, and `events.rs` reads streams.
+//! proposals safe to repeat, `queue.rs` merges concurrent ones, and `events.rs` reads streams.
 //!
 //! Invariants:
 //! - A request that changes something is repeated only if it has a proposal id, or certainly had no effect.
@@ -12,6 +12,7 @@ mod config;
 mod endpoint;
 mod error;
 mod events;
+mod queue;
 mod session;
 #[cfg(feature = "tls")]
 mod tls;
@@ -74,6 +75,7 @@ struct Shared {
     attempt_timeout: Duration,
     /// The session of [`Client::propose`]. It is locked while it is being opened.
     session: tokio::sync::Mutex<Option<Arc<Mutex<SessionState>>>>,
+    queue: Mutex<queue::Queue>,
 }
 
 impl Client {
@@ -110,6 +112,7 @@ impl Client {
             authorization: config.token.as_deref().map(authorization).transpose()?,
             attempt_timeout: config.attempt_timeout,
             session: tokio::sync::Mutex::default(),
+            queue: Mutex::default(),
         });
         Ok(Self {
             shared,

@@ -92,6 +92,10 @@ pub struct SessionState {
 }
 
 impl SessionState {
+    pub(super) fn is_usable(&self) -> bool {
+        !self.has_ended && !self.is_closing
+    }
+
     fn reserve(&mut self) -> u64 {
         let sequence = self.next;
         self.next += 1;
@@ -101,18 +105,18 @@ impl SessionState {
 }
 
 /// One command of a call, and what is known about it.
-struct Proposal {
+pub(super) struct Proposal {
     command: BatchCommand,
     sequence: u64,
     /// Whether the client has chosen the number, and has not sent it yet.
-    is_number_new: bool,
-    may_be_applied: bool,
+    pub(super) is_number_new: bool,
+    pub(super) may_be_applied: bool,
     /// The outcome of the latest attempt, or `None` before the first one.
-    outcome: Option<Result<Applied, ClientError>>,
+    pub(super) outcome: Option<Result<Applied, ClientError>>,
 }
 
 impl Proposal {
-    fn new(command: Command) -> Self {
+    pub(super) fn new(command: Command) -> Self {
         Self {
             command: command.0,
             sequence: 0,
@@ -122,7 +126,56 @@ impl Proposal {
         }
     }
 
-    fn is_open(&self) -> bool {
+    /// Reserves a sequence number for the command, and returns it.
+    pub(super) fn number(&mut self, session: &mut SessionState) -> u64 {
+        (self.sequence, self.is_number_new) = (session.reserve(), true);
+        self.sequence
+    }
+
+    pub(super) fn with_id(&self, session: &SessionState) -> BatchCommand {
+        BatchCommand {
+            proposal: Some(format!("{}.{}", session.id, self.sequence)),
+            ..self.command.clone()
+        }
+    }
+
+    /// Returns an upper bound of the bytes in a request, with the id and the names of the fields.
+    pub(super) fn size(&self) -> usize {
+        let (json, bytes) = (&self.command.command, &self.command.command_base64);
+        let json = json.as_ref().map_or(0, |json| json.as_str().len());
+        128 + json + bytes.as_ref().map_or(0, |bytes| bytes.0.len() / 3 * 4)
+    }
+
+    pub(super) fn needs_new_session(&self) -> bool {
+        !self.may_be_applied
+            && matches!(&self.outcome, Some(Err(error)) if error.code() == Some(Code::SessionExpired))
+    }
+
+    /// Checks the outcome of an attempt, and records it here and in the session.
+    pub(super) fn settle(
+        &mut self,
+        session: &Mutex<SessionState>,
+        mut outcome: Result<Applied, ClientError>,
+        elapsed: Duration,
+    ) {
+        let mut session = lock(session);
+        if std::mem::take(&mut self.is_number_new) && is_repeat(&outcome) {
+            (session.has_ended, self.may_be_applied) = (true, true);
+            outcome = Err(ClientError::permanent(format_args!(
+                "the proposal id {}.{} was already used: either a forked process shares this client's session, and \
+                 the command was dropped, or a proxy has repeated the request",
+                session.id, self.sequence
+            )));
+        }
+        let code = outcome.as_ref().err().and_then(ClientError::code);
+        session.has_ended |= matches!(code, Some(Code::SessionExpired | Code::OtherCluster));
+        self.may_be_applied |= session.is_closing;
+        if self.record(outcome, elapsed) {
+            session.outstanding.remove(&self.sequence);
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
         self.outcome
             .as_ref()
             .is_none_or(|outcome| outcome.as_ref().is_err_and(ClientError::is_temporary))
@@ -155,6 +208,11 @@ impl Proposal {
         };
         let is_done =
             error.code() == Some(Code::Done) || !(self.may_be_applied || error.is_temporary());
+        self.fail(error);
+        is_done
+    }
+
+    pub(super) fn fail(&mut self, error: ClientError) {
         let effect = if self.may_be_applied {
             Effect::Unknown
         } else {
@@ -162,17 +220,16 @@ impl Proposal {
         };
         let earlier = self.outcome.take().and_then(Result::err);
         self.outcome = Some(Err(error.or_earlier(earlier).with_effect(effect)));
-        is_done
     }
 
-    fn into_outcome(self) -> Result<Applied, ClientError> {
+    pub(super) fn into_outcome(self) -> Result<Applied, ClientError> {
         self.outcome
             .unwrap_or_else(|| Err(ClientError::permanent("the command was not sent")))
     }
 }
 
 /// Whether an outcome shows that the cluster has seen the proposal id before.
-fn is_repeat(outcome: &Result<Applied, ClientError>) -> bool {
+pub(super) fn is_repeat(outcome: &Result<Applied, ClientError>) -> bool {
     match outcome {
         Ok(applied) => applied.repeated == Some(true),
         Err(error) => error
@@ -194,35 +251,17 @@ async fn submit(
             .collect();
         let batch = {
             let session = lock(session);
-            let with_id = |proposal: &&mut Proposal| BatchCommand {
-                proposal: Some(format!("{}.{}", session.id, proposal.sequence)),
-                ..proposal.command.clone()
-            };
             Batch {
                 done_below: session.outstanding.first().copied(),
-                commands: open.iter().map(with_id).collect(),
+                commands: open.iter().map(|it| it.with_id(&session)).collect(),
             }
         };
         let (count, started) = (open.len(), Instant::now());
         let outcomes = send_batch(attempts, batch)
             .await
             .unwrap_or_else(|error| vec![Err(error); count]);
-        for (proposal, mut outcome) in open.into_iter().zip(outcomes) {
-            let mut session = lock(session);
-            if std::mem::take(&mut proposal.is_number_new) && is_repeat(&outcome) {
-                (session.has_ended, proposal.may_be_applied) = (true, true);
-                outcome = Err(ClientError::permanent(format_args!(
-                    "the proposal id {}.{} was already used: either a forked process shares this client's session, and \
-                     the command was dropped, or a proxy has repeated the request",
-                    session.id, proposal.sequence
-                )));
-            }
-            let code = outcome.as_ref().err().and_then(ClientError::code);
-            session.has_ended |= matches!(code, Some(Code::SessionExpired | Code::OtherCluster));
-            proposal.may_be_applied |= session.is_closing;
-            if proposal.record(outcome, started.elapsed()) {
-                session.outstanding.remove(&proposal.sequence);
-            }
+        for (proposal, outcome) in open.into_iter().zip(outcomes) {
+            proposal.settle(session, outcome, started.elapsed());
         }
         if !proposals.iter().any(Proposal::is_open) || !attempts.advance().await {
             return;
@@ -230,7 +269,7 @@ async fn submit(
     }
 }
 
-async fn send_batch(
+pub(super) async fn send_batch(
     attempts: &mut Attempts,
     batch: Batch,
 ) -> Result<Vec<Result<Applied, ClientError>>, ClientError> {
@@ -251,10 +290,17 @@ async fn send_batch(
     Ok(outcomes.collect())
 }
 
-async fn open_session(attempts: &mut Attempts) -> Result<Arc<Mutex<SessionState>>, ClientError> {
+async fn open_session(
+    attempts: &mut Attempts,
+    may_repeat: bool,
+) -> Result<Arc<Mutex<SessionState>>, ClientError> {
     // A session whose response was lost expires unused.
     let request = Request::new(Method::POST, "/v1/sessions");
-    let NewSession { session: id } = attempts.repeat(&request).await.map_err(without_effect)?;
+    let opened = match may_repeat {
+        true => attempts.repeat(&request).await,
+        false => attempts.send(&request).await,
+    };
+    let NewSession { session: id } = opened.map_err(without_effect)?;
     let (outstanding, unsent) = Default::default();
     Ok(Arc::new(Mutex::new(SessionState {
         id,
@@ -268,11 +314,11 @@ async fn open_session(attempts: &mut Attempts) -> Result<Arc<Mutex<SessionState>
 
 /// The sequence numbers of a call in the client's own session. They are done when the call ends or is dropped, because
 /// its caller does not know them. The cluster then refuses copies that arrive later.
-struct Reserved<'a>(&'a Mutex<SessionState>, Vec<u64>);
+pub(super) struct Reserved(pub(super) Arc<Mutex<SessionState>>, pub(super) Vec<u64>);
 
-impl Drop for Reserved<'_> {
+impl Drop for Reserved {
     fn drop(&mut self) {
-        let mut session = lock(self.0);
+        let mut session = lock(&self.0);
         for sequence in &self.1 {
             session.outstanding.remove(sequence);
         }
@@ -281,17 +327,17 @@ impl Drop for Reserved<'_> {
 
 impl Client {
     /// Proposes a command, and waits until it is applied. The client opens a session for this, and another one if that
-    /// has expired. Concurrent calls can be applied in any order.
+    /// has expired.
+    ///
+    /// Concurrent calls, also of clones, are merged into batches. Each has its own outcome and timeout. They are applied
+    /// in the order in which they were first polled, except that later ones can pass a command that has to be repeated.
     ///
     /// # Errors
     /// The command is invalid or was refused, or the timeout has passed. If the [effect](ClientError::effect) is
     /// unknown or you drop the future, the command is applied once or not at all. Use a [`ClientSession`] if you must
     /// find out which. It is also an error if the first attempt gets an earlier outcome, for example after a fork.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<Applied, ClientError> {
-        let mut proposals = [Proposal::new(command.into())];
-        self.propose_in_own_session(&mut proposals).await;
-        let [proposal] = proposals;
-        proposal.into_outcome()
+        super::queue::propose(self, command.into()).await
     }
 
     /// Proposes up to 1,024 commands in one request, and returns the outcome of each; see [`propose`](Self::propose).
@@ -317,43 +363,39 @@ impl Client {
             let unsent = proposals
                 .iter_mut()
                 .filter(|proposal| proposal.outcome.is_none());
-            let session = match self.own_session(&mut attempts).await {
+            let session = match self.own_session(&mut attempts, true).await {
                 Ok(session) => session,
                 Err(error) => {
                     return unsent.for_each(|proposal| proposal.outcome = Some(Err(error.clone())));
                 }
             };
-            let mut reserved = Reserved(&session, Vec::new());
+            let mut reserved = Reserved(Arc::clone(&session), Vec::new());
             for proposal in unsent {
-                (proposal.sequence, proposal.is_number_new) = (lock(&session).reserve(), true);
-                reserved.1.push(proposal.sequence);
+                reserved.1.push(proposal.number(&mut lock(&session)));
             }
             submit(&mut attempts, &session, proposals).await;
             // An open proposal means that the deadline has passed. Its number must not be used in another session.
             if !may_repeat || proposals.iter().any(Proposal::is_open) {
                 return;
             }
-            for proposal in proposals
-                .iter_mut()
-                .filter(|proposal| !proposal.may_be_applied)
-            {
-                let has_expired = |error: &ClientError| error.code() == Some(Code::SessionExpired);
-                proposal
-                    .outcome
-                    .take_if(|outcome| outcome.as_ref().is_err_and(has_expired));
+            for proposal in proposals.iter_mut().filter(|it| it.needs_new_session()) {
+                proposal.outcome = None;
             }
         }
     }
 
-    async fn own_session(
+    pub(super) async fn own_session(
         &self,
         attempts: &mut Attempts,
+        may_repeat: bool,
     ) -> Result<Arc<Mutex<SessionState>>, ClientError> {
         let own = tokio::time::timeout_at(attempts.deadline, self.shared.session.lock()).await;
         let mut own = own.map_err(|_| attempts.timed_out(Effect::None))?;
         match own.clone().filter(|session| !lock(session).has_ended) {
             Some(session) => Ok(session),
-            None => Ok(Arc::clone(own.insert(open_session(attempts).await?))),
+            None => Ok(Arc::clone(
+                own.insert(open_session(attempts, may_repeat).await?),
+            )),
         }
     }
 
@@ -379,7 +421,7 @@ impl Client {
     /// # Errors
     /// No node has opened one before the timeout.
     pub async fn open_session(&self) -> Result<ClientSession, ClientError> {
-        let state = open_session(&mut Attempts::new(self)).await?;
+        let state = open_session(&mut Attempts::new(self), true).await?;
         Ok(ClientSession {
             client: self.clone(),
             state,

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::StatusCode;
@@ -16,7 +17,7 @@ use raft_http::{Access, Api, Client, ClientConfig, ClientError, Command, LogEven
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, within};
 
@@ -276,7 +277,7 @@ async fn done_below_waits_for_a_running_call_but_not_for_a_dropped_one() {
         result = &mut slow => panic!("{result:?}"),
         request = held.recv() => request.unwrap(),
     };
-    client.propose(add(1)).await.unwrap();
+    client.propose_batch([add(1)]).await.remove(0).unwrap();
     drop(slow);
     client.propose(add(1)).await.unwrap();
     assert_eq!(*seen.lock().unwrap(), [1, 2, 2, 4]);
@@ -598,4 +599,239 @@ async fn a_typed_node_can_be_served_and_receives_typed_commands() {
     });
     let applied = connect([server.url()]).propose(command.unwrap()).await;
     assert_eq!(applied.unwrap().response.as_str(), "3");
+}
+
+fn total(result: Result<raft_http::wire::Applied, ClientError>) -> u64 {
+    result.unwrap().response.parse().unwrap()
+}
+
+/// The batches that a proxy has received, each with the means to answer it.
+struct Batches(
+    mpsc::UnboundedReceiver<(Received, oneshot::Sender<Response>)>,
+    Http,
+);
+
+impl Batches {
+    /// Starts a proxy that leaves the batches to the test.
+    async fn start(cluster: &Served) -> (String, Self) {
+        let (node, (hold, held)) = (cluster.http(1), mpsc::unbounded_channel());
+        let url = proxy(async move |request| {
+            if request.session().is_none() {
+                return request.forward(&node).await;
+            }
+            let (answer, response) = oneshot::channel();
+            hold.send((request, answer)).unwrap();
+            response.await.unwrap_or_else(|_| broken())
+        });
+        (url.await, Self(held, cluster.http(1)))
+    }
+
+    async fn next(&mut self) -> (Received, oneshot::Sender<Response>) {
+        within(self.0.recv()).await.unwrap()
+    }
+
+    /// Forwards all batches until `calls` has ended. Also returns the batches.
+    async fn serve<T>(&mut self, calls: impl Future<Output = T>) -> (T, Vec<Value>) {
+        let (mut calls, mut seen) = (Box::pin(calls), Vec::new());
+        loop {
+            tokio::select! {
+                result = &mut calls => return (result, seen),
+                (request, answer) = self.next() => {
+                    seen.push(request.json());
+                    let _ = answer.send(request.forward(&self.1).await);
+                }
+            }
+        }
+    }
+}
+
+fn lengths(batches: &[Value]) -> Vec<usize> {
+    let length = |batch: &Value| batch["commands"].as_array().unwrap().len();
+    batches.iter().map(length).collect()
+}
+
+/// Polls a call once, which puts it into the client's queue.
+fn start<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    let mut call = Box::pin(tokio::task::unconstrained(call));
+    assert!((&mut call).now_or_never().is_none());
+    call
+}
+
+#[tokio::test]
+async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response() {
+    let cluster = Served::counters(1).await;
+    let (url, mut batches) = Batches::start(&cluster).await;
+    let client = connect([url]);
+    let calls = Vec::from_iter((0..1100).map(|_| start(client.propose(add(1)))));
+    drop(batches.next().await);
+    batches.next().await.0.forward(&cluster.http(1)).await;
+    let (results, seen) = batches.serve(join_all(calls)).await;
+    assert!(results.into_iter().map(total).eq(1..=1100));
+    assert_eq!(lengths(&seen), [1024, 76]);
+}
+
+#[tokio::test]
+async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
+    let cluster = Served::counters(1).await;
+    let client = connect([cluster.http(1).address]);
+    let deep = (0..110).fold(json!(1), |inner, _| json!([inner]));
+    let bad: [(Command, _); 5] = [
+        (add(0).into(), Code::Refused),
+        (json!("nonsense").into(), Code::Invalid),
+        (deep.into(), Code::Invalid),
+        (vec![0; 4 << 20].into(), Code::TooLarge),
+        (vec![0; 5 << 20].into(), Code::TooLarge),
+    ];
+    let calls = bad.map(|(command, code)| {
+        let calls = [command, add(1).into()].map(|it| start(client.propose(it)));
+        (calls, code)
+    });
+    for (([bad, good], code), expected) in calls.into_iter().zip(1..) {
+        assert_eq!(failure(bad.await), (Some(code), Effect::None));
+        assert_eq!(total(good.await), expected);
+    }
+}
+
+#[tokio::test]
+async fn merged_calls_get_large_responses_for_large_commands() {
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Large(u64);
+    impl raft_actor::SimpleStateMachine for Large {
+        type Command = String;
+        type Response = (u64, String);
+
+        fn apply(
+            &mut self,
+            _: raft_actor::EntryContext,
+            _: String,
+        ) -> Result<Self::Response, raft_actor::ApplyError> {
+            self.0 += 1;
+            Ok((self.0, "x".repeat(3 << 20)))
+        }
+    }
+    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
+    let nodes = nodes.start_with(Large::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<Large>, |config| config).await;
+    let (url, mut batches) = Batches::start(&cluster).await;
+    let client = connect([url]);
+    let calls = (0..5).map(|_| start(client.propose(json!("x".repeat(240_000)))));
+    let (results, seen) = batches.serve(join_all(calls)).await;
+    for (result, expected) in results.into_iter().zip(1..) {
+        let (count, text): (u64, String) = result.unwrap().response.parse().unwrap();
+        assert_eq!((count, text.len()), (expected, 3 << 20));
+    }
+    assert_eq!(lengths(&seen), [4, 2, 1]);
+}
+
+#[tokio::test]
+async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
+    let cluster = Served::counters(1).await;
+    let (url, mut batches) = Batches::start(&cluster).await;
+    let client = connect([url]);
+    let hasty = client.with_timeout(Duration::from_millis(100));
+    let dropped = start(client.propose(add(1)));
+    let timed_out = start(hasty.propose(add(10)));
+    let kept = start(client.propose(add(100)));
+    let (request, answer) = batches.next().await;
+    drop((dropped, start(client.propose(add(1000)))));
+    assert_eq!(failure(timed_out.await), (None, Effect::Unknown));
+    assert_eq!(
+        failure(hasty.propose(add(1000)).await),
+        (None, Effect::None)
+    );
+    answer
+        .send(request.forward(&cluster.http(1)).await)
+        .unwrap();
+    assert_eq!(total(kept.await), 111);
+
+    // Nobody waits for the answer to a request whose calls were all dropped.
+    let dropped = start(client.propose(add(1000)));
+    let (late, _unanswered) = batches.next().await;
+    let next = start(client.propose(add(1)));
+    drop(dropped);
+    let (result, seen) = batches.serve(next).await;
+    assert_eq!((total(result), &seen[0]["done_below"]), (112, &json!(5)));
+    late.forward(&cluster.http(1)).await;
+    assert_eq!(sum(&client).await, 112);
+}
+
+#[tokio::test]
+async fn merged_calls_are_checked_for_repeats_and_move_to_a_new_session_in_order() {
+    let cluster = Served::counters(1).await;
+    let (url, mut batches) = Batches::start(&cluster).await;
+    let (client, node) = (connect([url]), cluster.http(1));
+    let calls = [1, 1, 1].map(|by| start(client.propose(add(by))));
+    let (request, answer) = batches.next().await;
+    let path = format!("/v1/sessions/{}", request.session().unwrap());
+    node.send("DELETE", &path, "").await.ok();
+    answer.send(request.forward(&node).await).unwrap();
+    let (results, _) = batches.serve(join_all(calls)).await;
+    assert!(results.into_iter().map(total).eq(1..=3));
+
+    let [first, second] = [1, 1].map(|by| start(client.propose(add(by))));
+    let (request, answer) = batches.next().await;
+    let id = &request.json()["commands"][1]["proposal"];
+    let other = json!({"commands": [{"proposal": id, "command": add(10)}]});
+    node.post("/v1/batches", other).await.ok();
+    answer.send(request.forward(&node).await).unwrap();
+    assert_eq!(total(first.await), 14);
+    assert_eq!(failure(second.await), (None, Effect::Unknown));
+}
+
+#[tokio::test]
+async fn calls_continue_if_the_runtime_that_sends_them_ends_or_stands_still() {
+    for ends in [true, false] {
+        let cluster = Served::counters(1).await;
+        let (url, mut batches) = Batches::start(&cluster).await;
+        let limit = if ends {
+            PATIENCE
+        } else {
+            Duration::from_millis(500)
+        };
+        let client = Client::with_config(patient([url]).attempt_timeout(limit)).unwrap();
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let other = builder.enable_all().build().unwrap();
+        let first = {
+            let _entered = other.enter();
+            start(client.propose(add(1)))
+        };
+        let second = start(client.propose(add(10)));
+        let (stop, stopped) = oneshot::channel::<()>();
+        let running = tokio::task::spawn_blocking(move || {
+            let _ = other.block_on(stopped);
+            (!ends).then_some(other)
+        });
+        let (request, _unanswered) = batches.next().await;
+        request.forward(&cluster.http(1)).await;
+        drop((stop, first));
+        let other = running.await.unwrap();
+        let (result, _) = batches.serve(second).await;
+        if let Some(other) = other {
+            other.shutdown_background();
+        }
+        assert_eq!((total(result), sum(&client).await), (11, 11));
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_times_out_reports_why_its_attempts_failed() {
+    let stopped = TcpSocket::new_v4().unwrap();
+    stopped.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let client = connect([stopped.local_addr().unwrap()]).with_timeout(Duration::from_secs(3));
+    let call = tokio::spawn(async move { client.propose(add(1)).await });
+    let error = call.await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("cannot connect"), "{error}");
+}
+
+#[tokio::test]
+async fn calls_with_a_short_timeout_move_on_from_a_frozen_node() {
+    let cluster = Served::counters(1).await;
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = connect([
+        frozen.local_addr().unwrap(),
+        cluster.servers[&1].addresses()[0],
+    ]);
+    let hasty = client.with_timeout(Duration::from_millis(100));
+    assert_eq!(failure(hasty.propose(add(1)).await), (None, Effect::None));
+    assert_eq!(total(client.propose(add(2)).await), 2);
 }

@@ -1,0 +1,255 @@
+//! The running calls of [`Client::propose`], and the task that sends them in batches.
+//!
+//! Invariants:
+//! - One request is in flight, and it contains the oldest calls.
+//! - All that is known about a call is in the queue. So any caller can replace the task if its runtime has stopped.
+//! - A call leaves the queue, and its number is done, when it has an outcome, times out or is dropped.
+
+use std::collections::BTreeMap;
+use std::mem::{replace, take};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::attempts::Attempts;
+use super::session::{Proposal, Reserved, SessionState, is_repeat, send_batch};
+use super::{Client, ClientError, Command, lock};
+use crate::wire::{Applied, Batch, Code, Effect};
+
+const MAX_COMMANDS: usize = 1024;
+/// Nodes accept 6 MiB, but many proxies only 1 MiB. A larger command is sent alone.
+const MAX_BYTES: usize = 1_000_000;
+/// How often the task shows that it runs, and callers check this.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+type Outcome = Result<Applied, ClientError>;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    calls: BTreeMap<u64, Call>,
+    next_key: u64,
+    /// The current attempt serves the calls below this key.
+    attempt_end: u64,
+    /// Wakes the task, which holds the only lasting reference.
+    task: Weak<Notify>,
+    task_seen: Option<Instant>,
+}
+
+struct Call {
+    proposal: Proposal,
+    reserved: Option<Reserved>,
+    is_in_flight: bool,
+    may_renew: bool,
+    /// The limit for the commands of a batch that starts with this call.
+    max_commands: usize,
+    /// The error that said that the command was applied, but its response did not fit into the batch.
+    forgotten: Option<ClientError>,
+    reply: oneshot::Sender<Outcome>,
+}
+
+impl Call {
+    /// Records an error that says nothing about the command itself.
+    fn fail(&mut self, error: ClientError) {
+        self.proposal.may_be_applied |= self.is_in_flight;
+        self.proposal.fail(error);
+    }
+
+    fn finish(self) {
+        drop(self.reserved);
+        let outcome = self.proposal.into_outcome();
+        let _ = (self.reply).send(outcome.map_err(|error| self.forgotten.unwrap_or(error)));
+    }
+}
+
+/// Removes a call from the queue if its future is dropped.
+struct Waiting<'a>(&'a Mutex<Queue>, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut queue = lock(self.0);
+        queue.calls.remove(&self.1);
+        if let Some(task) = queue.task.upgrade().filter(|_| queue.is_attempt_unwanted()) {
+            task.notify_one();
+        }
+    }
+}
+
+impl Queue {
+    fn is_attempt_unwanted(&self) -> bool {
+        self.calls.range(..self.attempt_end).next().is_none()
+    }
+
+    /// Starts a task, unless one is running. A runtime can end, or stop running its tasks.
+    fn ensure_task(&mut self, client: &Client) {
+        let patience = client.shared.attempt_timeout.max(5 * CHECK_INTERVAL);
+        if self.task.strong_count() == 0 || self.task_seen.is_none_or(|at| at.elapsed() > patience)
+        {
+            let task = Arc::default();
+            (self.task, self.task_seen) = (Arc::downgrade(&task), Some(Instant::now()));
+            tokio::spawn(run(client.with_timeout(Duration::MAX), task));
+        }
+    }
+
+    /// Returns the oldest calls that fit into a request of `session`, and their keys.
+    fn next_batch(&mut self, session: &Arc<Mutex<SessionState>>) -> (Vec<u64>, Batch) {
+        let (mut keys, mut batch, mut bytes) = (Vec::new(), Batch::default(), 0);
+        let limit = self.calls.values().next().map_or(0, |it| it.max_commands);
+        let mut state = lock(session);
+        for (&key, call) in self.calls.iter_mut().take(limit) {
+            bytes += call.proposal.size();
+            let is_of_session = (call.reserved.as_ref())
+                .map_or(state.is_usable(), |it| Arc::ptr_eq(&it.0, session));
+            if !is_of_session || (bytes > MAX_BYTES && !keys.is_empty()) {
+                break;
+            }
+            let reserve = || Reserved(Arc::clone(session), vec![call.proposal.number(&mut state)]);
+            call.reserved.get_or_insert_with(reserve);
+            if replace(&mut call.is_in_flight, true) {
+                // An earlier task has not recorded the outcome of its request.
+                (call.proposal.may_be_applied, call.proposal.is_number_new) = (true, false);
+            }
+            batch.commands.push(call.proposal.with_id(&state));
+            keys.push(key);
+            self.attempt_end = key + 1;
+        }
+        batch.done_below = state.outstanding.first().copied();
+        (keys, batch)
+    }
+
+    fn finish_closed(&mut self) {
+        let served = self.calls.range(..self.attempt_end);
+        let closed = Vec::from_iter(served.filter(|it| !it.1.proposal.is_open()).map(|it| *it.0));
+        let calls = closed.iter().filter_map(|key| self.calls.remove(key));
+        calls.for_each(Call::finish);
+    }
+}
+
+pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
+    let (mut attempts, (reply, mut outcome)) = (Attempts::new(client), oneshot::channel());
+    let waiting = {
+        let mut queue = lock(&client.shared.queue);
+        let key = queue.next_key;
+        queue.next_key += 1;
+        let call = Call {
+            proposal: Proposal::new(command),
+            reserved: None,
+            is_in_flight: false,
+            may_renew: true,
+            max_commands: MAX_COMMANDS,
+            forgotten: None,
+            reply,
+        };
+        queue.calls.insert(key, call);
+        Waiting(&client.shared.queue, key)
+    };
+    loop {
+        if Instant::now() < attempts.deadline {
+            lock(waiting.0).ensure_task(client);
+        } else if let Some(mut call) = lock(waiting.0).calls.remove(&waiting.1) {
+            if call.is_in_flight || call.proposal.outcome.is_none() {
+                call.fail(attempts.timed_out(Effect::None));
+            }
+            call.finish();
+            attempts.skip_node();
+        }
+        let check = attempts.deadline.min(Instant::now() + CHECK_INTERVAL);
+        if let Ok(outcome) = timeout_at(check, &mut outcome).await {
+            let lost = |_| ClientError::permanent("the outcome was lost");
+            return outcome.map_err(|error| lost(error).with_effect(Effect::Unknown))?;
+        }
+    }
+}
+
+/// Makes attempts until the queue is empty, or another task has replaced this one.
+async fn run(client: Client, task: Arc<Notify>) {
+    let (queue, me) = (&client.shared.queue, Arc::downgrade(&task));
+    let mut attempts = Attempts::new(&client);
+    loop {
+        {
+            let mut queue = lock(queue);
+            if !queue.task.ptr_eq(&me) {
+                return;
+            } else if queue.calls.is_empty() {
+                queue.task = Weak::new();
+                return;
+            }
+            (queue.attempt_end, queue.task_seen) = (queue.next_key, Some(Instant::now()));
+        }
+        let unwanted = async {
+            while !lock(queue).is_attempt_unwanted() {
+                lock(queue).task_seen = Some(Instant::now());
+                let _ = timeout(CHECK_INTERVAL, task.notified()).await;
+            }
+        };
+        let attempt_and_pause = async {
+            attempt(&client, &mut attempts, &me).await == Some(true) && attempts.advance().await
+        };
+        let is_retry = tokio::select! {
+            biased;
+            () = unwanted => false,
+            is_retry = attempt_and_pause => is_retry,
+        };
+        if !is_retry {
+            attempts = Attempts::new(&client);
+        }
+    }
+}
+
+/// Sends one batch. Returns whether another node should be tried, or `None` if there is nothing to do for this task.
+async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) -> Option<bool> {
+    let queue = || Some(lock(&client.shared.queue)).filter(|queue| queue.task.ptr_eq(me));
+    let session = (queue()?.calls.values().next()?.reserved.as_ref()).map(|it| Arc::clone(&it.0));
+    // A call that times out before there is a connection has certainly had no effect.
+    let prepared = async {
+        let session = match session {
+            Some(session) => session,
+            None => client.own_session(attempts, false).await?,
+        };
+        let connection = attempts.connect().await?;
+        attempts.endpoint().release(connection);
+        Ok::<_, ClientError>(session)
+    };
+    let session = match prepared.await {
+        Ok(session) => session,
+        Err(error) => {
+            let mut queue = queue()?;
+            (queue.calls.values_mut()).for_each(|call| call.fail(error.clone()));
+            queue.attempt_end = queue.next_key;
+            queue.finish_closed();
+            return Some(error.is_temporary());
+        }
+    };
+    let (keys, batch) = Some(queue()?.next_batch(&session)).filter(|it| !it.0.is_empty())?;
+    let started = Instant::now();
+    let outcomes = send_batch(attempts, batch).await;
+    // One command can make a node or a proxy refuse the whole request. Halving it finds that command.
+    let is_refusal = |error: &ClientError| !error.is_temporary() && error.effect() == Effect::None;
+    let must_split = keys.len() > 1 && outcomes.as_ref().is_err_and(is_refusal);
+    let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); keys.len()]);
+    let (mut queue, mut has_failed, mut fitting) = (queue()?, false, None);
+    for (position, (key, outcome)) in keys.iter().zip(outcomes).enumerate() {
+        let Some(call) = queue.calls.get_mut(key) else {
+            continue;
+        };
+        call.is_in_flight = false;
+        let proposal = &mut call.proposal;
+        let code = outcome.as_ref().err().and_then(ClientError::code);
+        let is_reused = proposal.is_number_new && is_repeat(&outcome);
+        if must_split {
+            call.max_commands = keys.len() / 2;
+        } else if code == Some(Code::ResponseForgotten) && position > 0 && !is_reused {
+            (proposal.may_be_applied, proposal.is_number_new) = (true, false);
+            (call.forgotten, call.max_commands) = (outcome.err(), *fitting.get_or_insert(position));
+        } else {
+            proposal.settle(&session, outcome, started.elapsed());
+            has_failed |= proposal.is_open();
+            if proposal.needs_new_session() && take(&mut call.may_renew) {
+                (proposal.outcome, call.reserved) = (None, None);
+            }
+        }
+    }
+    queue.finish_closed();
+    Some(has_failed)
+}
