@@ -6,6 +6,7 @@
 //! - [`Rounds`]: runs groups of measurements in several rounds, and resumes an interrupted run
 //! - [`RetryPolicy`]: repeats a measurement that other processes disturbed
 //! - [`Series`], [`format_tables`], [`plot_svg`]: the report, with medians by number of clients
+//! - [`plot_latency_svg`]: latency against offered load
 //! - [`Machine`]: the hardware and build that a result applies to
 
 mod machine;
@@ -24,7 +25,7 @@ use std::{env, fs};
 use anyhow::{Context as _, Result};
 
 pub use machine::Machine;
-pub use plot::plot_svg;
+pub use plot::{LatencyAtRate, plot_latency_svg, plot_svg};
 pub use repeat::RetryPolicy;
 pub use report::{Medians, Series, format_tables};
 pub use responses::{MeasurementWindow, Responses};

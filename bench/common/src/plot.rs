@@ -1,4 +1,4 @@
-//! Plots commits per second and, below that, median latency by number of clients, both on logarithmic scales.
+//! Plots throughput and latency by number of clients, and latency by offered load.
 
 use anyhow::{Result, anyhow};
 use plotters::coord::Shift;
@@ -31,6 +31,73 @@ pub fn plot_svg(title: &str, series: &[Series]) -> Result<String> {
         SVGBackend::with_string(&mut svg, (PLOT_WIDTH_PX, PLOT_HEIGHT_PX)).into_drawing_area();
     draw_plot(title, series, area).map_err(|error| anyhow!("cannot draw: {error}"))?;
     Ok(svg)
+}
+
+/// The latency at one fixed rate of commands.
+#[derive(Clone, Copy, Debug)]
+pub struct LatencyAtRate {
+    /// The offered commands per second.
+    pub rate: f64,
+    /// The median latency.
+    pub median_ms: f64,
+    /// The 99th percentile of the latency.
+    pub p99_ms: f64,
+}
+
+/// Plots the median and the 99th percentile of the latency against the offered load, and returns SVG text.
+pub fn plot_latency_svg(title: &str, points: &[LatencyAtRate]) -> Result<String> {
+    let mut svg = String::new();
+    let area =
+        SVGBackend::with_string(&mut svg, (PLOT_WIDTH_PX, PLOT_HEIGHT_PX / 2)).into_drawing_area();
+    draw_latency(title, points, area).map_err(|error| anyhow!("cannot draw: {error}"))?;
+    Ok(svg)
+}
+
+fn draw_latency(title: &str, points: &[LatencyAtRate], area: SvgArea<'_>) -> Result<(), DrawError> {
+    area.fill(&WHITE)?;
+    let area = area.titled(title, (FONT, 18).into_font().color(&TEXT_COLOUR))?;
+    let highest_rate = points.iter().map(|point| point.rate).fold(1.0, f64::max);
+    let (low, high) = axis_range(
+        points
+            .iter()
+            .flat_map(|point| [point.median_ms, point.p99_ms]),
+    );
+    let mut chart = ChartBuilder::on(&area)
+        .margin(12)
+        .x_label_area_size(38)
+        .y_label_area_size(70)
+        .build_cartesian_2d(0.0..highest_rate * 1.05, (low..high).log_scale())?;
+    let font = (FONT, 13).into_font().color(&TEXT_COLOUR);
+    chart
+        .configure_mesh()
+        .bold_line_style(GRID_COLOUR)
+        .light_line_style(TRANSPARENT)
+        .axis_style(TEXT_COLOUR)
+        .x_desc("offered commands/s")
+        .y_desc("latency, ms")
+        .label_style(font.clone())
+        .x_label_formatter(&|rate| format_axis_label(*rate))
+        .y_label_formatter(&|ms| format_axis_label(*ms))
+        .draw()?;
+    let p99: Vec<_> = points.iter().map(|at| (at.rate, at.p99_ms)).collect();
+    let median: Vec<_> = points.iter().map(|at| (at.rate, at.median_ms)).collect();
+    for (name, line, colour) in [
+        ("99th percentile", p99, SERIES_COLOURS[1]),
+        ("median", median, SERIES_COLOURS[0]),
+    ] {
+        chart
+            .draw_series(LineSeries::new(line.clone(), colour.stroke_width(2)))?
+            .label(name)
+            .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2)));
+        chart.draw_series(line.iter().map(|at| Circle::new(*at, 3, colour.filled())))?;
+    }
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::UpperLeft)
+        .background_style(WHITE.mix(0.8))
+        .label_font(font)
+        .draw()?;
+    area.present()
 }
 
 type SvgArea<'a> = DrawingArea<SVGBackend<'a>, Shift>;

@@ -44,6 +44,8 @@ pub struct Responses {
     success_count: u64,
     error_count: u64,
     first_error: Option<String>,
+    last_arrival: Option<Instant>,
+    longest_pause: Duration,
 }
 
 impl Responses {
@@ -56,6 +58,8 @@ impl Responses {
             success_count: 0,
             error_count: 0,
             first_error: None,
+            last_arrival: None,
+            longest_pause: Duration::ZERO,
         })
     }
 
@@ -87,6 +91,17 @@ impl Responses {
         }
     }
 
+    /// Notes that a response has arrived. The pause before it counts if it overlaps `window`.
+    #[inline]
+    pub fn record_arrival(&mut self, now: Instant, window: MeasurementWindow) {
+        if let Some(last) = self.last_arrival.replace(now)
+            && now >= window.start
+            && last < window.end
+        {
+            self.longest_pause = self.longest_pause.max(now - last);
+        }
+    }
+
     /// Counts a failed request. Only the first error message is kept.
     pub fn record_error(&mut self, error: String) {
         self.error_count += 1;
@@ -101,6 +116,7 @@ impl Responses {
         self.successes_in_window += other.successes_in_window;
         self.success_count += other.success_count;
         self.error_count += other.error_count;
+        self.longest_pause = self.longest_pause.max(other.longest_pause);
         self.first_error = self.first_error.take().or(other.first_error.clone());
         Ok(())
     }
@@ -122,6 +138,7 @@ impl Responses {
             p99_us: at(0.99),
             p999_us: at(0.999),
             max_us: self.latencies.max(),
+            longest_pause_us: self.longest_pause.as_micros() as u64,
             held,
             errors: self.error_count,
             first_error: self.first_error.clone(),
@@ -155,6 +172,22 @@ mod tests {
         assert!(near(measured.p90_us, 900), "{measured:?}");
         assert!(near(measured.p99_us, 10_090), "{measured:?}");
         assert!(near(measured.max_us, 10_100), "{measured:?}");
+    }
+
+    #[test]
+    fn only_pauses_that_overlap_the_window_count() {
+        let zero = Instant::now();
+        let at = |ms| zero + Duration::from_millis(ms);
+        let window = MeasurementWindow {
+            start: at(1_000),
+            end: at(1_100),
+        };
+        let mut responses = Responses::new().unwrap();
+        for ms in [0, 990, 1_010, 1_070, 1_150, 2_000] {
+            responses.record_arrival(at(ms), window);
+        }
+        let measured = responses.summarize(Duration::from_millis(100), None);
+        assert_eq!(measured.longest_pause_us, 80_000);
     }
 
     #[test]

@@ -114,6 +114,9 @@ pub struct Measurement {
     pub p999_us: u64,
     /// The highest latency.
     pub max_us: u64,
+    /// The longest time in which a thread of closed-loop clients received no response.
+    #[serde(default)]
+    pub longest_pause_us: u64,
     /// Whether a fixed-rate workload reached at least 99% of its requested rate. Always true for other workloads.
     pub held: bool,
     /// The number of requests that failed, including during the warm-up.
@@ -174,6 +177,12 @@ pub struct ProcessCost {
     /// The number of bytes written to disk per commit. With few clients, recent Linux kernels count much more than
     /// they write.
     pub disk_bytes_per_commit: f64,
+    /// The number of snapshots that were completed during the measurement. It is not divided by the commits.
+    #[serde(default)]
+    pub snapshots: u64,
+    /// The peak of the resident memory since the process started. It is not divided by the commits.
+    #[serde(default)]
+    pub peak_memory_mib: u64,
 }
 
 impl Row {

@@ -56,8 +56,18 @@ impl Child {
 
     /// Kills the process and starts it again with the same arguments.
     pub(crate) fn restart(&mut self) -> Result<()> {
+        self.kill()?;
+        self.start_again()
+    }
+
+    pub(crate) fn kill(&mut self) -> Result<()> {
         self.process.signal(Signal::KILL);
         self.process.wait(Duration::from_secs(10))?;
+        Ok(())
+    }
+
+    /// Starts a killed process with the same arguments.
+    pub(crate) fn start_again(&mut self) -> Result<()> {
         *self = Self::start(&self.name, &self.arguments, &self.log_folder)?;
         Ok(())
     }
@@ -71,6 +81,12 @@ impl Child {
         self.stdin
             .write_all(line.as_bytes())
             .map_err(|error| self.error_with_log(&format!("does not accept requests: {error}")))
+    }
+
+    /// Sends a request, and waits for its response.
+    pub(crate) fn call(&mut self, request: Request, timeout: Duration) -> Result<Response> {
+        self.send(request)?;
+        self.receive(timeout)
     }
 
     /// Waits for the next response. [`Response::Failed`] is returned as an error.

@@ -1,15 +1,17 @@
 //! Starts a cluster of child processes and measures its performance.
 //!
 //! - [`database`] compares clusters whose databases differ in size
+//! - [`scenarios`] a slow disk, a snapshot, and a follower that returns
 
 pub(crate) mod database;
+pub(crate) mod scenarios;
 
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bench_common::{ClientLocation, Operation, Row, UsageSample, Workload};
+use bench_common::{ClientLocation, Operation, Row, UsageSample, Workload, read_proc_field};
 use processes::free_ports;
 use raft_storage::StoreKind;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -20,6 +22,7 @@ use crate::certificates::Authority;
 use crate::child::Child;
 use crate::key_value::State;
 use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
+use scenarios::SlowDisk;
 
 /// With at least this many clients, the followers of a single-process cluster apply entries on a second thread.
 pub(crate) const MIN_CLIENTS_FOR_FOLLOWER_THREAD: usize = 64;
@@ -28,8 +31,12 @@ pub(crate) const MIN_CLIENTS_FOR_LEADER_THREAD: usize = 1_024;
 /// Up to this many proposals in flight, syncing the log on the node's thread is faster than waking a storage thread.
 pub(crate) const MAX_CLIENTS_FOR_INLINE_SYNC: usize = 16;
 /// The number of bytes to write during the warm-up. After that, RocksDB reuses its log files, and the segment store's
-/// files have their full size.
-const WARM_UP_BYTES: u64 = 100 << 20;
+/// files have their full size. An unoptimized build would need minutes for this, and its results mean nothing anyway.
+const WARM_UP_BYTES: u64 = if cfg!(debug_assertions) {
+    1 << 20
+} else {
+    100 << 20
+};
 
 /// Which nodes of a single-process cluster apply and deliver entries on a second thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -76,6 +83,12 @@ pub(crate) struct Setup {
     pub(crate) state: State,
     /// The number of keys in the state, or `None` for a plain log.
     pub(crate) keys: Option<u64>,
+    /// The time that proxies add to each round trip between two nodes, in milliseconds.
+    pub(crate) round_trip_ms: Option<u64>,
+    /// The node whose syncs become slow after the warm-up.
+    pub(crate) slow_disk: Option<SlowDisk>,
+    /// Whether every voter takes a snapshot at the start of each measurement.
+    pub(crate) snapshot: bool,
     /// Whether all nodes run in one process, with in-memory logs and no network.
     pub(crate) memory: bool,
     /// Which nodes of a single-process cluster apply entries on a second thread. If `None`, the workload decides.
@@ -184,8 +197,19 @@ impl Cluster {
         let mut files = getrlimit(Resource::Nofile);
         files.current = files.maximum;
         let _ = setrlimit(Resource::Nofile, files);
-        let ports = free_ports(self.setup.nodes + 1)?.into_iter();
+        let ports = free_ports(2 * (self.setup.nodes + 1))?.into_iter();
         let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+        // With a round trip, a proxy listens at each public address, and the node at the address behind it.
+        let (addresses, behind) = addresses.split_at(self.setup.nodes + 1);
+        let round_trip = self.setup.round_trip_ms;
+        let proxy = |id: usize| {
+            round_trip.into_iter().flat_map(move |ms| {
+                [
+                    format!("--proxy={},{}", addresses[id], behind[id]),
+                    format!("--round-trip={ms}"),
+                ]
+            })
+        };
         let (learner, voters) = (&addresses[0], &addresses[1..]);
         let peers: Vec<_> = (1..)
             .zip(voters)
@@ -195,6 +219,7 @@ impl Cluster {
         let authority = authority.transpose().context("certificates")?;
         for id in 1..=voters.len() {
             let mut arguments = vec![format!("--id={id}"), format!("--peers={}", peers.join(","))];
+            arguments.extend(proxy(id));
             if self.setup.tally {
                 let flags = "--tally --snapshot-every-entries=0 --snapshot-every-bytes=0";
                 arguments.extend(flags.split(' ').map(String::from));
@@ -209,6 +234,7 @@ impl Cluster {
                 "--learner=on".to_owned(),
             ];
             arguments.extend(self.setup.tls.then(|| "--own-tls-name=outside".to_owned()));
+            arguments.extend(proxy(0));
             self.start_node("outside", arguments, authority.as_ref())?;
         }
         if self.setup.http.is_some() {
@@ -235,6 +261,10 @@ impl Cluster {
             format!("--subscribers={}", setup.subscribers),
         ];
         arguments.extend(own_arguments);
+        if setup.slow_disk.is_some() {
+            arguments.push(format!("--slow-folder={}", folder.join(name).display()));
+            arguments.push(format!("--slow-store={}", setup.store));
+        }
         arguments.extend(setup.http.map(|_| "--http".to_owned()));
         arguments.extend(setup.database.then(|| "--database".to_owned()));
         arguments.extend(setup.here.then(|| "--here".to_owned()));
@@ -248,6 +278,9 @@ impl Cluster {
 
     /// Runs `workload` at the node given by `at`, and measures throughput, latency and resource usage.
     pub(crate) fn measure(&mut self, at: ClientLocation, workload: Workload) -> Result<Row> {
+        if self.setup.snapshot {
+            self.schedule_snapshots(workload)?;
+        }
         self.measure_with_keys(at, workload, self.setup.keys)
     }
 
@@ -291,6 +324,9 @@ impl Cluster {
             cost.clients = index == child;
             cost.syncs_per_commit = (after.syncs - before.syncs) / commits;
             cost.writes_per_commit = (after.writes - before.writes) / commits;
+            cost.snapshots = (after.snapshots_taken - before.snapshots_taken) as u64;
+            let status = format!("/proc/{}/status", self.children[index].pid());
+            cost.peak_memory_mib = read_proc_field(&status, "VmHWM:")? / 1024;
         }
         Ok(row)
     }
@@ -319,7 +355,8 @@ impl Cluster {
         Ok((usage, counts))
     }
 
-    /// Proposes commands until the log stores have reached their steady-state performance. Then sets every key.
+    /// Proposes commands until the log stores have reached their steady-state performance. Then sets every key, and
+    /// slows a disk down if the setup asks for it.
     pub(crate) fn warm_up(&mut self) -> Result<()> {
         if self.setup.memory {
             return Ok(());
@@ -337,12 +374,16 @@ impl Cluster {
         if let Some(keys) = self.setup.keys {
             let states = self.wait_for_leader()?;
             let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
-            self.children[leader].send(Request::Fill { keys })?;
-            self.children[leader].receive(Duration::from_secs(60 + keys / 1_000))?;
+            self.children[leader].call(
+                Request::Fill { keys },
+                Duration::from_secs(60 + keys / 1_000),
+            )?;
             self.committed_count += keys;
             self.wait_until_applied()?;
         }
-        Ok(())
+        self.setup
+            .slow_disk
+            .map_or(Ok(()), |disk| self.slow_down(disk))
     }
 
     /// Repeats `workload`, without its warm-up, until at least `commands` commands are committed in total.

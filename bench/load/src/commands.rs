@@ -1,10 +1,11 @@
 //! The commands that clients propose: bytes for a plain log, or a random key and a value for a key-value state.
 
-use std::iter::repeat_with;
 use std::sync::Arc;
 
 use actix::Addr;
 use anyhow::Result;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bench_common::Workload;
 use futures_util::future::try_join_all;
 use processes::CommandGenerator;
@@ -51,14 +52,11 @@ pub(crate) struct Puts {
 impl Puts {
     fn new(keys: u64, payload: usize, compressible: bool) -> Self {
         let value_bytes = payload.saturating_sub(KEY_BYTES);
-        let letters = repeat_with(|| {
-            if compressible {
-                'x'
-            } else {
-                fastrand::alphanumeric()
-            }
-        });
-        let text: String = letters.take(TEXT_BYTES + value_bytes).collect();
+        let mut bytes = vec![0; (TEXT_BYTES + value_bytes).div_ceil(4) * 3];
+        if !compressible {
+            fastrand::fill(&mut bytes);
+        }
+        let text = STANDARD.encode(bytes);
         Self {
             keys,
             value_bytes,

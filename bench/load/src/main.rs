@@ -15,6 +15,8 @@
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
 //! - [`child`] the parent's handle to a child
+//! - [`delay`] a proxy that imitates the latency of a network
+//! - [`slow_store`] a log store that imitates a slow disk
 //! - [`certificates`] certificates for clusters with TLS
 //! - [`hardware`] the hardware's lower bound on the latency of a proposal
 //! - [`report`] formats the table, JSON and metrics
@@ -27,6 +29,7 @@ mod cluster;
 mod clusters;
 mod command_counter;
 mod commands;
+mod delay;
 mod hardware;
 mod key_value;
 mod matrix;
@@ -35,6 +38,7 @@ mod node;
 mod protocol;
 mod report;
 mod run;
+mod slow_store;
 mod storage;
 mod subscribers;
 
@@ -56,7 +60,7 @@ struct Arguments {
 enum Command {
     /// Starts a cluster and measures it (the default command).
     Run(run::Options),
-    /// Runs all benchmarks, and compares the results with their limits and targets.
+    /// Runs all benchmarks in several rounds, and prints the medians and their ratios.
     Matrix(matrix::Options),
     /// Runs one node of a cluster.
     #[command(hide = true)]

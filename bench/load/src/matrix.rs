@@ -1,8 +1,8 @@
 //! `bench matrix`: runs every group of benchmarks in several rounds, and computes summary metrics over all rounds.
 //!
 //! - [`plan`] the clusters and the measurements on each
-//! - [`logs`] replay, restart, opening, and logs of different lengths
-//! - [`ratios`] computes the metrics that are checked and reported
+//! - [`logs`] replay, restart and opening
+//! - [`ratios`] computes the metrics that are reported
 //!
 //! Each group is measured once per round on a new cluster, so that all groups start with equally long logs.
 
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bench_common::{
-    ClientLocation, Machine, RetryPolicy, Rounds, Series, Trial, create_data_folder, format_tables,
-    plot_svg, target_folder,
+    ClientLocation, Machine, RetryPolicy, Rounds, Series, Trial, Workload, create_data_folder,
+    format_tables, plot_latency_svg, plot_svg, target_folder,
 };
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
@@ -25,25 +25,29 @@ use crate::cluster::{Setup, database};
 use crate::clusters::ClusterCache;
 use crate::hardware::HardwareLatency;
 use plan::{BenchmarkGroup, Experiment, WorkloadSpec};
-use ratios::{HARDWARE_LATENCY_KEY, QUORUM_LATENCY_KEY, VARIANT_RATIO_KEY};
+use ratios::{CATCH_UP_FIGURES, HARDWARE_LATENCY_KEY, QUORUM_LATENCY_KEY};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Measure for one second each, and skip the long logs.
+    /// Measure for one second each, with a tenth of the keys in the large states.
     #[arg(long)]
     quick: bool,
-    /// The stores to measure.
+    /// The stores to measure. The groups with a key-value state use only the last one.
     #[arg(long, value_delimiter = ',', default_value = "rocksdb,segments")]
     store: Vec<StoreKind>,
     /// The number of rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     rounds: u64,
-    /// Seconds per measurement, after a warm-up [default: 3; 1 with --quick].
+    /// Seconds per measurement, after a warm-up [default: 2; 1 with --quick]. With a snapshot, five times as many.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=600))]
     secs: Option<u64>,
-    /// Measure only the groups whose name contains one of these strings.
+    /// Measure only the groups whose name contains one of these strings. These groups run only on request:
+    /// five nodes, clients outside, TLS, replay, opening, database and memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// The number of keys in the large states [default: 1000000; 100000 with --quick].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    large_keys: Option<u64>,
     /// The number of commands for the largest database [default: 3000000; 300000 with --quick].
     #[arg(long, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
     database_commands: Option<u64>,
@@ -52,15 +56,25 @@ pub(crate) struct Options {
     data: Option<PathBuf>,
 }
 
-/// Runs all benchmarks. Returns whether every reported metric is within its required limit.
+/// Runs all benchmarks. Returns whether all requests succeeded, and no limit on resources was exceeded.
 pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
     let target = target_folder()?;
-    let mut groups = plan::all_groups(options.quick, &options.store);
-    let only = &options.only;
-    groups.retain(|group| only.is_empty() || only.iter().any(|part| group.name.contains(part)));
-    ensure!(!groups.is_empty(), "there is no such group");
+    let large_keys = options
+        .large_keys
+        .unwrap_or(if options.quick { 100_000 } else { 1_000_000 });
+    let mut groups = plan::all_groups(&options.store, large_keys);
+    let known: Vec<_> = groups.iter().map(|group| group.name.clone()).collect();
+    groups.retain(|group| match &options.only[..] {
+        [] => !group.on_request,
+        only => only.iter().any(|part| group.name.contains(part)),
+    });
+    ensure!(
+        !groups.is_empty(),
+        "there is no such group; the groups are:\n{}",
+        known.join("\n")
+    );
     let mut matrix = MatrixRunner {
-        window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 3 }) * 1_000,
+        window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 2 }) * 1_000,
         database_commands: options.database_commands.unwrap_or(if options.quick {
             300_000
         } else {
@@ -74,15 +88,18 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
         },
     };
     let settings = format!(
-        "{} {} {} {}",
+        "{} {} {} {} {large_keys}",
         options.quick, options.rounds, matrix.window_ms, matrix.database_commands
     );
     let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
     let machine = Machine::detect(&matrix.data_folder)?;
-    println!("{machine}");
+    println!(
+        "{machine}\nsmall states have {} keys, and large ones {large_keys}",
+        plan::SMALL_KEYS
+    );
     let names: Vec<_> = groups.iter().map(|group| group.name.clone()).collect();
-    rounds.run(options.rounds as usize, &names, |round, index| {
-        matrix.run_experiment(&groups[index].experiment, round)
+    rounds.run(options.rounds as usize, &names, |_, index| {
+        matrix.run_experiment(&groups[index].experiment)
     })?;
 
     let figures = ratios::compute_metrics(&rounds, &options.store);
@@ -98,6 +115,18 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
     write_measurements("bench.txt", figures.text(), &target)?;
     let json = serde_json::json!({ "machine": machine, "visits": rounds.trials });
     write_measurements("bench.json", &format!("{json:#}"), &target)?;
+    let latencies = ratios::latency_by_load(&rounds, &options.store);
+    if !latencies.is_empty() {
+        let title = format!(
+            "Three nodes with fsync, a map with 10,000 keys, commands of 256 bytes, {}",
+            machine.date
+        );
+        write_measurements(
+            "bench-latency.svg",
+            &plot_latency_svg(&title, &latencies)?,
+            &target,
+        )?;
+    }
     // Plot only the series with more than one point. Only proposals at the leader are measured with several numbers of
     // clients.
     series.retain(|line| line.cells.len() > 1);
@@ -113,7 +142,7 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
 /// Returns one series for each set of workloads in `group` that differ only in the number of clients.
 fn series_of_group(group: &BenchmarkGroup, rounds: &Rounds) -> Vec<Series> {
     let mut all: Vec<Series> = Vec::new();
-    for spec in group.workloads() {
+    for spec in group.workloads().iter().filter(|spec| spec.rate.is_none()) {
         let name = format!("{}{}", group.name, spec.label());
         if all.iter().all(|line| line.name != name) {
             let rows = rounds.rows(|name| name == group.name);
@@ -136,13 +165,13 @@ struct MatrixRunner {
 }
 
 impl MatrixRunner {
-    fn run_experiment(&mut self, experiment: &Experiment, round: usize) -> Result<Trial> {
+    fn run_experiment(&mut self, experiment: &Experiment) -> Result<Trial> {
         let numbers = match *experiment {
             Experiment::Workloads(ref setup, ref workloads) => {
-                return self.measure_workloads(setup, workloads);
+                return self.measure_workloads(setup, workloads, false);
             }
-            Experiment::Comparison(ref setups, spec) => {
-                return self.compare(setups, spec, round);
+            Experiment::CatchUp(ref setup, ref workloads) => {
+                return self.measure_workloads(setup, workloads, true);
             }
             Experiment::Replay { store, entry_count } => {
                 logs::measure_replay_and_restart(store, entry_count, &self.data_folder)?
@@ -153,11 +182,6 @@ impl MatrixRunner {
             Experiment::Database(store) => {
                 database::compare_sizes(store, self.database_commands, &self.data_folder)?
             }
-            Experiment::LogLength {
-                store,
-                short_entries,
-                long_entries,
-            } => logs::compare_log_lengths(self, store, short_entries, long_entries)?,
         };
         let mut trial = Trial::new(Vec::new());
         trial.numbers.extend(
@@ -168,17 +192,29 @@ impl MatrixRunner {
         Ok(trial)
     }
 
-    fn measure_workloads(&mut self, setup: &Setup, workloads: &[WorkloadSpec]) -> Result<Trial> {
+    fn measure_workloads(
+        &mut self,
+        setup: &Setup,
+        workloads: &[WorkloadSpec],
+        follower_returns: bool,
+    ) -> Result<Trial> {
         let mut all = Trial::new(Vec::new());
         let mut clusters = ClusterCache::default();
         for spec in workloads {
+            // Writing and checking a large snapshot takes several seconds.
             let workload = spec.workload(self.window_ms);
+            let window_ms = workload.window_ms * if setup.snapshot { 5 } else { 1 };
+            let workload = Workload {
+                window_ms,
+                ..workload
+            };
             let cluster =
                 clusters.get_or_start(setup.for_workload(&workload), &self.data_folder)?;
             // Measure the disk and network latency before and after the workload, as the reference for a single
             // client's latency.
-            let single_client =
-                !setup.memory && *spec == WorkloadSpec::propose(ClientLocation::Leader, 1);
+            let single_client = !setup.memory
+                && setup.keys.is_none()
+                && *spec == WorkloadSpec::propose(ClientLocation::Leader, 1);
             let hardware =
                 || HardwareLatency::measure(&self.data_folder, Duration::from_millis(400));
             let trial = self.retry_policy.measure_trial(|| {
@@ -204,27 +240,28 @@ impl MatrixRunner {
                     trial.numbers[HARDWARE_LATENCY_KEY], trial.numbers[QUORUM_LATENCY_KEY]
                 );
             }
+            if follower_returns && Some(spec) == workloads.last() {
+                let rate = (trial.rows[0].commits_per_s / 2).max(1);
+                let steady = WorkloadSpec::at_rate(ClientLocation::Leader, rate);
+                let catch_up = cluster.measure_catch_up(steady.workload(self.window_ms))?;
+                println!("{catch_up}");
+                let values = [
+                    catch_up.snapshots,
+                    catch_up.seconds,
+                    f64::from(catch_up.caught_up),
+                    rate as f64,
+                ];
+                all.numbers.extend(
+                    CATCH_UP_FIGURES
+                        .map(|(name, _)| name.to_owned())
+                        .into_iter()
+                        .zip(values),
+                );
+            }
             all.rows.extend(trial.rows);
             all.numbers.extend(trial.numbers);
         }
         all.delivered = clusters.stop()?;
         Ok(all)
-    }
-
-    /// Measures a baseline setup and a variant of it back to back, each on a new cluster. An earlier measurement cannot
-    /// serve as the baseline, because the speed of even an idle machine drifts by several percent within minutes.
-    fn compare(&mut self, setups: &[Setup; 2], spec: WorkloadSpec, round: usize) -> Result<Trial> {
-        let mut both = Trial::new(Vec::new());
-        let mut rates = [0.0; 2];
-        // Alternate which cluster is measured first, so that gradual changes in machine speed favour neither cluster.
-        for index in [round % 2, 1 - round % 2] {
-            let trial = self.measure_workloads(&setups[index], &[spec])?;
-            rates[index] = trial.rows[0].commits_per_s as f64;
-            both.delivered &= trial.delivered;
-            both.rows.extend(trial.rows);
-        }
-        both.numbers
-            .insert(VARIANT_RATIO_KEY.to_owned(), rates[1] / rates[0]);
-        Ok(both)
     }
 }

@@ -3,7 +3,8 @@
 //! It exits on request, or when its standard input closes, which happens when the parent exits.
 
 use std::io::{BufRead as _, Write as _};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,8 +15,9 @@ use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
     Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, OnDisk, Phase,
-    RaftActor, Role, Shutdown, TransferLeadership,
+    RaftActor, Role, Shutdown, TakeSnapshot, TransferLeadership,
 };
+use raft_storage::StoreKind;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -26,15 +28,13 @@ use crate::commands::{Commands, fill_state};
 use crate::key_value::State;
 use crate::metered_sqlite::{MeteredSqlite, Usage, propose_rows};
 use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
-use crate::subscribers;
+use crate::{delay, slow_store, subscribers};
 
 /// The node that is made the leader of a single-process cluster.
 const LEADER: NodeId = NodeId(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of entries that an in-memory log retains.
 const RETAINED_ENTRIES: u64 = 200_000;
-/// The histogram that records the number of writes in each synced batch.
-const BATCH_SIZE_METRIC: &str = "raft_write_batch_size";
 const NO_RESPONSE: &str = "the node did not respond";
 
 /// Options of a child process that runs one node.
@@ -63,6 +63,18 @@ pub(crate) struct NodeOptions {
     /// Serve HTTP on a free port.
     #[arg(long)]
     http: bool,
+    /// Run a delaying proxy at the first address, for the node at the second.
+    #[arg(long, value_delimiter = ',')]
+    proxy: Vec<SocketAddr>,
+    /// The round trip through the proxy, in milliseconds.
+    #[arg(long, default_value_t = 0)]
+    round_trip: u64,
+    /// Open this data folder in such a way that its syncs can be delayed.
+    #[arg(long)]
+    slow_folder: Option<PathBuf>,
+    /// The log store of that folder.
+    #[arg(long, default_value_t)]
+    slow_store: StoreKind,
 }
 
 /// Options of a child process that runs all nodes.
@@ -85,6 +97,15 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
     let mut config = options.node.config()?;
     if options.here {
         config = config.current_thread();
+    }
+    if let [public, own] = options.proxy[..] {
+        let listener = TcpListener::bind(public).context("cannot start the proxy")?;
+        delay::start_proxy(listener, own, Duration::from_millis(options.round_trip));
+        config = config.listen(own.to_string());
+    }
+    if let Some(folder) = options.slow_folder.clone() {
+        let kind = options.slow_store;
+        config = config.custom_store(move |id| slow_store::open(&folder, id, kind));
     }
     System::new().block_on(async {
         let raft = if options.database {
@@ -260,11 +281,25 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
             }
             Request::ProposeRows { count } => {
                 let proposed = propose_rows(&raft(0).context("no such node")?, count).await;
-                proposed.map(|()| Response::Proposed)
+                proposed.map(|()| Response::Done)
             }
             Request::Fill { keys } => {
                 let filled = fill_state(&raft(0).context("no such node")?, keys).await;
-                filled.map(|()| Response::Proposed)
+                filled.map(|()| Response::Done)
+            }
+            Request::Snapshot => take_snapshot(raft(0).context("no such node")?).await,
+            Request::ScheduleSnapshot { after_ms } => {
+                let raft = raft(0).context("no such node")?;
+                actix_rt::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(after_ms)).await;
+                    // The parent counts the snapshots that were taken.
+                    let _ = take_snapshot(raft).await;
+                });
+                Ok(Response::Done)
+            }
+            Request::SlowDisk { ms } => {
+                slow_store::set_delay(ms);
+                Ok(Response::Done)
             }
             Request::Usage => Usage::read().map(Response::Usage),
             Request::Stop => {
@@ -279,6 +314,11 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
     }
     // The parent has exited, so no result is needed any more.
     std::process::exit(1);
+}
+
+async fn take_snapshot(raft: Addr<RaftActor>) -> Result<Response> {
+    raft.send(TakeSnapshot).await.context(NO_RESPONSE)??;
+    Ok(Response::Done)
 }
 
 /// Runs clients that send their requests to `raft`.
@@ -320,19 +360,22 @@ async fn wait_for_clients(
     Ok(responses.summarize(window.end - window.start, rate))
 }
 
-/// Returns the total number of log writes and syncs of all nodes, taken from their metrics.
+/// Returns the total number of log writes, syncs and snapshots of all nodes, taken from their metrics.
 async fn query_write_counts(members: &[LocalNode]) -> Result<Response> {
     let mut counts = WriteCounts::default();
     for member in members {
         let metrics = member.raft.send(GetMetrics).await.context(NO_RESPONSE)?;
-        let value = |suffix| {
-            let name = format!("{BATCH_SIZE_METRIC}_{suffix}");
-            let line = metrics.lines().find(|line| line.starts_with(&name));
+        let value = |name: &str, label: &str| {
+            let line = metrics
+                .lines()
+                .find(|line| line.starts_with(name) && line.contains(label));
             let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-            value.with_context(|| format!("the metrics do not contain {name}"))
+            value.with_context(|| format!("the metrics do not contain {name} {label}"))
         };
-        counts.syncs += value("count")?;
-        counts.writes += value("sum")?;
+        counts.syncs += value("raft_write_batch_size_count", "")?;
+        counts.writes += value("raft_write_batch_size_sum", "")?;
+        counts.snapshots_taken += value("raft_snapshots_total", r#"event="taken""#)?;
+        counts.snapshots_received += value("raft_snapshots_total", r#"event="received""#)?;
     }
     Ok(Response::WriteCounts(counts))
 }

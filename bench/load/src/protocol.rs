@@ -42,12 +42,18 @@ pub(crate) enum Request {
         load: Workload,
         keys: Option<u64>,
     },
-    /// Sets each key once. The child responds with [`Response::Proposed`].
+    /// Sets each key once. The child responds with [`Response::Done`].
     Fill { keys: u64 },
     /// Replays a log of `commands` commands to a new subscriber. The child responds with [`Response::Replayed`].
     Replay { node: usize, commands: u64 },
-    /// Adds `count` rows to the database. The child responds with [`Response::Proposed`].
+    /// Adds `count` rows to the database. The child responds with [`Response::Done`].
     ProposeRows { count: u64 },
+    /// Takes a snapshot. The child responds with [`Response::Done`] when it is on disk.
+    Snapshot,
+    /// Takes a snapshot later. The child responds with [`Response::Done`] at once.
+    ScheduleSnapshot { after_ms: u64 },
+    /// Adds this time to every sync of the log. The child responds with [`Response::Done`].
+    SlowDisk { ms: u64 },
     /// Asks what a node with a database has used. The child responds with [`Response::Usage`].
     Usage,
     /// Shuts the nodes down cleanly. The child responds with [`Response::Stopped`] and exits.
@@ -65,7 +71,7 @@ pub(crate) enum Response {
     Replayed {
         seconds: f64,
     },
-    Proposed,
+    Done,
     Usage(Usage),
     Stopped,
     /// The request failed with this error message.
@@ -95,11 +101,13 @@ pub(crate) struct NodeState {
     pub(crate) http: Option<SocketAddr>,
 }
 
-/// The number of log writes and syncs that all nodes in a process have made since the process started.
+/// The number of log writes, syncs and snapshots that all nodes in a process have made since the process started.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct WriteCounts {
     /// The number of batches that were written to a log and synced.
     pub(crate) syncs: f64,
     /// The number of log writes, counted before they were merged into batches.
     pub(crate) writes: f64,
+    pub(crate) snapshots_taken: f64,
+    pub(crate) snapshots_received: f64,
 }

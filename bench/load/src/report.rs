@@ -6,6 +6,7 @@ use bench_common::{Machine, Row, Series};
 use processes::Measurements;
 use serde::Serialize;
 
+use crate::cluster::scenarios::{CatchUp, SlowDisk};
 use crate::cluster::{
     MAX_CLIENTS_FOR_INLINE_SYNC, MIN_CLIENTS_FOR_FOLLOWER_THREAD, MIN_CLIENTS_FOR_LEADER_THREAD,
     SecondThreadNodes, Setup,
@@ -19,6 +20,8 @@ pub(crate) struct Report {
     #[serde(flatten)]
     pub(crate) setup: Setup,
     pub(crate) rows: Vec<Row>,
+    /// The result of `--returning-follower` for each row.
+    pub(crate) catch_ups: Vec<CatchUp>,
 }
 
 impl Report {
@@ -76,11 +79,19 @@ impl Report {
             Some(HttpClients::BatchSize(size)) => format!("; commands per HTTP request: {size}"),
             Some(HttpClients::Library) => "; the clients share a raft_http::Client".to_owned(),
         };
+        let network = setup
+            .round_trip_ms
+            .map_or(String::new(), |ms| format!("; round trip: {ms} ms"));
+        let disk = match setup.slow_disk {
+            None => "",
+            Some(SlowDisk::Leader) => "; the first leader has a slow disk",
+            Some(SlowDisk::Follower) => "; a follower has a slow disk",
+        };
         let state = setup.keys.map_or(String::new(), |keys| {
             format!("; state: {} with {keys} keys", setup.state.name())
         });
         format!(
-            "{cluster}{state}{http}; subscribers per node: {subscribers}\n{}",
+            "{cluster}{state}{network}{disk}{http}; subscribers per node: {subscribers}\n{}",
             self.machine
         )
     }
@@ -88,7 +99,7 @@ impl Report {
     /// Returns a table of the resources that each process used per commit.
     pub(crate) fn format_process_costs(&self) -> String {
         let mut text = String::from(
-            "per commit, by process                      CPU µs   waits  preempted     syncs    writes   disk bytes\n",
+            "per commit, by process                      CPU µs   waits  preempted     syncs    writes   disk bytes  snapshots  peak MiB\n",
         );
         for row in &self.rows {
             for cost in &row.processes {
@@ -100,7 +111,7 @@ impl Report {
                 };
                 let _ = writeln!(
                     text,
-                    "{:>16} {:>8} {role:<15} {:>8.2} {:>7.3} {:>10.4} {:>9.4} {:>9.4} {:>12.0}",
+                    "{:>16} {:>8} {role:<15} {:>8.2} {:>7.3} {:>10.4} {:>9.4} {:>9.4} {:>12.0} {:>10} {:>9}",
                     self.metric_suffix(row),
                     cost.process,
                     cost.cpu_us_per_commit,
@@ -109,6 +120,8 @@ impl Report {
                     cost.syncs_per_commit,
                     cost.writes_per_commit,
                     cost.disk_bytes_per_commit,
+                    cost.snapshots,
+                    cost.peak_memory_mib,
                 );
             }
         }
@@ -135,6 +148,13 @@ impl Report {
             figures.add_without_limit(&format!("commits_per_s_{n}"), rate, "1/s");
             figures.add_without_limit(&format!("median_us_{n}"), m.median_us as f64, "us");
             figures.add_without_limit(&format!("p99_us_{n}"), m.p99_us as f64, "us");
+            if row.rate.is_none() {
+                figures.add_without_limit(
+                    &format!("longest_pause_us_{n}"),
+                    m.longest_pause_us,
+                    "us",
+                );
+            }
             figures.add_without_limit(
                 &format!("cpu_us_per_commit_{n}"),
                 row.cpu_us_per_commit,
@@ -158,6 +178,7 @@ mod tests {
             machine: Machine::detect(folder.path()).unwrap(),
             setup: Setup::three_voters(raft_storage::StoreKind::Segments),
             rows: vec![Row::default()],
+            catch_ups: Vec::new(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bench_common::{
     ClientLocation, Machine, Operation, Row, Workload, create_data_folder, plot_svg, target_folder,
 };
@@ -10,6 +10,7 @@ use clap::builder::RangedU64ValueParser;
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
+use crate::cluster::scenarios::SlowDisk;
 use crate::cluster::{SecondThreadNodes, Setup};
 use crate::clusters::ClusterCache;
 use crate::key_value::State;
@@ -18,7 +19,7 @@ use crate::report::Report;
 
 /// The default limit on requests in flight for a fixed-rate (open-loop) workload. The node would reject additional
 /// requests as busy.
-const OPEN_LOOP_MAX_IN_FLIGHT: usize = 32_768;
+pub(crate) const OPEN_LOOP_MAX_IN_FLIGHT: usize = 32_768;
 
 fn positive_number_parser() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
@@ -67,6 +68,19 @@ pub(crate) struct Options {
     /// The number of keys of `--state`. All are set before the first measurement, with 256 bytes for a key and its value.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
+    /// Add this many milliseconds to each round trip between two nodes, with a proxy in each node's process.
+    #[arg(long, value_name = "MS", num_args = 0..=1, default_missing_value = "4", conflicts_with = "memory")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=200))]
+    round_trip: Option<u64>,
+    /// Add 20 ms to each sync of one node's log, and wait for 5 s under load. `--at` refers to the roles after that.
+    #[arg(long, value_enum, conflicts_with = "memory")]
+    slow_disk: Option<SlowDisk>,
+    /// Make every voter take a snapshot at the start of each measurement.
+    #[arg(long, conflicts_with = "memory")]
+    snapshot: bool,
+    /// After each measurement, stop a follower until it needs a snapshot, and let it return under the same load.
+    #[arg(long, requires = "state", conflicts_with_all = ["memory", "reads", "at", "http", "http_client", "subscribers", "slow_disk"])]
+    returning_follower: bool,
     /// The number of subscribers per node [default: 1; 0 with a state machine].
     #[arg(long)]
     subscribers: Option<usize>,
@@ -112,6 +126,9 @@ impl Options {
             http: self.http.map(HttpClients::BatchSize).or(library),
             state: self.state,
             keys: has_state.then_some(self.keys),
+            round_trip_ms: self.round_trip,
+            slow_disk: self.slow_disk,
+            snapshot: self.snapshot,
             memory: self.memory,
             apart: self.apart,
             tls: self.tls,
@@ -156,11 +173,21 @@ impl Options {
 
 /// Measures each workload. Returns whether no request failed and all subscribers received every command.
 pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
+    let on_disk = matches!(options.state, State::Sqlite | State::Rocksdb);
+    ensure!(
+        options.slow_disk.is_none() || !on_disk,
+        "--slow-disk needs a state in memory, because it slows only the log down"
+    );
+    ensure!(
+        !options.returning_follower || (options.state != State::None && options.nodes >= 3),
+        "--returning-follower needs a state machine and at least three nodes"
+    );
     let data = &create_data_folder(options.data.as_deref())?;
     let mut report = Report {
         machine: Machine::detect(data)?,
         setup: options.setup(),
         rows: Vec::new(),
+        catch_ups: Vec::new(),
     };
     let mut clusters = ClusterCache::default();
     if !options.json {
@@ -173,6 +200,13 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
             println!("{row}");
         }
         report.rows.push(row);
+        if options.returning_follower {
+            let catch_up = cluster.measure_catch_up(workload)?;
+            if !options.json {
+                println!("{catch_up}");
+            }
+            report.catch_ups.push(catch_up);
+        }
     }
     let delivered = clusters.stop()?;
     let figures = report.metrics();

@@ -37,6 +37,7 @@ async fn run_client(
         responses
             .borrow_mut()
             .record(outcome, now - sent_at, window.contains(now));
+        responses.borrow_mut().record_arrival(now, window);
         if now >= window.end {
             return;
         }

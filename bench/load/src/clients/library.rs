@@ -60,10 +60,11 @@ async fn call(
         };
         let (now, failed) = (Instant::now(), outcome.is_err());
         let outcome = outcome.map(|_| 1).map_err(|error| error.to_string());
-        responses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .record(outcome, now - sent_at, window.contains(now));
+        {
+            let mut responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
+            responses.record(outcome, now - sent_at, window.contains(now));
+            responses.record_arrival(now, window);
+        }
         if failed {
             tokio::time::sleep(PAUSE_AFTER_ERROR).await;
         }

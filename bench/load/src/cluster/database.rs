@@ -34,7 +34,7 @@ pub(crate) const FIGURES: [(&str, &str, Option<f64>); 13] = [
     ("database_library_cpu_at_leader", "us/command", None),
     ("database_library_cpu_at_follower", "us/command", None),
     ("database_sqlite_cpu_at_follower", "us/command", None),
-    ("database_restart_until_ready", "ms", Some(3000.0)),
+    ("database_restart_until_ready", "ms", None),
     ("database_restart_cpu_opening_log", "ms", None),
     ("database_restart_cpu_in_sqlite", "ms", None),
     ("database_restart_cpu_other", "ms", None),

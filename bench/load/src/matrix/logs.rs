@@ -1,17 +1,14 @@
-//! Measures how a long log affects replay, restart and further writes.
+//! Measures how a long log affects replay, restart and opening.
 
 use std::path::Path;
 
 use anyhow::Result;
-use bench_common::{ClientLocation, Workload, median};
+use bench_common::{Workload, median};
 use raft_storage::StoreKind;
 
-use super::MatrixRunner;
-use super::plan::PAYLOAD_BYTES;
-use super::ratios::{
-    LENGTH_RATIO_KEY, MEMORY_GROWTH_KEY, OPEN_RATIO_KEY, REPLAY_RATE_KEY, RESTART_TIME_KEY,
-};
+use super::ratios::{MEMORY_GROWTH_KEY, OPEN_RATIO_KEY, REPLAY_RATE_KEY, RESTART_TIME_KEY};
 use crate::cluster::{Cluster, Setup};
+use crate::commands::PAYLOAD_BYTES;
 use crate::storage::{Folder, measure_growth};
 
 /// The number of replays and restarts whose median is reported.
@@ -43,28 +40,6 @@ pub(super) fn measure_replay_and_restart(
     cluster.stop()?;
     let [replay, restart] = [replays, restarts].map(|values| median(values).unwrap_or(f64::NAN));
     Ok(vec![(REPLAY_RATE_KEY, replay), (RESTART_TIME_KEY, restart)])
-}
-
-/// Measures the throughput with a log of `long` entries, divided by the throughput with a log of `short` entries.
-pub(super) fn compare_log_lengths(
-    matrix: &mut MatrixRunner,
-    store: StoreKind,
-    short: u64,
-    long: u64,
-) -> Result<NamedValues> {
-    let mut cluster = Cluster::start(Setup::three_voters(store), &matrix.data_folder)?;
-    let mut workload = Workload::proposals(1_024, PAYLOAD_BYTES, matrix.window_ms);
-    workload.warm_up_ms = 500;
-    let mut rate = |entries| -> Result<f64> {
-        cluster.fill_log(entries, Workload::proposals(2_048, PAYLOAD_BYTES, 500))?;
-        let measure = || cluster.measure(ClientLocation::Leader, workload);
-        let rate = matrix.retry_policy.measure_row(measure)?.commits_per_s;
-        println!("           {rate}/s with at least {entries} entries");
-        Ok(rate as f64)
-    };
-    let (with_short, with_long) = (rate(short)?, rate(long)?);
-    cluster.stop()?;
-    Ok(vec![(LENGTH_RATIO_KEY, with_long / with_short)])
 }
 
 /// Measures how the time and memory needed to open a log grow with its length.

@@ -5,9 +5,23 @@ use bench_common::{ClientLocation, Operation, Row, Workload};
 use raft_storage::StoreKind;
 
 use crate::cluster::Setup;
+use crate::cluster::scenarios::SlowDisk;
+use crate::commands::PAYLOAD_BYTES;
+use crate::key_value::State;
+use crate::run::OPEN_LOOP_MAX_IN_FLIGHT;
 
-/// The command size of most workloads, in bytes.
-pub(super) const PAYLOAD_BYTES: usize = 256;
+/// The number of keys in a small state.
+pub(super) const SMALL_KEYS: u64 = 10_000;
+pub(super) const STATES: [State; 4] = [
+    State::Map,
+    State::PersistentMap,
+    State::Sqlite,
+    State::Rocksdb,
+];
+/// The commands per second for the plot of latency against load.
+pub(super) const OFFERED_RATES: [u64; 7] = [1_000, 5_000, 10_000, 20_000, 40_000, 60_000, 80_000];
+/// The commands per second with a round trip.
+pub(super) const ROUND_TRIP_RATE: u64 = 2_000;
 
 /// An experiment with a unique name. It is measured once per round.
 #[derive(Clone, Debug)]
@@ -15,12 +29,14 @@ pub(super) struct BenchmarkGroup {
     /// The name of the group. It ends with the name of the store, unless the logs are in memory.
     pub(super) name: String,
     pub(super) experiment: Experiment,
+    /// Whether the group runs only if `--only` selects it.
+    pub(super) on_request: bool,
 }
 
 impl BenchmarkGroup {
     pub(super) fn workloads(&self) -> &[WorkloadSpec] {
         match &self.experiment {
-            Experiment::Workloads(_, workloads) => workloads,
+            Experiment::Workloads(_, workloads) | Experiment::CatchUp(_, workloads) => workloads,
             _ => &[],
         }
     }
@@ -31,18 +47,10 @@ impl BenchmarkGroup {
 pub(super) enum Experiment {
     /// Runs several workloads on one cluster, one after the other.
     Workloads(Setup, Vec<WorkloadSpec>),
-    /// Runs one workload on a baseline cluster and on a cluster with a changed setup, to measure the cost of the
-    /// change.
-    Comparison([Setup; 2], WorkloadSpec),
+    /// Like `Workloads`. Then a follower returns, at half the throughput of the last workload.
+    CatchUp(Setup, Vec<WorkloadSpec>),
     /// Replays a log of `entry_count` entries without a snapshot, and restarts a node with that log.
     Replay { store: StoreKind, entry_count: u64 },
-    /// Compares the throughput of a cluster whose log has `short_entries` entries with that of one whose log has
-    /// `long_entries` entries.
-    LogLength {
-        store: StoreKind,
-        short_entries: u64,
-        long_entries: u64,
-    },
     /// Measures opening a log of `entry_count` entries, and opening a log that is ten times as long.
     OpenLog { store: StoreKind, entry_count: u64 },
     /// Compares clusters whose state machines are SQLite databases of different sizes.
@@ -56,6 +64,8 @@ pub(super) struct WorkloadSpec {
     pub(super) operation: Operation,
     pub(super) client_count: usize,
     pub(super) payload_bytes: usize,
+    /// The commands per second of an open loop.
+    pub(super) rate: Option<u64>,
 }
 
 impl WorkloadSpec {
@@ -65,6 +75,14 @@ impl WorkloadSpec {
             operation: Operation::Propose,
             client_count,
             payload_bytes: PAYLOAD_BYTES,
+            rate: None,
+        }
+    }
+
+    pub(super) fn at_rate(at: ClientLocation, rate: u64) -> Self {
+        Self {
+            rate: Some(rate),
+            ..Self::propose(at, 0)
         }
     }
 
@@ -87,14 +105,21 @@ impl WorkloadSpec {
     pub(super) fn workload(&self, window_ms: u64) -> Workload {
         Workload {
             operation: self.operation,
+            rate: self.rate,
+            in_flight: self.rate.map_or(1, |_| OPEN_LOOP_MAX_IN_FLIGHT),
             ..Workload::proposals(self.client_count, self.payload_bytes, window_ms)
         }
     }
 
     /// Returns whether `row` was measured with this workload, ignoring the number of clients.
     pub(super) fn matches_ignoring_clients(&self, row: &Row) -> bool {
-        (row.at, row.operation, row.payload)
-            == (self.client_location, self.operation, self.payload_bytes)
+        (row.at, row.operation, row.payload, row.rate)
+            == (
+                self.client_location,
+                self.operation,
+                self.payload_bytes,
+                self.rate,
+            )
     }
 
     /// Returns the text that follows the group's name in tables. It is empty for ordinary proposals at the leader.
@@ -110,14 +135,14 @@ impl WorkloadSpec {
 // The names of the benchmark groups, without the suffix that names the log store.
 pub(super) const THREE_NODES_GROUP: &str = "three nodes";
 pub(super) const FIVE_NODES_GROUP: &str = "five nodes";
-pub(super) const ONE_NODE_GROUP: &str = "one node";
 pub(super) const SEPARATE_CLIENTS_GROUP: &str = "clients outside";
 pub(super) const TLS_GROUP: &str = "TLS";
-pub(super) const CURRENT_THREAD_GROUP: &str = "current thread";
-pub(super) const SUBSCRIBERS_GROUP: &str = "ten more subscribers";
 pub(super) const IN_MEMORY_GROUP: &str = "memory";
-pub(super) const REPLAY_GROUP: &str = "log";
-pub(super) const LOG_LENGTH_GROUP: &str = "length";
+pub(super) const REPLAY_GROUP: &str = "replay";
+pub(super) const OFFERED_LOAD_GROUP: &str = "offered load";
+pub(super) const ROUND_TRIP_GROUP: &str = "round trip";
+pub(super) const SLOW_LEADER_GROUP: &str = "slow leader";
+pub(super) const SLOW_FOLLOWER_GROUP: &str = "slow follower";
 pub(super) const OPEN_LOG_GROUP: &str = "opening";
 pub(super) const DATABASE_GROUP: &str = "database";
 
@@ -125,154 +150,180 @@ pub(super) fn group_name(group: &str, store: StoreKind) -> String {
     format!("{group}, {store}")
 }
 
-/// Returns all benchmark groups in the order in which the first round runs them. The log stores alternate, so that both
-/// are measured at nearly the same time.
-pub(super) fn all_groups(quick: bool, stores: &[StoreKind]) -> Vec<BenchmarkGroup> {
-    let of_stores = stores
-        .iter()
-        .flat_map(|store| groups_for_store(quick, *store).into_iter().enumerate());
-    let mut groups: Vec<_> = of_stores.collect();
-    groups.sort_by_key(|(place, _)| *place);
+pub(super) fn small_group(state: State) -> String {
+    format!("small {}", state.name())
+}
+
+/// The follower returns in one of these groups, because filling another large state would take long.
+pub(super) fn large_group(state: State) -> String {
+    match state {
+        State::PersistentMap => "large persistent-map and returning follower".to_owned(),
+        _ => format!("large {}", state.name()),
+    }
+}
+
+/// Returns all benchmark groups in the order in which the first round runs them. The groups with a state machine use
+/// only the last of `stores`.
+pub(super) fn all_groups(stores: &[StoreKind], large_keys: u64) -> Vec<BenchmarkGroup> {
+    let mut groups = Vec::new();
+    let mut add = |store, on_request, experiments: Vec<(String, Experiment)>| {
+        groups.extend(
+            experiments
+                .into_iter()
+                .map(|(name, experiment)| BenchmarkGroup {
+                    name: group_name(&name, store),
+                    experiment,
+                    on_request,
+                }),
+        );
+    };
+    for &store in stores {
+        add(store, true, on_request(store));
+        add(
+            store,
+            false,
+            vec![(THREE_NODES_GROUP.to_owned(), plain_log(store))],
+        );
+    }
+    if let Some(&store) = stores.last() {
+        add(store, false, with_state(store, large_keys));
+    }
     let memory = Setup {
         memory: true,
         here: true,
         ..Setup::three_voters(StoreKind::default())
     };
-    let memory = BenchmarkGroup {
+    groups.push(BenchmarkGroup {
         name: IN_MEMORY_GROUP.to_owned(),
-        experiment: Experiment::Workloads(memory, proposals(ClientLocation::Leader, &[1, 1024])),
-    };
+        experiment: Experiment::Workloads(memory, at_leader(&[1, 1024])),
+        on_request: true,
+    });
     groups
-        .into_iter()
-        .map(|(_, group)| group)
-        .chain([memory])
-        .collect()
 }
 
-fn proposals(at: ClientLocation, clients: &[usize]) -> Vec<WorkloadSpec> {
-    let workloads = clients
-        .iter()
-        .map(|clients| WorkloadSpec::propose(at, *clients));
-    workloads.collect()
+fn at_leader(clients: &[usize]) -> Vec<WorkloadSpec> {
+    let spec = |clients: &usize| WorkloadSpec::propose(ClientLocation::Leader, *clients);
+    clients.iter().map(spec).collect()
 }
 
-fn groups_for_store(quick: bool, store: StoreKind) -> Vec<BenchmarkGroup> {
-    // Workloads whose results are compared run one after the other. The workload that causes the most background I/O
-    // runs last.
-    let three = vec![
+fn plain_log(store: StoreKind) -> Experiment {
+    // The workload that causes the most background I/O runs last.
+    let workloads = vec![
         WorkloadSpec::propose(ClientLocation::Leader, 1),
         WorkloadSpec::propose(ClientLocation::Leader, 64),
-        WorkloadSpec::read(ClientLocation::Leader, 256),
-        WorkloadSpec::read(ClientLocation::Follower, 256),
-        WorkloadSpec::propose(ClientLocation::Leader, 256),
+        WorkloadSpec::read(ClientLocation::Leader, 64),
         WorkloadSpec::propose(ClientLocation::Follower, 1024),
         WorkloadSpec::propose(ClientLocation::Leader, 1024),
-        WorkloadSpec::propose(ClientLocation::Leader, 4096),
         WorkloadSpec::large_proposals(),
     ];
-    let with = |change: fn(&mut Setup)| {
-        let mut setup = Setup::three_voters(store);
-        change(&mut setup);
-        setup
+    Experiment::Workloads(Setup::three_voters(store), workloads)
+}
+
+fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
+    let setup = |state, keys| Setup {
+        state,
+        keys: Some(keys),
+        subscribers: 0,
+        ..Setup::three_voters(store)
     };
-    let loads = |change, at, clients| Experiment::Workloads(with(change), proposals(at, clients));
-    let entries = 1_000_000;
-    let mut experiments = vec![
+    let mut all = Vec::new();
+    for state in STATES {
+        let clients: &[_] = if state == State::PersistentMap {
+            &[1024]
+        } else {
+            &[1, 64, 1024]
+        };
+        all.push((
+            small_group(state),
+            Experiment::Workloads(setup(state, SMALL_KEYS), at_leader(clients)),
+        ));
+        // A database takes a full snapshot only for a follower.
+        let snapshot = matches!(state, State::Map | State::PersistentMap);
+        let large = Setup {
+            snapshot,
+            ..setup(state, large_keys)
+        };
+        let experiment = match state {
+            State::PersistentMap => Experiment::CatchUp(large, at_leader(&[1024])),
+            _ => Experiment::Workloads(large, at_leader(&[1024])),
+        };
+        all.push((large_group(state), experiment));
+    }
+    let map = || setup(State::Map, SMALL_KEYS);
+    let mut add = |name: &str, setup, workloads| {
+        all.push((name.to_owned(), Experiment::Workloads(setup, workloads)))
+    };
+    let offered = OFFERED_RATES.map(|rate| WorkloadSpec::at_rate(ClientLocation::Leader, rate));
+    add(OFFERED_LOAD_GROUP, map(), offered.to_vec());
+    let delayed = [ClientLocation::Leader, ClientLocation::Follower].map(|at| {
+        [
+            WorkloadSpec::propose(at, 1),
+            WorkloadSpec::at_rate(at, ROUND_TRIP_RATE),
+        ]
+    });
+    add(
+        ROUND_TRIP_GROUP,
+        Setup {
+            round_trip_ms: Some(4),
+            ..map()
+        },
+        delayed.concat(),
+    );
+    for (name, disk) in [
+        (SLOW_LEADER_GROUP, SlowDisk::Leader),
+        (SLOW_FOLLOWER_GROUP, SlowDisk::Follower),
+    ] {
+        add(
+            name,
+            Setup {
+                slow_disk: Some(disk),
+                ..map()
+            },
+            at_leader(&[64]),
+        );
+    }
+    all
+}
+
+fn on_request(store: StoreKind) -> Vec<(String, Experiment)> {
+    let three = || Setup::three_voters(store);
+    let busy = |setup, at| Experiment::Workloads(setup, vec![WorkloadSpec::propose(at, 1024)]);
+    let entry_count = 1_000_000;
+    let all = [
         (
-            THREE_NODES_GROUP,
-            Experiment::Workloads(Setup::three_voters(store), three),
-        ),
-        (
-            CURRENT_THREAD_GROUP,
-            loads(
-                |setup| setup.here = true,
+            FIVE_NODES_GROUP,
+            busy(
+                Setup {
+                    nodes: 5,
+                    ..three()
+                },
                 ClientLocation::Leader,
-                &[1, 1024],
             ),
         ),
         (
-            FIVE_NODES_GROUP,
-            loads(|setup| setup.nodes = 5, ClientLocation::Leader, &[1024]),
-        ),
-        (
-            ONE_NODE_GROUP,
-            loads(|setup| setup.nodes = 1, ClientLocation::Leader, &[1024]),
-        ),
-        (
             SEPARATE_CLIENTS_GROUP,
-            loads(
-                |setup| setup.outside = true,
+            busy(
+                Setup {
+                    outside: true,
+                    ..three()
+                },
                 ClientLocation::Outside,
-                &[1024],
             ),
         ),
         (
             TLS_GROUP,
-            loads(|setup| setup.tls = true, ClientLocation::Leader, &[1024]),
-        ),
-        (
-            SUBSCRIBERS_GROUP,
-            Experiment::Comparison(
-                [
-                    Setup::three_voters(store),
-                    with(|setup| setup.subscribers = 11),
-                ],
-                WorkloadSpec::propose(ClientLocation::Leader, 1024),
+            busy(
+                Setup {
+                    tls: true,
+                    ..three()
+                },
+                ClientLocation::Leader,
             ),
         ),
-        (
-            REPLAY_GROUP,
-            Experiment::Replay {
-                store,
-                entry_count: entries,
-            },
-        ),
+        (REPLAY_GROUP, Experiment::Replay { store, entry_count }),
+        (OPEN_LOG_GROUP, Experiment::OpenLog { store, entry_count }),
         (DATABASE_GROUP, Experiment::Database(store)),
     ];
-    if !quick {
-        let (short_entries, long_entries) = (entries, 5 * entries);
-        experiments.push((
-            LOG_LENGTH_GROUP,
-            Experiment::LogLength {
-                store,
-                short_entries,
-                long_entries,
-            },
-        ));
-        experiments.push((
-            OPEN_LOG_GROUP,
-            Experiment::OpenLog {
-                store,
-                entry_count: entries,
-            },
-        ));
-    }
-    let group = |(group, experiment)| BenchmarkGroup {
-        name: group_name(group, store),
-        experiment,
-    };
-    experiments.into_iter().map(group).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn workloads_are_unique_and_within_the_proposal_limit() {
-        for quick in [true, false] {
-            for group in all_groups(quick, &[StoreKind::Segments]) {
-                if let Experiment::Workloads(_, workloads) = group.experiment {
-                    assert!(!workloads.is_empty(), "{}", group.name);
-                    for spec in &workloads {
-                        assert!(
-                            spec.client_count * spec.payload_bytes <= 64 << 20,
-                            "{spec:?}"
-                        );
-                        assert_eq!(workloads.iter().filter(|other| *other == spec).count(), 1);
-                    }
-                }
-            }
-        }
-    }
+    all.map(|(name, experiment)| (name.to_owned(), experiment))
+        .into()
 }

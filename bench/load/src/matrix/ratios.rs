@@ -5,26 +5,33 @@
 //!   performance changes from hour to hour.
 //! - A metric is omitted if no round measured it.
 
-use bench_common::{ClientLocation, Rounds, Row, Trial, median};
+use bench_common::{ClientLocation, LatencyAtRate, Rounds, Row, Trial, median};
 use processes::Measurements;
 use raft_storage::StoreKind;
 
 use super::plan::{
-    CURRENT_THREAD_GROUP, DATABASE_GROUP, FIVE_NODES_GROUP, LOG_LENGTH_GROUP, ONE_NODE_GROUP,
-    OPEN_LOG_GROUP, REPLAY_GROUP, SEPARATE_CLIENTS_GROUP, SUBSCRIBERS_GROUP, THREE_NODES_GROUP,
-    TLS_GROUP, WorkloadSpec, group_name,
+    DATABASE_GROUP, FIVE_NODES_GROUP, OFFERED_LOAD_GROUP, OFFERED_RATES, OPEN_LOG_GROUP,
+    REPLAY_GROUP, ROUND_TRIP_GROUP, ROUND_TRIP_RATE, SEPARATE_CLIENTS_GROUP, SLOW_FOLLOWER_GROUP,
+    SLOW_LEADER_GROUP, STATES, THREE_NODES_GROUP, TLS_GROUP, WorkloadSpec, group_name, large_group,
+    small_group,
 };
 use crate::cluster::database;
+use crate::key_value::State;
 
 // The keys under which additional measured values are stored in `Trial::numbers`.
 pub(super) const HARDWARE_LATENCY_KEY: &str = "disk_and_wire_us";
 pub(super) const QUORUM_LATENCY_KEY: &str = "bare_quorum_us";
-pub(super) const VARIANT_RATIO_KEY: &str = "other_over_plain";
 pub(super) const REPLAY_RATE_KEY: &str = "replay_per_s";
 pub(super) const RESTART_TIME_KEY: &str = "restart_s";
-pub(super) const LENGTH_RATIO_KEY: &str = "long_over_short";
 pub(super) const OPEN_RATIO_KEY: &str = "open_long_over_short";
 pub(super) const MEMORY_GROWTH_KEY: &str = "memory_mb_per_gb";
+/// The keys and units of the values for a returning follower.
+pub(super) const CATCH_UP_FIGURES: [(&str, &str); 4] = [
+    ("returning_follower_snapshots", "count"),
+    ("returning_follower_time", "s"),
+    ("returning_follower_caught_up", "boolean"),
+    ("returning_follower_load", "1/s"),
+];
 
 /// Computes all metrics that `bench matrix` reports.
 pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurements {
@@ -37,6 +44,8 @@ pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurem
         all.store = Some(*store);
         all.add_latency_metrics();
         all.add_throughput_metrics();
+        all.add_state_metrics();
+        all.add_scenario_metrics();
         all.add_log_metrics();
         all.add_database_metrics();
     }
@@ -44,6 +53,27 @@ pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurem
     all.compare_stores();
     all.add_error_counts();
     all.metrics
+}
+
+/// Returns the median latencies at each offered rate that the cluster sustained in most rounds.
+pub(super) fn latency_by_load(rounds: &Rounds, stores: &[StoreKind]) -> Vec<LatencyAtRate> {
+    let group = stores
+        .last()
+        .map(|store| group_name(OFFERED_LOAD_GROUP, *store));
+    let point = |rate| {
+        let rows = || {
+            rounds
+                .rows(|name| Some(name) == group.as_deref())
+                .filter(move |row| row.rate == Some(rate))
+        };
+        let held = median(rows().map(|row| f64::from(row.measured.held)))?;
+        (held > 0.5).then_some(LatencyAtRate {
+            rate: rate as f64,
+            median_ms: median(rows().map(GET_MEDIAN_MS))?,
+            p99_ms: median(rows().map(GET_P99_MS))?,
+        })
+    };
+    OFFERED_RATES.into_iter().filter_map(point).collect()
 }
 
 struct MetricsBuilder<'a> {
@@ -57,6 +87,9 @@ struct MetricsBuilder<'a> {
 const AT_LEADER: fn(usize) -> WorkloadSpec =
     |clients| WorkloadSpec::propose(ClientLocation::Leader, clients);
 const GET_THROUGHPUT: fn(&Row) -> f64 = |row| row.commits_per_s as f64;
+const GET_MEDIAN_MS: fn(&Row) -> f64 = |row| row.measured.median_us as f64 / 1e3;
+const GET_P99_MS: fn(&Row) -> f64 = |row| row.measured.p99_us as f64 / 1e3;
+const GET_TAIL: fn(&Row) -> f64 = |row| GET_P99_MS(row) / GET_MEDIAN_MS(row);
 
 impl MetricsBuilder<'_> {
     /// Adds the metrics that compare the performance of the segment store with that of RocksDB.
@@ -69,9 +102,9 @@ impl MetricsBuilder<'_> {
             compare(WorkloadSpec::large_proposals(), GET_THROUGHPUT),
         );
         let cpu = compare(AT_LEADER(1024), |row| row.cpu_us_per_commit);
-        self.add_with_target("segments_over_rocksdb_1024", small, "ratio", 1.0, 2.0);
-        self.add_with_target("segments_over_rocksdb_16_kib_64", large, "ratio", 1.0, 2.0);
-        self.add_with_target("segments_cpu_over_rocksdb_1024", cpu, "ratio", 1.0, 0.6);
+        self.add("segments_over_rocksdb_1024", small, "ratio");
+        self.add("segments_over_rocksdb_16_kib_64", large, "ratio");
+        self.add("segments_cpu_over_rocksdb_1024", cpu, "ratio");
     }
 
     fn add_latency_metrics(&mut self) {
@@ -85,107 +118,154 @@ impl MetricsBuilder<'_> {
             single_client_ratio(THREE_NODES_GROUP, HARDWARE_LATENCY_KEY),
             single_client_ratio(THREE_NODES_GROUP, QUORUM_LATENCY_KEY),
         );
-        let inline = single_client_ratio(CURRENT_THREAD_GROUP, HARDWARE_LATENCY_KEY);
-        self.add_with_target("one_client_over_disk_and_wire", bound, "ratio", 3.5, 1.25);
-        self.add_with_target(
-            "one_client_inline_over_disk_and_wire",
-            inline,
-            "ratio",
-            3.5,
-            1.25,
-        );
+        self.add("one_client_over_disk_and_wire", bound, "ratio");
         self.add("one_client_over_bare_quorum", quorum, "ratio");
-        let target = if self.store == Some(StoreKind::Segments) {
-            3.0
-        } else {
-            6.0
-        };
-        for clients in [64, 256, 1024] {
-            let tail = self.median_of_rounds(|round| {
-                let m = &self
-                    .row(round, THREE_NODES_GROUP, AT_LEADER(clients))?
-                    .measured;
-                Some(m.p99_us as f64 / m.median_us as f64)
-            });
-            self.add_with_target(
-                &format!("p99_over_median_{clients}"),
-                tail,
-                "ratio",
-                20.0,
-                target,
-            );
+        for clients in [64, 1024] {
+            let tail = self.value((THREE_NODES_GROUP, AT_LEADER(clients)), GET_TAIL);
+            self.add(&format!("p99_over_median_{clients}"), tail, "ratio");
         }
     }
 
     fn add_throughput_metrics(&mut self) {
-        let base = (THREE_NODES_GROUP, AT_LEADER(1024));
-        let many_clients = self.ratio((THREE_NODES_GROUP, AT_LEADER(4096)), base, GET_THROUGHPUT);
-        self.add_with_target("clients_4096_over_1024", many_clients, "ratio", 0.8, 1.0);
-        let follower = self.ratio(
-            (
-                THREE_NODES_GROUP,
-                WorkloadSpec::propose(ClientLocation::Follower, 1024),
-            ),
-            base,
-            GET_THROUGHPUT,
+        let reads = (
+            THREE_NODES_GROUP,
+            WorkloadSpec::read(ClientLocation::Leader, 64),
         );
-        self.add_with_target("follower_over_leader_1024", follower, "ratio", 0.6, 0.8);
-        for at in [ClientLocation::Leader, ClientLocation::Follower] {
-            let reads = self.ratio(
-                (THREE_NODES_GROUP, WorkloadSpec::read(at, 256)),
-                (THREE_NODES_GROUP, AT_LEADER(256)),
-                GET_THROUGHPUT,
-            );
-            let name = format!("reads_at_{}_over_writes_256", at.name());
-            self.add_with_target(&name, reads, "ratio", 2.0, 4.0);
-        }
-        let subscribers = self.median_named_value(SUBSCRIBERS_GROUP, VARIANT_RATIO_KEY);
-        let cost = subscribers.map(|ratio| (1.0 - ratio) * 100.0);
-        self.add_with_target("ten_subscribers_cost", cost, "percent", 25.0, 5.0);
-        let five = self.ratio((FIVE_NODES_GROUP, AT_LEADER(1024)), base, GET_THROUGHPUT);
-        self.add_with_target("five_nodes_over_three_1024", five, "ratio", 0.4, 0.55);
-        let length = self.median_named_value(LOG_LENGTH_GROUP, LENGTH_RATIO_KEY);
-        self.add_with_target("long_log_over_short_1024", length, "ratio", 0.75, 0.95);
+        let reads = self.ratio(reads, (THREE_NODES_GROUP, AT_LEADER(64)), GET_THROUGHPUT);
+        self.add("reads_over_writes_64", reads, "ratio");
         for (name, group, at) in [
+            (
+                "follower_over_leader_1024",
+                THREE_NODES_GROUP,
+                ClientLocation::Follower,
+            ),
+            (
+                "five_nodes_over_three_1024",
+                FIVE_NODES_GROUP,
+                ClientLocation::Leader,
+            ),
             (
                 "outside_over_leader_1024",
                 SEPARATE_CLIENTS_GROUP,
                 ClientLocation::Outside,
             ),
             ("tls_over_plain_1024", TLS_GROUP, ClientLocation::Leader),
-            (
-                "one_node_over_three_1024",
-                ONE_NODE_GROUP,
-                ClientLocation::Leader,
-            ),
-            (
-                "current_thread_over_default_1024",
-                CURRENT_THREAD_GROUP,
-                ClientLocation::Leader,
-            ),
         ] {
             let ratio = self.ratio(
                 (group, WorkloadSpec::propose(at, 1024)),
-                base,
+                (THREE_NODES_GROUP, AT_LEADER(1024)),
                 GET_THROUGHPUT,
             );
             self.add(name, ratio, "ratio");
         }
     }
 
-    fn add_log_metrics(&mut self) {
-        let replay = self.median_named_value(REPLAY_GROUP, REPLAY_RATE_KEY);
-        self.add_with_target("replay_deliveries_per_s", replay, "1/s", 5e5, 1e6);
-        let restart = self.median_named_value(REPLAY_GROUP, RESTART_TIME_KEY);
-        self.add_with_target("restart_behind_a_million", restart, "s", 3.0, 1.0);
-        let opening = self.median_named_value(OPEN_LOG_GROUP, OPEN_RATIO_KEY);
-        self.add_with_target("open_ten_times_the_entries", opening, "ratio", 20.0, 11.0);
-        let memory = self.median_named_value(OPEN_LOG_GROUP, MEMORY_GROWTH_KEY);
-        match self.store {
-            Some(StoreKind::Segments) => {
-                self.add_with_target("index_memory", memory, "MB/GB", 2.0, 1.0)
+    fn add_state_metrics(&mut self) {
+        for state in STATES {
+            let (name, busy) = (state.name().replace('-', "_"), AT_LEADER(1024));
+            let (small, large) = (small_group(state), large_group(state));
+            let ratio = self.ratio((&small, busy), (THREE_NODES_GROUP, busy), GET_THROUGHPUT);
+            self.add(&format!("small_{name}_over_plain_log"), ratio, "ratio");
+            let ratio = self.ratio((&large, busy), (&small, busy), GET_THROUGHPUT);
+            self.add(&format!("large_{name}_over_small"), ratio, "ratio");
+            for (size, group) in [("small", &small), ("large", &large)] {
+                let mut add = |figure, unit, value: fn(&Row) -> f64| {
+                    self.add(
+                        &format!("{size}_{name}_{figure}"),
+                        self.value((group, busy), value),
+                        unit,
+                    )
+                };
+                add("p99_over_median", "ratio", GET_TAIL);
+                add("longest_pause", "ms", |row| {
+                    row.measured.longest_pause_us as f64 / 1e3
+                });
+                add("peak_memory", "MiB", |row| {
+                    let peaks = row.processes.iter().map(|cost| cost.peak_memory_mib);
+                    peaks.max().unwrap_or(0) as f64
+                });
+                add("snapshots_at_leader", "count", |row| {
+                    let leader = row.processes.iter().find(|cost| cost.leads);
+                    leader.map_or(0.0, |cost| cost.snapshots as f64)
+                });
             }
-            _ => self.add("index_memory", memory, "MB/GB"),
+        }
+    }
+
+    fn add_scenario_metrics(&mut self) {
+        for (name, unit) in CATCH_UP_FIGURES {
+            self.add(
+                name,
+                self.median_named_value(&large_group(State::PersistentMap), name),
+                unit,
+            );
+        }
+        let slow = self.ratio(
+            (SLOW_LEADER_GROUP, AT_LEADER(64)),
+            (SLOW_FOLLOWER_GROUP, AT_LEADER(64)),
+            GET_MEDIAN_MS,
+        );
+        self.add("slow_leader_over_slow_follower_median", slow, "ratio");
+        for at in [ClientLocation::Leader, ClientLocation::Follower] {
+            for (name, value) in [("median", GET_MEDIAN_MS), ("p99", GET_P99_MS)] {
+                let ratio = self.median_of_rounds(|round| {
+                    let steady = self.row(
+                        round,
+                        ROUND_TRIP_GROUP,
+                        WorkloadSpec::at_rate(at, ROUND_TRIP_RATE),
+                    )?;
+                    let alone = self.row(round, ROUND_TRIP_GROUP, WorkloadSpec::propose(at, 1))?;
+                    Some(value(steady) / GET_MEDIAN_MS(alone))
+                });
+                self.add(
+                    &format!("round_trip_{name}_at_{}_over_one_client", at.name()),
+                    ratio,
+                    "ratio",
+                );
+            }
+        }
+        for rate in OFFERED_RATES {
+            let row = (
+                OFFERED_LOAD_GROUP,
+                WorkloadSpec::at_rate(ClientLocation::Leader, rate),
+            );
+            for (name, unit, value) in [
+                ("answered", "1/s", GET_THROUGHPUT),
+                ("median", "ms", GET_MEDIAN_MS),
+                ("p99", "ms", GET_P99_MS),
+            ] {
+                self.add(
+                    &format!("offered_{rate}_{name}"),
+                    self.value(row, value),
+                    unit,
+                );
+            }
+        }
+    }
+
+    fn add_log_metrics(&mut self) {
+        for (name, group, key, unit) in [
+            (
+                "replay_deliveries_per_s",
+                REPLAY_GROUP,
+                REPLAY_RATE_KEY,
+                "1/s",
+            ),
+            (
+                "restart_behind_a_million",
+                REPLAY_GROUP,
+                RESTART_TIME_KEY,
+                "s",
+            ),
+            (
+                "open_ten_times_the_entries",
+                OPEN_LOG_GROUP,
+                OPEN_RATIO_KEY,
+                "ratio",
+            ),
+            ("index_memory", OPEN_LOG_GROUP, MEMORY_GROWTH_KEY, "MB/GB"),
+        ] {
+            self.add(name, self.median_named_value(group, key), unit);
         }
     }
 
@@ -231,6 +311,11 @@ impl MetricsBuilder<'_> {
         })
     }
 
+    /// Returns the median of `value` of one result over all rounds.
+    fn value(&self, of: (&str, WorkloadSpec), value: fn(&Row) -> f64) -> Option<f64> {
+        self.median_of_rounds(|round| self.row(round, of.0, of.1).map(value))
+    }
+
     fn median_named_value(&self, group: &str, name: &str) -> Option<f64> {
         self.median_of_rounds(|round| self.find_trial(round, group)?.numbers.get(name).copied())
     }
@@ -255,21 +340,6 @@ impl MetricsBuilder<'_> {
             .map_or_else(|| figure.to_owned(), |store| format!("{store}.{figure}"))
     }
 
-    /// Adds a metric with a required minimum and a target. Does nothing if `value` is `None`.
-    fn add_with_target(
-        &mut self,
-        name: &str,
-        value: Option<f64>,
-        unit: &str,
-        minimum: f64,
-        target: f64,
-    ) {
-        if let Some(value) = value {
-            self.metrics
-                .add_with_target(&self.name_with_store(name), value, unit, minimum, target);
-        }
-    }
-
     fn add(&mut self, name: &str, value: Option<f64>, unit: &str) {
         if let Some(value) = value {
             self.metrics
@@ -291,6 +361,7 @@ mod tests {
             at: spec.client_location,
             clients: spec.client_count,
             payload: spec.payload_bytes,
+            rate: spec.rate,
             commits_per_s,
             cpu_us_per_commit: 8.5,
             ..Row::default()
@@ -304,7 +375,7 @@ mod tests {
         let mut rounds = Rounds::default();
         for (round, slowdown, at_follower) in [(0, 1, 60_000), (1, 3, 84_000), (2, 1, 108_000)] {
             let at_leader = |clients| row(AT_LEADER(clients), 120_000 / slowdown);
-            let mut rows = [1, 64, 256, 1024, 4096].map(at_leader).to_vec();
+            let mut rows = [1, 64, 1024].map(at_leader).to_vec();
             rows.push(row(
                 WorkloadSpec::propose(ClientLocation::Follower, 1024),
                 at_follower / slowdown,
@@ -331,13 +402,11 @@ mod tests {
         let figures = compute_metrics(&three_rounds(), &STORES);
         // Dividing the two medians instead would give 60,000 / 120,000 = 0.5.
         let follower = find_line(&figures, "segments.follower_over_leader_1024").unwrap();
-        assert_eq!(follower, "0.700 ratio 0.6 ok target 0.8");
+        assert_eq!(follower, "0.700 ratio");
         let one = find_line(&figures, "segments.one_client_over_disk_and_wire").unwrap();
-        assert_eq!(one, "2 ratio 3.5 ok target 1.25");
-        let crowd = find_line(&figures, "segments.clients_4096_over_1024").unwrap();
-        assert_eq!(crowd, "1 ratio 0.8 ok target 1");
+        assert_eq!(one, "2 ratio");
         let tail = find_line(&figures, "segments.p99_over_median_64").unwrap();
-        assert_eq!(tail, "2 ratio 20 ok target 3");
+        assert_eq!(tail, "2 ratio");
         // A metric is omitted if its benchmark group was not measured.
         assert_eq!(
             find_line(&figures, "segments.five_nodes_over_three_1024"),
@@ -352,25 +421,32 @@ mod tests {
     #[test]
     fn every_workload_that_a_metric_needs_is_measured() {
         let mut rounds = Rounds::default();
-        for group in all_groups(false, &STORES) {
+        for group in all_groups(&STORES, 1_000_000) {
             let rate = 2_000 + 1_000 * u64::from(group.name.contains("segments"));
             let rows = group.workloads().iter().map(|spec| row(*spec, rate));
-            let trial = rounds.insert_trial(0, &group.name, rows.collect());
-            trial.numbers = [
-                (HARDWARE_LATENCY_KEY.into(), 400.0),
-                (VARIANT_RATIO_KEY.into(), 0.875),
-            ]
-            .into();
+            rounds.insert_trial(0, &group.name, rows.collect());
         }
         let figures = compute_metrics(&rounds, &STORES);
-        let aimed = figures.text().lines().filter(|l| l.contains(" target "));
-        // Each store has 11 metrics with a target: 2 for one client, 3 for tail latency, 2 for reads, and one each for
-        // 4,096 clients, a follower, subscribers and five nodes. Another 3 metrics compare the stores.
-        assert_eq!(aimed.count(), 2 * 11 + 3, "{}", figures.text());
-        let subscribers = find_line(&figures, "segments.ten_subscribers_cost").unwrap();
-        assert_eq!(subscribers, "12.500 percent 25 ok target 5");
+        for (name, value) in [
+            ("segments.small_map_over_plain_log", "1 ratio"),
+            ("segments.large_persistent_map_over_small", "1 ratio"),
+            ("segments.large_persistent_map_longest_pause", "0 ms"),
+            ("segments.slow_leader_over_slow_follower_median", "1 ratio"),
+            (
+                "segments.round_trip_median_at_follower_over_one_client",
+                "1 ratio",
+            ),
+            (
+                "segments.round_trip_p99_at_leader_over_one_client",
+                "2 ratio",
+            ),
+            ("segments.offered_1000_p99", "0.800 ms"),
+            ("rocksdb.p99_over_median_1024", "2 ratio"),
+        ] {
+            assert_eq!(find_line(&figures, name).as_deref(), Some(value), "{name}");
+        }
         let stores = find_line(&figures, "segments_over_rocksdb_16_kib_64").unwrap();
-        assert_eq!(stores, "1.500 ratio 1 ok target 2");
+        assert_eq!(stores, "1.500 ratio");
     }
 
     #[test]

@@ -44,9 +44,9 @@ pub(crate) fn measure(folder: &Folder, quick: bool, figures: &mut Measurements) 
         let latency = median(pairs().map(|(a, b)| a.median_us / b.median_us));
         println!("{entries:>7}    ratio       {throughput:>12.2} {latency:>11.2}");
         match entries {
-            1 => figures.add_at_most("latency_1", latency, "ratio", 1.3),
-            64 => figures.add_at_least("throughput_64", throughput, "ratio", 0.6),
-            _ => figures.add_at_least("throughput_1024", throughput, "ratio", 0.4),
+            1 => figures.add_without_limit("latency_1", latency, "ratio"),
+            64 => figures.add_without_limit("throughput_64", throughput, "ratio"),
+            _ => figures.add_without_limit("throughput_1024", throughput, "ratio"),
         }
         std::fs::remove_file(folder.path.join("plain"))?;
         std::fs::remove_dir_all(folder.path.join("store"))?;

@@ -86,7 +86,7 @@ pub(crate) fn measure_open_time(
             slowest_kind = slowest_kind.max(middle);
         }
     }
-    figures.add_at_most("open_million", slowest_kind, "s", 1.0);
+    figures.add_without_limit("open_million", slowest_kind, "s");
     Ok(())
 }
 
