@@ -130,6 +130,7 @@ fmt: setup-lint ## format the code
 doc: rocksdb ## build the API documentation
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --no-deps --lib --features raft-actor/cli $(LIBRARIES)
 
+# ONLY=small,slow selects the groups whose names contain these words. An unknown word lists all groups.
 .PHONY: bench
 bench: rocksdb ## measure throughput, latency and CPU time of clusters
 	@mkdir -p $(FIGURES_DIR)
