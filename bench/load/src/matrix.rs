@@ -83,7 +83,8 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
         data_folder: create_data_folder(options.data.as_deref())?,
         retry_policy: RetryPolicy {
             max_unrelated_cpu_share: 0.1,
-            max_attempts: 4,
+            // The results of an unoptimized build are not worth repeating.
+            max_attempts: if cfg!(debug_assertions) { 1 } else { 4 },
             pause_budget: Duration::from_secs(if options.quick { 20 } else { 600 }),
         },
     };

@@ -97,34 +97,39 @@ impl Cluster {
             .try_for_each(|child| child.call(request, TIMEOUT).map(drop))
     }
 
-    /// Kills a follower, and waits until the leader has removed the entries that it lacks. Then starts it again while
-    /// `workload` runs at the leader.
+    /// Kills a follower, and waits until the other voters have removed the entries that it lacks. Then starts it again
+    /// while `workload` runs at the leader.
     pub(crate) fn measure_catch_up(&mut self, workload: Workload) -> Result<CatchUp> {
         let states = self.wait_until_applied()?;
         let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;
         let (follower, _) = self.find_node(ClientLocation::Follower, &states)?;
         let (keys, stopped_at) = (self.setup.keys, states[follower][0].applied);
-        let [leader, follower] = self.children.get_disjoint_mut([leader, follower])?;
-        follower.kill()?;
+        self.children[follower].kill()?;
         let deadline = Instant::now() + TIMEOUT;
-        let applied = loop {
-            for _ in 0..4 {
-                run_step(
-                    leader,
-                    Workload::proposals(1_024, PAYLOAD_BYTES, STEP_MS),
-                    keys,
-                )?;
+        // The leadership can move, so it is not enough that the leader compacts its log.
+        for voter in (0..self.setup.nodes).filter(|voter| *voter != follower) {
+            loop {
+                for _ in 0..4 {
+                    run_step(
+                        &mut self.children[leader],
+                        Workload::proposals(1_024, PAYLOAD_BYTES, STEP_MS),
+                        keys,
+                    )?;
+                }
+                self.children[voter].call(Request::Snapshot, TIMEOUT)?;
+                let state = self.children[voter].node_states()?[0];
+                if state.applied.saturating_sub(state.log_entries) > stopped_at {
+                    break;
+                }
+                ensure!(
+                    Instant::now() < deadline,
+                    "node {} does not compact its log",
+                    state.id
+                );
             }
-            leader.call(Request::Snapshot, TIMEOUT)?;
-            let state = leader.node_states()?[0];
-            if state.applied.saturating_sub(state.log_entries) > stopped_at {
-                break AtomicU64::new(state.applied);
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "the leader does not compact its log"
-            );
-        };
+        }
+        let [leader, follower] = self.children.get_disjoint_mut([leader, follower])?;
+        let applied = AtomicU64::new(leader.node_states()?[0].applied);
         let done = AtomicBool::new(false);
         thread::scope(|scope| {
             let load = scope.spawn(|| {
