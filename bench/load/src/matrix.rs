@@ -261,6 +261,11 @@ impl MatrixRunner {
             }
             all.rows.extend(trial.rows);
             all.numbers.extend(trial.numbers);
+            // In a list of rising rates, the remaining ones would not be sustained either.
+            let only_rates = workloads.iter().all(|spec| spec.rate.is_some());
+            if only_rates && all.rows.iter().any(|row| !row.measured.held) {
+                break;
+            }
         }
         all.delivered = clusters.stop()?;
         Ok(all)
