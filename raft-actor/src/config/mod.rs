@@ -476,9 +476,7 @@ impl Config {
         core.lease_drift_ticks = self.lease_reads.map(|drift| {
             u32::try_from(drift.as_nanos().div_ceil(TICK.as_nanos())).unwrap_or(u32::MAX)
         });
-        let margin = self.snapshots.margin_entries;
-        core.compaction_margin_entries = margin;
-        core.compaction_hold_entries_max = core.compaction_hold_entries_max.max(margin);
+        core.compaction_margin_entries = self.snapshots.margin_entries;
         core
     }
 

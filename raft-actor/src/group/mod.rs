@@ -95,6 +95,7 @@ pub(crate) struct Group<P: Ports> {
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) leader_handover: HandoverState,
+    pub(crate) slow_disk: crate::serving::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,
     pub(crate) observer: StatusPublisher,
     pub(crate) reporter: Reporter,
@@ -217,6 +218,8 @@ impl<P: Ports> Group<P> {
 
     fn tick(&mut self) {
         self.report_and_check_leader();
+        self.transfer_leadership_if_disk_is_slow();
+        self.update_majority_distance();
         self.check_components();
         self.expire_proposals();
         self.expire_and_retry_reads();

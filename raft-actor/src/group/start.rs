@@ -149,12 +149,9 @@ impl<L: Link> RecoveredGroup<L> {
         if !replica.has_machine() {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
         } else if replica.journal.is_some() {
-            let margin = core_config
+            core_config.compaction_margin_entries = core_config
                 .compaction_margin_entries
                 .saturating_mul(MARGIN_FACTOR);
-            core_config.compaction_margin_entries = margin;
-            core_config.compaction_hold_entries_max =
-                core_config.compaction_hold_entries_max.max(margin);
         }
         let OpenedStore {
             store,
@@ -342,6 +339,7 @@ impl<L: Link> RecoveredGroup<L> {
             version_upgrade: UpgradeState::new(config),
             timer: TimerState::default(),
             leader_handover: HandoverState::new(now.instant),
+            slow_disk: Default::default(),
             disk_loss_check: DiskLossCheck::new(config.election_timeout_min, now.instant),
             outbox: PendingOutput::default(),
             observer: StatusPublisher::new(

@@ -97,6 +97,7 @@ impl<P: Ports> Group<P> {
             self.ports.write(std::mem::take(&mut self.outbox.writes));
         }
         self.admissions.report_join_steps(&self.view);
+        self.measure_own_disk();
         self.update_pacer();
         for apply in std::mem::take(&mut self.outbox.applies) {
             self.ports.deliver(ToDelivery::Apply(apply));

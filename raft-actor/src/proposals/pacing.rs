@@ -10,6 +10,9 @@
 //! Holding back only helps if the callers propose again at once. Otherwise the time is wasted, so the leader stops
 //! holding proposals back for [`INITIAL_PAUSE_BATCHES`] batches. The pause doubles after each further failure.
 //!
+//! If the followers are far away, a batch is uncommitted mostly because of the network, and the disks are idle. Holding
+//! back would then only add latency.
+//!
 //! Invariants:
 //! - Proposals are held back only if a batch is uncommitted or was just committed. So a single caller never waits.
 //! - Proposals are held back for at most [`MAX_HOLD_TIME`] plus [`MAX_CALLER_WAIT`], rounded up to the next tick.
@@ -19,9 +22,11 @@
 use std::time::{Duration, Instant};
 
 use raft_core::Raft;
+use raft_core::quorum::majority;
 
 use crate::group::Group;
 use crate::group::ports::{Ports, WakeReason};
+use crate::view::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.
 pub(crate) const MAX_HELD: usize = 256;
@@ -29,6 +34,8 @@ pub(crate) const MAX_HELD: usize = 256;
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
+/// Proposals are held back only if a majority answers pings within this time.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// How long to wait for the next proposals of callers that were just answered.
 pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
 /// After callers have proposed again immediately after this many batches in a row, the leader expects them to keep
@@ -49,6 +56,7 @@ pub(crate) struct BatchPacer {
     phase: Phase,
     /// How many times in a row the callers have sent new proposals immediately after receiving their answers.
     steady_rounds: u32,
+    is_majority_far: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +76,7 @@ impl BatchPacer {
             pause: INITIAL_PAUSE_BATCHES,
             phase: Phase::Idle,
             steady_rounds: 0,
+            is_majority_far: false,
         }
     }
 
@@ -80,7 +89,9 @@ impl BatchPacer {
         now: Instant,
     ) -> Option<usize> {
         match (self.phase, has_uncommitted) {
-            (Phase::Idle | Phase::AwaitingCallers { .. }, true) if self.pause_batches_left == 0 => {
+            (Phase::Idle | Phase::AwaitingCallers { .. }, true)
+                if self.pause_batches_left == 0 && !self.is_majority_far =>
+            {
                 self.phase = Phase::Uncommitted { held_at: None };
             }
             (Phase::Uncommitted { .. }, false) => {
@@ -187,14 +198,14 @@ impl<P: Ports> Group<P> {
         let has_uncommitted = self.view.leads() && self.view.raft().is_some_and(is_uncommitted);
         let outstanding = self.queue.waiting_count();
         let queued_len = self.queued_count();
-        let rhythm = &mut self.router.pacer;
-        let Some(count) = rhythm.update_phase(has_uncommitted, outstanding, self.view.now.instant)
+        let pacer = &mut self.router.pacer;
+        let Some(count) = pacer.update_phase(has_uncommitted, outstanding, self.view.now.instant)
         else {
             return;
         };
         if queued_len >= count {
             // All expected callers have already proposed again, so there is no reason to wait.
-            rhythm.stop_holding();
+            pacer.stop_holding();
             self.queue.notify_at_len(1);
             if queued_len > 0 {
                 self.ports.wake(WakeReason::Proposals);
@@ -203,10 +214,25 @@ impl<P: Ports> Group<P> {
         }
         self.queue.notify_at_len(count);
         let alone = count <= 1;
-        if !alone || !self.outbox.delayed.is_empty() && !rhythm.is_steady() {
+        if !alone || !self.outbox.delayed.is_empty() && !pacer.is_steady() {
             self.router.is_hold_timer_set = true;
             self.ports.set_batch_timer(Some(MAX_CALLER_WAIT));
         }
+    }
+
+    /// Tells the pacer whether a commit needs a follower that is far away. Called on every tick.
+    pub(crate) fn update_majority_distance(&mut self) {
+        let Some(raft) = self.view.as_leader() else {
+            return;
+        };
+        let voters = &raft.configuration().voters;
+        let round_trips = voters
+            .iter()
+            .filter_map(|id| self.view.peers.get(id)?.link.stats().round_trip);
+        let far = round_trips
+            .filter(|it| it.last.min(it.smoothed) > MAX_ROUND_TRIP)
+            .count();
+        self.router.pacer.is_majority_far = voters.len() - far < majority(voters.len());
     }
 
     /// The number of proposals that are ready to be appended or forwarded.
@@ -231,104 +257,112 @@ mod tests {
 
     #[test]
     fn a_single_caller_never_waits() {
-        let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
+        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
         for _ in 0..100 {
-            assert!(!rhythm.should_hold(1, start));
-            assert_eq!(rhythm.update_phase(true, 1, start), None);
-            assert_eq!(rhythm.update_phase(false, 1, start), Some(1));
+            assert!(!pacer.should_hold(1, start));
+            assert_eq!(pacer.update_phase(true, 1, start), None);
+            assert_eq!(pacer.update_phase(false, 1, start), Some(1));
         }
-        assert!(rhythm.expects_next_batch(start) && !rhythm.should_hold(1, start));
+        assert!(pacer.expects_next_batch(start) && !pacer.should_hold(1, start));
     }
 
     #[test]
     fn two_caller_groups_merge_into_one_batch() {
-        let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
-        assert!(!rhythm.should_hold(30, now));
-        rhythm.update_phase(true, 30, now);
-        assert!(rhythm.should_hold(1, now), "a batch is on its way");
+        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        assert!(!pacer.should_hold(30, now));
+        pacer.update_phase(true, 30, now);
+        assert!(pacer.should_hold(1, now), "a batch is on its way");
         // The second group of 34 callers has already queued its proposals when the first group's batch is committed.
-        assert_eq!(rhythm.update_phase(false, 64, now), Some(64));
-        assert!(rhythm.should_hold(34, now) && rhythm.should_hold(63, now));
-        assert!(!rhythm.should_hold(64, now));
-        rhythm.update_phase(true, 64, now);
-        assert_eq!(rhythm.update_phase(false, 64, now), Some(64));
-        assert!(rhythm.expects_next_batch(now));
+        assert_eq!(pacer.update_phase(false, 64, now), Some(64));
+        assert!(pacer.should_hold(34, now) && pacer.should_hold(63, now));
+        assert!(!pacer.should_hold(64, now));
+        pacer.update_phase(true, 64, now);
+        assert_eq!(pacer.update_phase(false, 64, now), Some(64));
+        assert!(pacer.expects_next_batch(now));
     }
 
     #[test]
     fn pacer_pauses_if_callers_do_not_propose_again() {
-        let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.update_phase(true, 8, start);
-        rhythm.update_phase(false, 8, start);
-        assert!(rhythm.should_hold(1, start));
+        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        pacer.update_phase(true, 8, start);
+        pacer.update_phase(false, 8, start);
+        assert!(pacer.should_hold(1, start));
         assert!(
-            !rhythm.should_hold(1, start + MAX_CALLER_WAIT),
+            !pacer.should_hold(1, start + MAX_CALLER_WAIT),
             "that was long enough"
         );
         let mut pauses = [0, 0];
         for pause in &mut pauses {
-            rhythm.update_phase(true, 8, start);
-            while !rhythm.should_hold(1, start) {
-                rhythm.update_phase(true, 8, start);
+            pacer.update_phase(true, 8, start);
+            while !pacer.should_hold(1, start) {
+                pacer.update_phase(true, 8, start);
                 *pause += 1;
             }
-            rhythm.update_phase(false, 8, start);
-            assert!(!rhythm.should_hold(1, start + MAX_CALLER_WAIT));
+            pacer.update_phase(false, 8, start);
+            assert!(!pacer.should_hold(1, start + MAX_CALLER_WAIT));
         }
         assert_eq!(pauses, [INITIAL_PAUSE_BATCHES, 2 * INITIAL_PAUSE_BATCHES]);
     }
 
     #[test]
     fn proposals_are_released_after_the_max_hold_time() {
-        let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.update_phase(true, 8, start);
-        assert!(rhythm.should_hold(0, start), "no proposal is held yet");
-        assert!(rhythm.should_hold(1, ms_after(start, 5)));
-        assert!(rhythm.should_hold(2, ms_after(start, 14)));
-        assert!(!rhythm.should_hold(2, ms_after(start, 15)));
+        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        pacer.update_phase(true, 8, start);
+        assert!(pacer.should_hold(0, start), "no proposal is held yet");
+        assert!(pacer.should_hold(1, ms_after(start, 5)));
+        assert!(pacer.should_hold(2, ms_after(start, 14)));
+        assert!(!pacer.should_hold(2, ms_after(start, 15)));
+    }
+
+    #[test]
+    fn nothing_is_held_back_if_the_majority_is_far_away() {
+        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        pacer.is_majority_far = true;
+        pacer.update_phase(true, 8, now);
+        assert!(!pacer.should_hold(1, now));
     }
 
     #[test]
     fn a_full_batch_is_not_held_back() {
-        let (mut rhythm, now) = (BatchPacer::new(), Instant::now());
-        rhythm.update_phase(true, 1_000, now);
-        assert!(!rhythm.should_hold(MAX_HELD, now));
-        rhythm.update_phase(true, 1_000, now);
-        assert_eq!(rhythm.update_phase(false, 1_000, now), Some(MAX_HELD));
+        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        pacer.update_phase(true, 1_000, now);
+        assert!(!pacer.should_hold(MAX_HELD, now));
+        pacer.update_phase(true, 1_000, now);
+        assert_eq!(pacer.update_phase(false, 1_000, now), Some(MAX_HELD));
     }
 
     #[test]
     fn no_batch_is_expected_after_callers_stop_proposing() {
-        let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
-        rhythm.update_phase(true, 1, start);
-        rhythm.update_phase(false, 1, start);
-        assert!(!rhythm.should_hold(1, start));
-        rhythm.update_phase(true, 1, start);
-        rhythm.update_phase(false, 1, start);
+        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
+        pacer.update_phase(true, 1, start);
+        pacer.update_phase(false, 1, start);
+        assert!(!pacer.should_hold(1, start));
+        pacer.update_phase(true, 1, start);
+        pacer.update_phase(false, 1, start);
         assert!(
-            rhythm.expects_next_batch(start) && !rhythm.expects_next_batch(start + MAX_CALLER_WAIT)
+            pacer.expects_next_batch(start) && !pacer.expects_next_batch(start + MAX_CALLER_WAIT)
         );
-        assert!(!rhythm.should_hold(0, start + MAX_CALLER_WAIT));
-        rhythm.update_phase(true, 1, start);
-        rhythm.update_phase(false, 1, start);
+        assert!(!pacer.should_hold(0, start + MAX_CALLER_WAIT));
+        pacer.update_phase(true, 1, start);
+        pacer.update_phase(false, 1, start);
         assert!(
-            !rhythm.expects_next_batch(start),
+            !pacer.expects_next_batch(start),
             "until a caller has proposed again"
         );
     }
 
     #[test]
     fn a_late_proposal_resets_the_count_of_steady_rounds() {
-        let (mut rhythm, start) = (BatchPacer::new(), Instant::now());
+        let (mut pacer, start) = (BatchPacer::new(), Instant::now());
         let mut commit = |proposed_at: Instant| {
-            rhythm.update_phase(true, 1, start);
-            rhythm.update_phase(false, 1, start);
-            let expected = rhythm.expects_next_batch(start);
+            pacer.update_phase(true, 1, start);
+            pacer.update_phase(false, 1, start);
+            let expected = pacer.expects_next_batch(start);
             assert!(
-                !rhythm.should_hold(1, proposed_at),
+                !pacer.should_hold(1, proposed_at),
                 "alone, it does not wait"
             );
-            (expected, rhythm.is_steady())
+            (expected, pacer.is_steady())
         };
         assert_eq!(commit(start), (false, false));
         for _ in 2..STEADY_ROUND_THRESHOLD {

@@ -15,6 +15,7 @@
 //! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
 
 pub(crate) mod handover;
+pub(crate) mod slow_disk;
 #[cfg(test)]
 mod tests;
 

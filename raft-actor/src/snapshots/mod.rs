@@ -382,9 +382,8 @@ impl<P: Ports> Group<P> {
         if self.snapshots.retention.is_none() && margin != u64::MAX {
             margin = margin.min(sizes.entries_within(last, margin_bytes));
         }
-        let held_bytes = snapshot_bytes.max(max_margin_bytes);
-        let held = self.view.core_config.compaction_hold_entries_max;
-        let held = held.min(sizes.entries_within(last, held_bytes));
+        // A limit in entries would be too short for a large snapshot, and its receiver would never catch up.
+        let held = sizes.entries_within(last, snapshot_bytes.max(max_margin_bytes));
         let damaged = self.healing.compaction_target();
         let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
         if let Lifecycle::Running(raft) = &mut self.view.life {

@@ -95,6 +95,7 @@ sim::events! {
     TrialBacklog = "trial: all nodes have a lasting backlog",
     TrialBlockedRead = "trial: a read blocks the leader of an idle cluster",
     TrialSlowTask = "trial: the task of every leader begins with a slow read",
+    TrialSlowDisk = "trial: the disk of the leader is much slower than the others",
     ReadyUnderBacklog = "all nodes were ready, although none had applied what was committed 3 seconds ago",
     FaultyNodeStale = "the node with the fault of a trial could not serve",
 }

@@ -23,6 +23,7 @@ impl World {
         for host in &mut self.hosts {
             host.apply_delay.set_per_command(0);
             host.apply_delay.delay_next_command(0);
+            host.has_slow_disk = false;
             host.disk.fail_write(u64::MAX);
             if let Some(on_disk) = &host.on_disk {
                 on_disk.database.lock().is_faulty = false;

@@ -36,7 +36,7 @@ const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
 const PERSISTENT_FAULT_MS: u64 = 8_000;
 
-const PERSISTENT_FAULTS: [Event; 14] = [
+const PERSISTENT_FAULTS: [Event; 15] = [
     Event::TrialBlocked,
     Event::TrialSlow,
     Event::TrialReplay,
@@ -52,6 +52,7 @@ const PERSISTENT_FAULTS: [Event; 14] = [
     Event::TrialBacklog,
     Event::TrialBlockedRead,
     Event::TrialSlowTask,
+    Event::TrialSlowDisk,
 ];
 
 impl World {
@@ -109,6 +110,7 @@ impl World {
             Event::TrialBacklog => return self.run_backlog(faulty, id),
             Event::TrialBlockedRead => return self.block_idle_leader(),
             Event::TrialSlowTask => return self.run_slow_leader_tasks(),
+            Event::TrialSlowDisk => return self.slow_down_leader_disk(),
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
@@ -125,6 +127,26 @@ impl World {
 
     pub(crate) fn end_persistent_fault(&mut self) {
         self.heal_faults(Self::finish_run);
+    }
+
+    /// Makes the leader's disk slow. The leader must hand over, unless it crashes first with committed entries that it
+    /// has not synced.
+    fn slow_down_leader_disk(&mut self) {
+        let at = self.leader.unwrap_or_default();
+        self.hosts[at].has_slow_disk = true;
+        if self.random.permille(500) {
+            let delay = self.random.between(100, 2_000);
+            self.after(delay, move |world| world.crash(at));
+        }
+        let until = self.queue.now() + Duration::from_millis(PERSISTENT_FAULT_MS);
+        let before = self.past_leaders.len();
+        self.keep_proposing(20, at, until);
+        self.run_at(until, move |world| {
+            if world.past_leaders.len() == before {
+                world.fail(format!("hands-over: n{at} leads, but its disk is slow"));
+            }
+            world.end_persistent_fault();
+        });
     }
 
     /// Gives the faulty node a chance to become leader, by stopping the leader or raising the faulty node's priority.

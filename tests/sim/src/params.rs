@@ -99,6 +99,8 @@ pub(crate) struct RunParams {
 
     /// The range of sync durations, in units of virtual time.
     pub(crate) sync_duration_range: (u64, u64),
+    /// How many times as long a leader's syncs take.
+    pub(crate) leader_sync_factor: u64,
     /// The range of log read durations, in units of virtual time.
     pub(crate) log_read_duration_range: (u64, u64),
     /// How many of 1,000 snapshot transfers fail.
@@ -221,6 +223,7 @@ impl RunParams {
             snapshot_rate: random.pick(&[500, 3_000]),
             forced_election_rate: random.pick(&[0, 100]),
             sync_duration_range: random.pick(&[(50, 200), (50, 1_500), (500, 3_000)]),
+            leader_sync_factor: if spread == 3 { 5 } else { 1 },
             log_read_duration_range: (50, 3_000),
             snapshot_loss_permille: random.pick(&[0, 200]),
             machine_disk_permille: random.pick(&[0, 500, 1_000]),
@@ -253,6 +256,7 @@ impl RunParams {
         self.delayed_permille = 0;
         self.message_delay_range = (50, 200);
         self.sync_duration_range = (50, 200);
+        self.leader_sync_factor = 1;
         self.log_read_duration_range = (50, 200);
         self.mid_step_crashes_per_100k = 0;
     }

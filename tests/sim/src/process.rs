@@ -208,6 +208,13 @@ impl World {
         let Some(process) = &mut node.process else {
             return;
         };
+        let is_leader = process.raft.role() == raft_core::Role::Leader;
+        let delay = delay
+            * if is_leader {
+                self.params.leader_sync_factor
+            } else {
+                1
+            };
         if process.is_sync_scheduled || node.disk.pending_writes().is_empty() {
             return;
         }

@@ -170,9 +170,8 @@ class Checks(unittest.TestCase):
         self.assertEqual(self.direct.query("key").value, text)
         self.assertEqual(next(self.direct.follow(self.start)).command, put(text))
         later = self.direct.follow("now")
-        self.direct.propose(put("first"))
-        self.assertEqual(next(later).command, put("first"))
         self.assertEqual(self.direct.propose(put("")).response, text)
+        self.assertEqual(next(later).command, put(""))
 
     def test_permanent_errors_have_no_effect(self) -> None:
         self.assert_fails(lambda: self.direct.propose("no command"), "invalid", "none")

@@ -19,8 +19,8 @@ def before_call(context, case, kwargs):
     if case.path == "/v1/members" and case.method.upper() == "POST":
         case.body = with_own_address(case.body)
     # The description says int64, because generators know no uint64. The server accepts that larger range.
-    if isinstance(case.body, dict) and case.body.get("done_below") == 2**63:
-        case.body["done_below"] = 2**64
+    if isinstance(case.body, dict) and str(case.body.get("done_below")) == str(2**63):
+        case.body = {**case.body, "done_below": 2**64}
     # Node 1 answers the requests, and would exit after its removal.
     parameters = case.path_parameters or {}
     if case.path == "/v1/members/{id}" and str(parameters.get("id")).lstrip("+0") == "1":
