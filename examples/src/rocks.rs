@@ -17,9 +17,9 @@ use std::sync::Arc;
 use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter};
 use rocksdb::checkpoint::{Checkpoint, TransactionDBCheckpoint};
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction,
-    IteratorMode, Options, SingleThreaded, SnapshotWithThreadMode, TransactionDB,
-    TransactionDBOptions, TransactionOptions, WriteOptions,
+    ColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DEFAULT_COLUMN_FAMILY_NAME, Direction, IteratorMode, Options, SingleThreaded,
+    SnapshotWithThreadMode, TransactionDB, TransactionDBOptions, TransactionOptions, WriteOptions,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -260,10 +260,14 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     options.set_manual_wal_flush(false);
     // The records are small, and would otherwise keep old files of that log for a long time.
     options.set_max_total_wal_size(128 << 20);
+    // Flushing many records at once would delay the syncs of the node's log.
+    let mut records = Options::default();
+    records.set_write_buffer_size(4 << 20);
+    records.set_compression_type(DBCompressionType::None);
     let open = |database: &Options| {
         let families = [
             ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
-            ColumnFamilyDescriptor::new(RECORDS, Options::default()),
+            ColumnFamilyDescriptor::new(RECORDS, records.clone()),
         ];
         Database::open_cf_descriptors(database, &TransactionDBOptions::new(), folder, families)
     };

@@ -28,6 +28,8 @@ const SETUP: &str = "
     PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON;
     PRAGMA journal_size_limit = 67108864;
+    PRAGMA wal_autocheckpoint = 4000;
+    PRAGMA cache_size = -32768;
     CREATE TABLE IF NOT EXISTS raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL);";
 
 /// The tables and commands of an application. Its methods run inside a transaction, which they must not end.

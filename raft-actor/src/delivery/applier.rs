@@ -10,7 +10,7 @@
 //!   when an entry of another term is applied in its place.
 //! - With a database, no answer, progress, digest or event of a batch leaves before its transaction is committed.
 //! - If the application does not support the cluster's current versions, nothing is applied until it is upgraded.
-//! - Applying yields after [`MAX_TIME_SLICE`], so other messages wait at most for that time plus one command.
+//! - Applying yields after a time slice, so other messages wait at most for that time plus one command.
 //!
 //! Limit: the node limits the memory used by committed entries that are not applied yet. Above that limit, the node
 //! sends the applier only the commit index.
@@ -46,6 +46,8 @@ use crate::{NodeFailure, UnknownCause};
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the applier applies entries before it yields to other messages.
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
+/// The same for a database. Its commit writes each changed page once, so fewer commits write less.
+const MAX_TRANSACTION_TIME: Duration = Duration::from_millis(25);
 /// While applying, the clock is read after the first, second, fourth and eighth entry, and then after every 16th.
 const ENTRIES_PER_CLOCK_CHECK: usize = 16;
 /// After a time slice of this length, the clock is read after every entry for [`SLOW_COMMAND_MEMORY`]. Otherwise,
@@ -264,7 +266,12 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     fn is_time_up(&self, began: Instant) -> bool {
-        self.ports.now().saturating_duration_since(began) >= MAX_TIME_SLICE
+        let slice = if self.is_on_disk {
+            MAX_TRANSACTION_TIME
+        } else {
+            MAX_TIME_SLICE
+        };
+        self.ports.now().saturating_duration_since(began) >= slice
     }
 
     fn publish_if_changed(&mut self, progress: ApplyProgress) {

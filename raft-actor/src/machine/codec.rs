@@ -45,6 +45,8 @@ const FIX_EXT_1: u8 = 0xd4;
 const NESTED_NIL: i8 = 0x6e;
 /// How many bytes of a snapshot stay in memory, in case it must be [decoded again](retry).
 const MAX_RETAINED_BYTES: usize = 16 << 20;
+/// The largest buffer that a thread keeps for encoding.
+const MAX_ENCODE_BUFFER_BYTES: usize = 16 << 10;
 
 /// Set when decoding a snapshot could not be retried because it exceeded [`MAX_RETAINED_BYTES`]. From then on, each
 /// snapshot stays in memory in full until it is decoded.
@@ -53,6 +55,7 @@ static RETAIN_WHOLE_SNAPSHOTS: AtomicBool = AtomicBool::new(false);
 thread_local! {
     /// The library version whose encoding rules this thread currently uses, or `None` outside of calls made by a node.
     static LIBRARY: Cell<Option<u32>> = const { Cell::new(None) };
+    static ENCODE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// Runs `call` with the encoding rules of the library version `library`. Outside of such calls, for example in an
@@ -91,14 +94,24 @@ impl Encoded {
         limit: usize,
     ) -> Result<(Self, Nils), CodecError> {
         Depth::run_with_limit(limit, |depth| {
-            let mut bytes = Vec::with_capacity(128);
-            let nils = encode::serialize(value, &mut bytes, true, depth)
+            // An exact copy from a reused buffer is one allocation. A growing `Vec` in a `Bytes` takes several.
+            let mut buffer = ENCODE_BUFFER.take();
+            let nils = encode::serialize(value, &mut buffer, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;
+            let bytes = match buffer.capacity() {
+                ..=MAX_ENCODE_BUFFER_BYTES => {
+                    let copy = Bytes::copy_from_slice(&buffer);
+                    buffer.clear();
+                    ENCODE_BUFFER.set(buffer);
+                    copy
+                }
+                _ => buffer.into(),
+            };
             let (first, nested) = match nils.some_count {
-                0 => (bytes.into(), None),
+                0 => (bytes, None),
                 _ => (
                     stack::with_machine_stack(|| CodecError::encode(value))?,
-                    Some(bytes.into()),
+                    Some(bytes),
                 ),
             };
             Ok((Self { first, nested }, nils))
@@ -178,6 +191,11 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
         _ => NestedSomeMode::Lenient,
     };
     Depth::run_with_limit(max_nesting(), |depth| {
+        if somes == NestedSomeMode::Ignored
+            && let Some(value) = decode::from_slice(bytes, depth)
+        {
+            return Ok(value);
+        }
         let source = Source::from_slice(bytes);
         let value = decode::deserialize(&source, somes, depth)
             .map_err(|error| CodecError::Decode(error.to_string()))?;

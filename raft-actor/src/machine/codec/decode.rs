@@ -44,16 +44,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(
         some_mode,
         depth,
     };
-    let attempt = || {
-        let root = DecodeWrapper {
-            inner: (),
-            context,
-            nesting_level: 0,
-            position: ReadPosition::Start,
-            newtype_position: ReadPosition::Extension,
-        };
-        TypedSeed(root.wrap(PhantomData)).deserialize(&mut rmp_serde::Deserializer::new(source))
-    };
+    let attempt = || context.read(&mut rmp_serde::Deserializer::new(source));
     attempt().or_else(|error| {
         let input = source.0.borrow();
         if some_mode != NestedSomeMode::Lenient
@@ -65,6 +56,35 @@ pub(super) fn deserialize<T: DeserializeOwned>(
         drop(input);
         retry::with_fewer_somes(source, || attempt().ok()).ok_or(error)
     })
+}
+
+/// Reads a value that fills `bytes` and has no nested `Some`s, without the copies that a [`Source`] needs. Returns `None`
+/// in all other cases.
+pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Option<T> {
+    let (source, some_mode) = (&Source::from_slice(&[]), NestedSomeMode::Ignored);
+    let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
+    let value = DecodeContext {
+        source,
+        some_mode,
+        depth,
+    }
+    .read(&mut *from)
+    .ok()?;
+    // A `bool` is a single byte, so reading its marker fails only at the end.
+    matches!(bool::deserialize(from), Err(Error::InvalidMarkerRead(_))).then_some(value)
+}
+
+impl DecodeContext<'_, '_> {
+    fn read<'de, T: DeserializeOwned, D: Deserializer<'de>>(&self, from: D) -> Result<T, D::Error> {
+        let root = DecodeWrapper {
+            inner: (),
+            context: self,
+            nesting_level: 0,
+            position: ReadPosition::Start,
+            newtype_position: ReadPosition::Extension,
+        };
+        TypedSeed(root.wrap(PhantomData)).deserialize(from)
+    }
 }
 
 struct DecodeContext<'c, 's> {
@@ -225,10 +245,8 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for DecodeWrapper<'_, '_, V> {
         visit_f64: f64,
         visit_char: char,
         visit_str: &str,
-        visit_borrowed_str: &'de str,
         visit_string: String,
         visit_bytes: &[u8],
-        visit_borrowed_bytes: &'de [u8],
         visit_byte_buf: Vec<u8>,
     }
 
