@@ -60,8 +60,8 @@ pub struct SnapshotPolicy {
     /// time receives these entries instead of the whole snapshot. The default is 10,000. They are also limited to
     /// about a quarter of `every_bytes`, or 64 MiB if that is more.
     ///
-    /// A leader also keeps the entries that a connected follower still needs: up to one million, and up to 16 times
-    /// that limit in bytes or the size of the snapshot, whichever is more.
+    /// A leader also keeps the entries that a connected follower still needs: up to 16 times that limit in bytes, or
+    /// three times the size of the snapshot if that is more.
     pub margin_entries: u64,
 }
 

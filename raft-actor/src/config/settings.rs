@@ -279,14 +279,12 @@ settings! {
 
     sync_inline: bool = false => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "off";
-        help: "Write the log without a separate thread. This is faster for up to 16 concurrent callers, but while the \
-               disk does not respond, the node does not respond either";
+        help: "Write the log without a separate thread. While the disk does not respond, the node does not respond either";
         /// Sets whether the node's main thread also writes and syncs the log. Off by default: a separate thread does
         /// this.
         ///
-        /// This saves two thread switches for each commit. On a machine with two processors, it lowered the latency of
-        /// a single caller by 15 %. Use it for up to 16 concurrent callers. With 64 callers it is slower, because the
-        /// node cannot collect proposals into batches while the disk is busy.
+        /// This saves two thread switches for each commit, but the node cannot collect proposals into batches while the
+        /// disk is busy. Use it only if you have measured a gain.
         ///
         /// While the disk does not respond, the main thread is blocked. The node then does not answer its peers or
         /// report its status, and its timeouts, such as [`propose_timeout`](Self::propose_timeout), have no effect.
@@ -422,8 +420,9 @@ settings! {
         /// 32 MiB, the range 64 KiB to 1 TiB; a value below 128 KiB is treated as 128 KiB. `None` removes the limit,
         /// but then a transfer can slow down commits, which need the same disks and processors.
         ///
-        /// During a transfer, the log keeps the entries that the receiver needs afterwards, up to one million. If the
-        /// receiver needs more, it has to receive another snapshot. Raise the rate in this case.
+        /// During a transfer, the log keeps the entries that the receiver needs afterwards, up to a
+        /// [limit](crate::SnapshotPolicy::margin_entries). If the receiver needs more, it has to receive another
+        /// snapshot. Raise the rate in this case.
         pub fn max_snapshot_bytes_per_second(bytes: impl Into<Option<u64>>) => bytes.into();
     }
 

@@ -49,8 +49,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 /// The lowest byte limit for the entries that the log keeps after a snapshot has covered them. The limit is otherwise a
 /// quarter of the bytes between two snapshots.
 const MIN_MARGIN_BYTES: u64 = 64 * MIB;
-/// For lagging followers, a leader keeps up to this many times the usual amount of log behind a snapshot, or up to the
-/// size of the snapshot that the followers would otherwise need.
+/// For lagging followers, a leader keeps up to this many times the usual amount of log behind a snapshot, or up to
+/// three times the size of the snapshot.
 const MAX_MARGIN_FACTOR: u64 = 16;
 
 /// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
@@ -159,6 +159,11 @@ impl SnapshotSchedule {
             && (is_worth_cost
                 && (reaches(entries, self.interval_entries) || reaches(bytes, self.interval_bytes))
                 || self.retention.as_ref().is_some_and(is_log_too_long))
+    }
+
+    /// Whether no snapshot is being taken or sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.stage, SnapshotStage::Idle) && self.checkpoints.transfers.is_empty()
     }
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
@@ -383,7 +388,9 @@ impl<P: Ports> Group<P> {
             margin = margin.min(sizes.entries_within(last, margin_bytes));
         }
         // A limit in entries would be too short for a large snapshot, and its receiver would never catch up.
-        let held = sizes.entries_within(last, snapshot_bytes.max(max_margin_bytes));
+        // Between two large snapshots, the log grows by at least their size.
+        let held =
+            sizes.entries_within(last, snapshot_bytes.saturating_mul(3).max(max_margin_bytes));
         let damaged = self.healing.compaction_target();
         let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
         if let Lifecycle::Running(raft) = &mut self.view.life {

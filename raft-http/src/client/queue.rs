@@ -19,6 +19,10 @@ use super::{Client, ClientError, Command, lock};
 use crate::wire::{Applied, Batch, Code, Effect};
 
 const MAX_COMMANDS: usize = 1024;
+/// A batch should have at most this many bytes of responses, because the cluster stores only twice as many.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
+/// The size that responses are assumed to have before the first one has arrived.
+const FIRST_RESPONSE_BYTES: usize = 1 << 20;
 /// Nodes accept 6 MiB, but many proxies only 1 MiB. A larger command is sent alone.
 const MAX_BYTES: usize = 1_000_000;
 /// How often the task shows that it runs, and callers check this.
@@ -35,6 +39,8 @@ pub(super) struct Queue {
     /// Wakes the task, which holds the only lasting reference.
     task: Weak<Notify>,
     task_seen: Option<Instant>,
+    /// The size of the largest response in the last batch.
+    response_bytes: Option<usize>,
 }
 
 struct Call {
@@ -96,7 +102,8 @@ impl Queue {
     fn next_batch(&mut self, session: &Arc<Mutex<SessionState>>) -> (Vec<u64>, Batch) {
         let (mut keys, mut batch, mut bytes) = (Vec::new(), Batch::default(), 0);
         let limit = self.calls.values().next().map_or(0, |it| it.max_commands);
-        let mut state = lock(session);
+        let fitting = MAX_RESPONSE_BYTES / self.response_bytes.unwrap_or(FIRST_RESPONSE_BYTES);
+        let (limit, mut state) = (limit.min(fitting.max(1)), lock(session));
         for (&key, call) in self.calls.iter_mut().take(limit) {
             bytes += call.proposal.size();
             let is_of_session = (call.reserved.as_ref())
@@ -177,6 +184,10 @@ async fn run(client: Client, task: Arc<Notify>) {
             }
             (queue.attempt_end, queue.task_seen) = (queue.next_key, Some(Instant::now()));
         }
+        // New calls share this attempt, so its timeout must not keep growing during an outage.
+        attempts.timeout = attempts
+            .timeout
+            .min(client.shared.attempt_timeout.saturating_mul(8));
         let unwanted = async {
             while !lock(queue).is_attempt_unwanted() {
                 lock(queue).task_seen = Some(Instant::now());
@@ -225,10 +236,23 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
     let started = Instant::now();
     let outcomes = send_batch(attempts, batch).await;
     // One command can make a node or a proxy refuse the whole request. Halving it finds that command.
-    let is_refusal = |error: &ClientError| !error.is_temporary() && error.effect() == Effect::None;
+    let is_refusal = |error: &ClientError| {
+        matches!(error.code(), None | Some(Code::Invalid | Code::TooLarge))
+            && !error.is_temporary()
+            && error.effect() == Effect::None
+    };
     let must_split = keys.len() > 1 && outcomes.as_ref().is_err_and(is_refusal);
     let outcomes = outcomes.unwrap_or_else(|error| vec![Err(error); keys.len()]);
     let (mut queue, mut has_failed, mut fitting) = (queue()?, false, None);
+    let size = |it: &Applied| {
+        it.response.as_str().len() + it.response_base64.as_ref().map_or(0, |it| it.0.len())
+    };
+    queue.response_bytes = outcomes
+        .iter()
+        .flatten()
+        .map(size)
+        .max()
+        .or(queue.response_bytes);
     for (position, (key, outcome)) in keys.iter().zip(outcomes).enumerate() {
         let Some(call) = queue.calls.get_mut(key) else {
             continue;

@@ -393,9 +393,15 @@ impl Client {
         let mut own = own.map_err(|_| attempts.timed_out(Effect::None))?;
         match own.clone().filter(|session| !lock(session).has_ended) {
             Some(session) => Ok(session),
-            None => Ok(Arc::clone(
-                own.insert(open_session(attempts, may_repeat).await?),
-            )),
+            None if may_repeat => Ok(Arc::clone(own.insert(open_session(attempts, true).await?))),
+            // The task of the queue must not hold the lock while it waits, because its runtime may stand still.
+            None => {
+                drop(own);
+                let opened = open_session(attempts, false).await?;
+                let mut own = self.shared.session.lock().await;
+                own.take_if(|session| lock(session).has_ended);
+                Ok(Arc::clone(own.get_or_insert(opened)))
+            }
         }
     }
 

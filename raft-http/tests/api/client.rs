@@ -667,7 +667,7 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
     batches.next().await.0.forward(&cluster.http(1)).await;
     let (results, seen) = batches.serve(join_all(calls)).await;
     assert!(results.into_iter().map(total).eq(1..=1100));
-    assert_eq!(lengths(&seen), [1024, 76]);
+    assert_eq!(lengths(&seen), [32, 1024, 44]);
 }
 
 #[tokio::test]

@@ -105,7 +105,7 @@ enum ReadPosition {
 }
 
 /// Wraps a serde deserializer, visitor, seed or accessor, so that the depth limit and the decoding of `Some(None)` also
-/// apply to nested values.
+/// apply to nested values. It lends no strings or bytes to the type, so a slice and a stream give the same result.
 struct DecodeWrapper<'c, 's, T> {
     inner: T,
     context: &'c DecodeContext<'c, 's>,
@@ -372,12 +372,13 @@ impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for DecodeWrapper<'c, 's, 
     type Error = A::Error;
     type Variant = DecodeWrapper<'c, 's, A::Variant>;
 
-    /// The name of a variant contains no options, so its seed is not wrapped.
+    /// The name of a variant has no options, and is no level of nesting. It is wrapped only so that it is not borrowed.
     fn variant_seed<T: DeserializeSeed<'de>>(
         self,
         seed: T,
     ) -> Result<(T::Value, Self::Variant), A::Error> {
-        let position = self.wrap(());
+        let (position, mut seed) = (self.wrap(()), self.wrap(seed));
+        (seed.position, seed.nesting_level) = (ReadPosition::Extension, 0);
         let (name, variant) = self.inner.variant_seed(seed)?;
         Ok((name, position.wrap(variant)))
     }

@@ -442,3 +442,32 @@ fn every_kind_of_nesting_is_limited_on_a_small_stack() {
     let thread = std::thread::Builder::new().stack_size(128 << 10);
     thread.spawn(check).unwrap().join().unwrap();
 }
+
+#[test]
+fn a_slice_is_decoded_like_a_stream() {
+    use serde::de::{EnumAccess, Visitor};
+
+    /// Can only be read if the name of its variant is borrowed from the input.
+    struct BorrowedName;
+    impl<'de> Visitor<'de> for BorrowedName {
+        type Value = Self;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("an enum")
+        }
+
+        fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<Self, A::Error> {
+            data.variant::<&str>().map(|_| self)
+        }
+    }
+    impl<'de> Deserialize<'de> for BorrowedName {
+        fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+            from.deserialize_enum("", &[], Self)
+        }
+    }
+    assert!(decode::<BorrowedName>(b"\xa1A").is_err());
+    for rest in [&[0xc0][..], &[0xc2], &[0x91], &[0xc1], &[0xd9]] {
+        let error = decode::<String>(&[b"\xa1A", rest].concat()).unwrap_err();
+        assert_eq!(error, CodecError::Decode("1 bytes follow it".to_owned()));
+    }
+}
