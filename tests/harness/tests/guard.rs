@@ -53,7 +53,8 @@ fn assert_nodes_exit_after(signal: Signal) {
         assert!(exited.is_some(), "node process {node} outlived the harness");
     }
     let folder = cargo_target_dir().unwrap().join("harness");
-    fs::remove_dir_all(folder.join(format!("kill-{}", harness.id()))).unwrap();
+    // Another harness may have removed the folder already.
+    let _ = fs::remove_dir_all(folder.join(format!("kill-{}", harness.id())));
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl Raft {
             let found = members.iter().find(|member| member.id == new);
             let mut change = ChangeMembership::new().remove(old);
             // If the admission has already removed `old`, it has also passed on the priority.
-            if let Some(old) = members.iter().find(|member| member.id == old) {
+            if let Some(old) = members.iter().find(|it| it.id == old && it.role.is_some()) {
                 change = change.priority(new, old.priority);
             }
             match found.map(|member| member.role) {
