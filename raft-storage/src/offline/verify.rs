@@ -69,7 +69,15 @@ pub struct VerificationReport {
     pub notes: Vec<Problem>,
 }
 
+/// The end of a note about damage that the node does not read.
+const NOT_NEEDED: &str = "; the node no longer needs this data";
+
 impl VerificationReport {
+    /// Whether anything is damaged. RocksDB also fails on data that is not needed, if it has to rewrite that file.
+    pub(super) fn has_damage(&self) -> bool {
+        !self.problems.is_empty() || self.notes.iter().any(|it| it.reason.ends_with(NOT_NEEDED))
+    }
+
     fn add_problem(&mut self, file: &Path, item: impl fmt::Display, reason: impl fmt::Display) {
         self.problems.push(new_problem(file, item, reason));
     }
@@ -88,7 +96,7 @@ impl VerificationReport {
         let mut note = problem_from(file, "compacted entries", error);
         let is_same = |other: &Problem| other.file == note.file && other.reason == note.reason;
         if !self.problems.iter().any(is_same) {
-            note.reason += "; the node no longer needs this data";
+            note.reason += NOT_NEEDED;
             self.notes.push(note);
         }
     }

@@ -73,7 +73,7 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
     check_is_stopped(dir)?;
     check_backup_target(dir, to)?;
     let mark = Mark::read(dir).ok().flatten();
-    if verify(dir)?.problems.is_empty() {
+    if !verify(dir)?.has_damage() {
         let dir = dir.to_owned();
         return Err(OfflineError::Intact { dir });
     }

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use raft_storage::offline;
 
 use super::check::{OpenResult, inspect, open_and_read};
 use super::corruption::{copy_data_folder, damage_file, file_checksums, list_files};
@@ -179,6 +180,22 @@ fn check_damaged_folder(
     // Damage inside a snapshot is detected only after the folder has been opened.
     let has_started = file.starts_with(dir.join("snapshots"));
     Ok(match evaluate(open()?, &stopped.expected_contents, dir) {
+        Finding::Refused(why)
+            if why.contains("Corruption") && offline::verify(dir)?.problems.is_empty() =>
+        {
+            // Only compacted entries are damaged, but RocksDB had to rewrite their file. A repair must lose nothing.
+            let copy = dir.with_extension("repaired");
+            create_empty_folder(&copy)?;
+            offline::repair(dir, &copy, &[])?;
+            match evaluate(
+                inspect(stopped.store, &copy, 1)?,
+                &stopped.expected_contents,
+                &copy,
+            ) {
+                Finding::Refused(why) => Finding::Faulty(Fault::WronglyRefused, why),
+                verdict => verdict,
+            }
+        }
         Finding::Refused(why) if !has_started && file_checksums(dir)? != before => Finding::Faulty(
             Fault::WrongContents,
             format!("the folder was changed: {why}"),
