@@ -43,7 +43,11 @@ impl<P: Ports> Group<P> {
     pub(crate) fn measure_own_disk(&mut self) {
         let (disk, now) = (&mut self.slow_disk, self.view.now.instant);
         // Writing or sending a snapshot slows the disk down only for a while.
-        let Some(raft) = self.view.as_leader().filter(|_| self.snapshots.is_idle()) else {
+        let Some(raft) = self
+            .view
+            .as_leader()
+            .filter(|_| !self.snapshots.uses_disk())
+        else {
             disk.sample = None;
             return;
         };

@@ -161,9 +161,12 @@ impl SnapshotSchedule {
                 || self.retention.as_ref().is_some_and(is_log_too_long))
     }
 
-    /// Whether no snapshot is being taken or sent.
-    pub(crate) fn is_idle(&self) -> bool {
-        matches!(self.stage, SnapshotStage::Idle) && self.checkpoints.transfers.is_empty()
+    /// Whether a full snapshot is being written or sent.
+    pub(crate) fn uses_disk(&self) -> bool {
+        matches!(
+            (&self.stage, self.kind),
+            (SnapshotStage::Writing(_), SnapshotKind::Full)
+        ) || !self.checkpoints.transfers.is_empty()
     }
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {

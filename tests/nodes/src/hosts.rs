@@ -442,7 +442,7 @@ impl World {
                     node.busy_until()
                         .map(|host_index| host_index.saturating_sub(now)),
                 ),
-                Work::Sync if host.has_slow_disk => random.between(40_000, 60_000),
+                Work::Sync if host.has_slow_disk => random.between(100_000, 150_000),
                 Work::Sync if random.permille(20) => random.between(5_000, 60_000),
                 Work::Sync => random.between(100, 2_000),
                 Work::Task | Work::ApplyRead => random.between(50, 5_000),

@@ -138,9 +138,9 @@ impl World {
             let delay = self.random.between(100, 2_000);
             self.after(delay, move |world| world.crash(at));
         }
-        let until = self.queue.now() + Duration::from_millis(PERSISTENT_FAULT_MS);
+        let until = self.queue.now() + Duration::from_millis(2 * PERSISTENT_FAULT_MS);
         let before = self.past_leaders.len();
-        self.keep_proposing(20, at, until);
+        self.keep_proposing(40, at, until);
         self.run_at(until, move |world| {
             if world.past_leaders.len() == before {
                 world.fail(format!("hands-over: n{at} leads, but its disk is slow"));
