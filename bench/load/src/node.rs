@@ -15,7 +15,7 @@ use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
     Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, OnDisk, Phase,
-    RaftActor, Role, Shutdown, TakeSnapshot, TransferLeadership,
+    RaftActor, Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
 };
 use raft_storage::StoreKind;
 use tokio::sync::mpsc;
@@ -33,6 +33,7 @@ use crate::{delay, slow_store, subscribers};
 /// The node that is made the leader of a single-process cluster.
 const LEADER: NodeId = NodeId(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of entries that an in-memory log retains.
 const RETAINED_ENTRIES: u64 = 200_000;
 const NO_RESPONSE: &str = "the node did not respond";
@@ -316,9 +317,18 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
     std::process::exit(1);
 }
 
+/// Returns when the node has a snapshot of its current state. First waits for one that the node has begun by itself.
 async fn take_snapshot(raft: Addr<RaftActor>) -> Result<Response> {
-    raft.send(TakeSnapshot).await.context(NO_RESPONSE)??;
-    Ok(Response::Done)
+    let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
+    loop {
+        match raft.send(TakeSnapshot).await.context(NO_RESPONSE)? {
+            Ok(_) | Err(SnapshotError::NothingNew) => return Ok(Response::Done),
+            Err(SnapshotError::UnderWay) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
 }
 
 /// Runs clients that send their requests to `raft`.
