@@ -218,7 +218,8 @@ fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
         }
         (false, false) => {
             "this node cannot repair the damage in its data folder, and no majority is healthy without it: keep its \
-             folder, and start the missing voters. After a stop, it needs `raftctl repair`, with another node's folder or a backup"
+             folder, and start any voters that are down. If this node stops, it needs `raftctl repair` with another \
+             node's folder or a backup"
         }
     }
 }

@@ -744,7 +744,7 @@ async fn calls_that_are_dropped_or_time_out_do_not_affect_the_others() {
         .unwrap();
     assert_eq!(total(kept.await), 111);
 
-    // Nobody waits for the answer to a request whose calls were all dropped.
+    // If all calls in a request are dropped, the client sends the next request without waiting for the answer.
     let dropped = start(client.propose(add(1000)));
     let (late, _unanswered) = batches.next().await;
     let next = start(client.propose(add(1)));

@@ -171,8 +171,8 @@ pub enum OpenError {
         /// The path of the missing file.
         file: PathBuf,
     },
-    /// A stored value is damaged. The folder was not changed.
-    #[error("data folder {} cannot be used, and was left unchanged: {cause}; {REJOIN_ADVICE}", dir.display())]
+    /// A stored value is damaged. The folder was not changed, unless RocksDB found the damage when it rewrote a table file.
+    #[error("data folder {} cannot be used: {cause}; {REJOIN_ADVICE}", dir.display())]
     Damaged {
         /// The path that was given as the data folder.
         dir: PathBuf,
