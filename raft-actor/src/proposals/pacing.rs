@@ -10,9 +10,6 @@
 //! Holding back only helps if the callers propose again at once. Otherwise the time is wasted, so the leader stops
 //! holding proposals back for [`INITIAL_PAUSE_BATCHES`] batches. The pause doubles after each further failure.
 //!
-//! If the followers are far away, a batch is uncommitted mostly because of the network, and the disks are idle. Holding
-//! back would then only add latency.
-//!
 //! Invariants:
 //! - Proposals are held back only if a batch is uncommitted or was just committed. So a single caller never waits.
 //! - Proposals are held back for at most [`MAX_HOLD_TIME`] plus [`MAX_CALLER_WAIT`], rounded up to the next tick.
@@ -22,11 +19,9 @@
 use std::time::{Duration, Instant};
 
 use raft_core::Raft;
-use raft_core::quorum::majority;
 
 use crate::group::Group;
 use crate::group::ports::{Ports, WakeReason};
-use crate::view::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.
 pub(crate) const MAX_HELD: usize = 256;
@@ -34,8 +29,6 @@ pub(crate) const MAX_HELD: usize = 256;
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
-/// Proposals are held back only if a majority answers pings within this time.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// How long to wait for the next proposals of callers that were just answered.
 pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
 /// After callers have proposed again immediately after this many batches in a row, the leader expects them to keep
@@ -56,7 +49,6 @@ pub(crate) struct BatchPacer {
     phase: Phase,
     /// How many times in a row the callers have sent new proposals immediately after receiving their answers.
     steady_rounds: u32,
-    is_majority_far: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +68,6 @@ impl BatchPacer {
             pause: INITIAL_PAUSE_BATCHES,
             phase: Phase::Idle,
             steady_rounds: 0,
-            is_majority_far: false,
         }
     }
 
@@ -89,9 +80,7 @@ impl BatchPacer {
         now: Instant,
     ) -> Option<usize> {
         match (self.phase, has_uncommitted) {
-            (Phase::Idle | Phase::AwaitingCallers { .. }, true)
-                if self.pause_batches_left == 0 && !self.is_majority_far =>
-            {
+            (Phase::Idle | Phase::AwaitingCallers { .. }, true) if self.pause_batches_left == 0 => {
                 self.phase = Phase::Uncommitted { held_at: None };
             }
             (Phase::Uncommitted { .. }, false) => {
@@ -220,21 +209,6 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Tells the pacer whether a commit needs a follower that is far away. Called on every tick.
-    pub(crate) fn update_majority_distance(&mut self) {
-        let Some(raft) = self.view.as_leader() else {
-            return;
-        };
-        let voters = &raft.configuration().voters;
-        let round_trips = voters
-            .iter()
-            .filter_map(|id| self.view.peers.get(id)?.link.stats().round_trip);
-        let far = round_trips
-            .filter(|it| it.last.min(it.smoothed) > MAX_ROUND_TRIP)
-            .count();
-        self.router.pacer.is_majority_far = voters.len() - far < majority(voters.len());
-    }
-
     /// The number of proposals that are ready to be appended or forwarded.
     pub(super) fn queued_count(&self) -> usize {
         self.queue.len() + self.router.len()
@@ -312,14 +286,6 @@ mod tests {
         assert!(pacer.should_hold(1, ms_after(start, 5)));
         assert!(pacer.should_hold(2, ms_after(start, 14)));
         assert!(!pacer.should_hold(2, ms_after(start, 15)));
-    }
-
-    #[test]
-    fn nothing_is_held_back_if_the_majority_is_far_away() {
-        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
-        pacer.is_majority_far = true;
-        pacer.update_phase(true, 8, now);
-        assert!(!pacer.should_hold(1, now));
     }
 
     #[test]
