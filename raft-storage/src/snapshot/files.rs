@@ -58,6 +58,8 @@ pub(super) struct SnapshotFilesState {
     current: Option<SnapshotFileId>,
     /// The last entry of the snapshot that a write in progress will refer to. That snapshot must not be deleted.
     reserved: Option<LogId>,
+    /// The snapshot that was finished last.
+    pub(super) newest: Option<SnapshotFileId>,
 }
 
 impl SnapshotFilesState {
@@ -163,6 +165,10 @@ impl SnapshotFiles {
         let file = self.file(last);
         if !file.is_file() {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
+        }
+        // Leave damage in a new file to its readers, which start a repair. An error here would stop the node.
+        if let Some(newest) = self.state().newest.filter(|newest| newest.last == last) {
+            return Ok(newest);
         }
         let source = SnapshotReader::open(&file)?;
         let current = source.file_id(last);

@@ -4,7 +4,7 @@ use std::{fs::File, io::Write as _, path::PathBuf};
 
 use super::{
     CHUNK_BYTES, SnapshotInfo, SnapshotSink,
-    files::{PARTIAL_SUFFIX, SnapshotFiles},
+    files::{PARTIAL_SUFFIX, SnapshotFileId, SnapshotFiles},
     format,
     reader::SnapshotReader,
 };
@@ -115,7 +115,7 @@ impl SnapshotWriter {
         synced.map_err(StorageError::io("sync", &path))?;
         // The lock prevents the store from being closed in the meantime. Once the store is closed, the folder may
         // belong to another store.
-        let state = self.files.state();
+        let mut state = self.files.state();
         if state.is_closed {
             return Err(StorageError::Closed);
         }
@@ -129,6 +129,11 @@ impl SnapshotWriter {
         }
         platform::rename(&path, &complete).map_err(StorageError::io("rename", &path))?;
         self.file = None;
+        state.newest = Some(SnapshotFileId {
+            last,
+            snapshot_id: self.info.id,
+            size_bytes: self.info.bytes,
+        });
         let synced = sync_folder(&self.files.dir);
         if synced.is_err() {
             // The folder could not be synced, so the rename may not be durable. Delete the renamed file.

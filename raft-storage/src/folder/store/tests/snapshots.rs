@@ -66,6 +66,20 @@ fn a_missing_or_damaged_snapshot_is_refused_with_its_path() {
 }
 
 #[test]
+fn damage_in_a_new_snapshot_fails_its_readers_but_not_the_log() {
+    for _ in each_store_kind() {
+        let (dir, last) = (populated_folder(), log_id(3, 40));
+        let mut store = open_store(dir.path()).unwrap().store;
+        write_snapshot(&*store, last);
+        let file = dir.path().join("snapshots/00000000000000000040-3.snap");
+        edit_file_from_offset(&file, 30, |bytes| bytes[0] ^= 1);
+        store.write(&snapshot_batch(last, last, false)).unwrap();
+        let error = store.snapshots().open(last).err().unwrap();
+        assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+    }
+}
+
+#[test]
 fn a_damaged_chunk_of_a_snapshot_is_reported_when_it_is_read() {
     for _ in each_store_kind() {
         let (dir, file) = folder_with_snapshot();
