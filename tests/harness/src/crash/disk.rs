@@ -18,6 +18,7 @@
 mod file;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rustix::io::Errno;
 
@@ -113,6 +114,8 @@ pub struct Disk {
     sync_count: u64,
     failing_sync_number: Option<u64>,
     reused_log_count: u64,
+    /// How long the mounted file system waits before it syncs a file.
+    pub sync_delay: Duration,
 }
 
 impl Default for Disk {
@@ -137,6 +140,7 @@ impl Default for Disk {
             sync_count: 0,
             failing_sync_number: None,
             reused_log_count: 0,
+            sync_delay: Duration::ZERO,
         }
     }
 }

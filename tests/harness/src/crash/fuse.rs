@@ -319,6 +319,8 @@ impl Filesystem for FuseDisk {
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        let delay = self.lock_disk().sync_delay;
+        std::thread::sleep(delay);
         self.call_and_reply(reply, |disk| disk.sync(number.0));
     }
 

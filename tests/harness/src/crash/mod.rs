@@ -1,7 +1,7 @@
 //! Tests data folders after crashes: killed writers, lost, torn or corrupt data, and disks that fail, stall or fill up.
 //!
 //! Each scenario tests one kind of crash, with each store: [`opening`], [`kill`], [`unsynced`], [`calls`], [`tear`],
-//! [`damage`], [`fail`], [`reads`], [`full`], [`live`]. The supporting modules, in reading order:
+//! [`damage`], [`fail`], [`reads`], [`full`], [`live`], [`slow_leader`]. The supporting modules, in reading order:
 //!
 //! - [`store`] the store under test, and how the two stores differ;
 //! - [`model`] the expected contents of a store, and how a writer changes them;
@@ -12,7 +12,8 @@
 //! - [`disk`] a disk that loses unsynced data, [`fuse`] that disk as a file system; [`mounts`] keeps mounts from
 //!   outliving the program; [`platform`] has the system calls;
 //! - [`wal`] and [`frames`] locate the last record of a log file; [`corruption`] damages files;
-//! - [`node`] a complete node that proposes its own commands; [`strace`] makes its system calls fail.
+//! - [`node`] a complete node that proposes its own commands; [`strace`] makes its system calls fail;
+//! - [`replica`] a member of a cluster on a simulated disk.
 
 mod calls;
 pub mod check;
@@ -31,6 +32,8 @@ pub mod node;
 mod opening;
 mod platform;
 mod reads;
+pub(crate) mod replica;
+mod slow_leader;
 pub mod store;
 pub mod strace;
 mod tear;
@@ -93,6 +96,8 @@ pub(crate) enum CrashScenario {
     Full,
     /// Checks and backups of a folder that is being written.
     Live,
+    /// Power losses of a leader whose followers sync faster than it does.
+    SlowLeader,
 }
 
 /// The hidden subcommands that run the child processes of the crash tests: those that are crashed, and those that check
@@ -185,6 +190,7 @@ pub(crate) fn run_crash_tests(
                 CrashScenario::Reads => reads::run(report, random, store),
                 CrashScenario::Full => full::test_full_disks(report, random, store),
                 CrashScenario::Live => live::test_live_backups(report, random, store),
+                CrashScenario::SlowLeader => slow_leader::run(report, random, store),
             })
         })?;
     }

@@ -3,8 +3,6 @@
 //! Each node has its own simulated disk. A fault hits one node, all nodes at once, or a node that is restoring a
 //! snapshot. One proposal is recorded before each fault, and its retries must return the first response.
 
-use std::fs;
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,9 +13,9 @@ use super::{
     RESTORED, TOOK_CHECKPOINT, TOOK_FULL_SNAPSHOT, count_in_log, has_applied, tables, wait_applied,
     wait_compacted,
 };
-use crate::crash::disk::{DataLoss, Disk, ROOT_INODE};
-use crate::crash::fuse::MountedDisk;
+use crate::crash::disk::ROOT_INODE;
 use crate::crash::mounts;
+use crate::crash::replica::MountedReplica;
 use crate::random::Random;
 use crate::replicas::client::Session;
 use crate::replicas::cluster::{Network, Replicas, WAIT_TIMEOUT};
@@ -74,7 +72,9 @@ pub(super) fn run(
     args.extend(ignore_sync.then_some("--ignore-sync"));
     let folder = report.dir().join("nodes");
     let replicas = Replicas::with_three_nodes(&folder, &args, Network::Loopback)?;
-    let nodes = replicas.ids().map(|id| Node::mount(replicas.replica(id)));
+    let nodes = replicas
+        .ids()
+        .map(|id| MountedReplica::mount(replicas.replica(id)));
     let nodes = nodes.collect::<Result<Vec<_>>>()?;
     replicas.start_all()?;
     let session = Session::open(&replicas.clients(), WAIT_TIMEOUT)?;
@@ -154,60 +154,18 @@ pub(super) fn run(
     Ok(())
 }
 
-/// A replica whose data folder is a simulated disk.
-struct Node {
-    slot: Arc<Slot>,
-    disk: Arc<Mutex<Disk>>,
-    mounted: Option<MountedDisk>,
-}
-
-impl Node {
-    fn mount(slot: Arc<Slot>) -> Result<Self> {
-        fs::create_dir(&slot.data_dir)?;
-        let disk = Arc::new(Mutex::new(match slot.number {
-            1 => Disk::default(),
-            _ => Disk::with_unordered_names(),
-        }));
-        let mounted = Some(MountedDisk::mount(Arc::clone(&disk), &slot.data_dir)?);
-        Ok(Self {
-            slot,
-            disk,
-            mounted,
-        })
-    }
-
-    /// Whether the disk has the folder into which a snapshot is restored.
-    fn has_partial_database(&self) -> bool {
-        let disk = lock(&self.disk);
-        let state = disk.lookup(ROOT_INODE, "state");
-        let names = state.and_then(|state| disk.list_folder(state));
-        names.is_ok_and(|names| names.iter().any(|(name, _)| name.ends_with(".part")))
-    }
-
-    /// Discards unsynced data of the stopped node. Mounting the disk again also empties the kernel's cache.
-    fn lose_unsynced_data(&mut self, random: &mut Random) -> Result<String> {
-        self.mounted.take().context("mounted")?.unmount()?;
-        let loss = match random.below(2) {
-            0 => DataLoss::All,
-            _ => random.pick(&[
-                DataLoss::TrailingPages,
-                DataLoss::RandomPages,
-                DataLoss::RandomSectors,
-            ]),
-        };
-        let lost = lock(&self.disk).apply_power_loss(loss, random);
-        self.mounted = Some(MountedDisk::mount(
-            Arc::clone(&self.disk),
-            &self.slot.data_dir,
-        )?);
-        Ok(lost)
-    }
+/// Whether the node's disk has the folder into which a snapshot is restored.
+fn has_partial_database(node: &MountedReplica) -> bool {
+    let disk = lock(&node.disk);
+    let state = disk.lookup(ROOT_INODE, "state");
+    let names = state.and_then(|state| disk.list_folder(state));
+    names.is_ok_and(|names| names.iter().any(|(name, _)| name.ends_with(".part")))
 }
 
 struct FaultTest<'a> {
     replicas: &'a Replicas,
     session: &'a Session,
-    nodes: Vec<Node>,
+    nodes: Vec<MountedReplica>,
     /// The recorded proposals, each with its first response.
     recorded: Vec<(Request, Reply)>,
     /// The counts for each [`Fault`].
@@ -267,7 +225,7 @@ impl FaultTest<'_> {
 
     /// Keeps `node` offline until it needs a snapshot, and starts it. Returns as soon as the node restores one, with the
     /// number of restores that it has completed before. Returns `None` if the restore ended before it was noticed.
-    fn start_restore(&self, node: &Node) -> Result<Option<u64>> {
+    fn start_restore(&self, node: &MountedReplica) -> Result<Option<u64>> {
         node.slot.kill()?;
         let needed = self.replicas.wait_leader()?.link.metrics()?;
         let needed = needed.get("raft_last_index").context("no last index")? + 1;
@@ -278,7 +236,7 @@ impl FaultTest<'_> {
         while Instant::now() < deadline {
             // A restore can take less time than a request for the status, so the disk is checked more often.
             for _ in 0..100 {
-                if node.has_partial_database() {
+                if has_partial_database(node) {
                     return Ok(Some(before));
                 }
                 thread::sleep(Duration::from_millis(1));
@@ -315,7 +273,7 @@ impl FaultTest<'_> {
 }
 
 /// Stops `victims` a random moment from now.
-fn inject(fault: Fault, victims: &[Node], random: &mut Random) -> Result<()> {
+fn inject(fault: Fault, victims: &[MountedReplica], random: &mut Random) -> Result<()> {
     match fault {
         Fault::Kill => thread::sleep(Duration::from_millis(random.below(20))),
         Fault::PowerLoss => {
