@@ -5,7 +5,7 @@
 //! - Empty responses are not stored here. The outcome in the [`window`](super::window) records that they are empty.
 //! - Each response is copied into an allocation of its exact size, so it does not keep a larger buffer alive.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,9 +30,11 @@ pub(super) fn is_empty_response(answer: &MachineResponse) -> bool {
 /// The memory limit for all stored responses, including their overhead.
 pub(crate) const MAX_STORED_RESPONSE_BYTES: usize = 64 << 20;
 
-/// The memory overhead of one stored response, in bytes: its slot in the B-tree, whose nodes can be half empty, and the
-/// header of its allocation.
+/// The memory overhead of one stored response, in bytes: its slot, its share of the empty slots, and the header of its
+/// allocation. It decides which responses are kept, so it must not change.
 pub(crate) const RESPONSE_OVERHEAD_BYTES: usize = 112;
+/// The buffer of slots never shrinks below this capacity.
+const MIN_SLOTS: usize = 4_096;
 
 /// A stored response. Its bytes are shared when the ledger is cloned for a snapshot.
 type StoredResponse = Result<Arc<[u8]>, Arc<str>>;
@@ -44,40 +46,62 @@ fn response_len(kept: &StoredResponse) -> usize {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Responses {
-    by_index: BTreeMap<LogIndex, StoredResponse>,
+    /// Sorted by index. Most responses are removed in that order, and the others leave an empty slot for a while.
+    slots: VecDeque<(LogIndex, Option<StoredResponse>)>,
+    empty_slots: usize,
     memory_bytes: usize,
 }
 
 impl Responses {
     pub(super) fn get(&self, index: LogIndex) -> Option<MachineResponse> {
-        let kept = self.by_index.get(&index)?;
+        let kept = self.slots[self.position(index)?].1.as_ref()?;
         Some(kept.clone().map(Bytes::from_owner))
     }
 
-    /// Stores the response to the entry at `index`, and evicts the oldest responses if there is no room. A response
-    /// that is larger than the whole limit is not stored, and evicts nothing.
+    fn position(&self, index: LogIndex) -> Option<usize> {
+        if self.slots.front()?.0 == index {
+            return Some(0);
+        }
+        self.slots.binary_search_by_key(&index, |slot| slot.0).ok()
+    }
+
+    /// Stores the response to the entry at `index`, which must be the highest so far. Evicts the oldest responses if
+    /// there is no room. A response that is larger than the whole limit is not stored, and evicts nothing.
     pub(super) fn insert(&mut self, index: LogIndex, answer: &MachineResponse) {
         let cost = memory_cost_bytes(answer);
         if cost > MAX_STORED_RESPONSE_BYTES {
             return;
         }
         while self.memory_bytes + cost > MAX_STORED_RESPONSE_BYTES
-            && let Some((_, dropped)) = self.by_index.pop_first()
+            && let Some(&(oldest, _)) = self.slots.front()
         {
-            self.memory_bytes -= response_len(&dropped) + RESPONSE_OVERHEAD_BYTES;
+            self.remove(oldest);
         }
         self.memory_bytes += cost;
         let own = match answer {
             Ok(response) => Ok(Arc::from(&response[..])),
             Err(refusal) => Err(Arc::clone(refusal)),
         };
-        self.by_index.insert(index, own);
+        self.slots.push_back((index, Some(own)));
     }
 
     /// Drops a response that no client will ask for.
     pub(super) fn remove(&mut self, index: LogIndex) {
-        if let Some(released) = self.by_index.remove(&index) {
-            self.memory_bytes -= response_len(&released) + RESPONSE_OVERHEAD_BYTES;
+        let Some(released) = self.position(index).and_then(|at| self.slots[at].1.take()) else {
+            return;
+        };
+        self.memory_bytes -= response_len(&released) + RESPONSE_OVERHEAD_BYTES;
+        self.empty_slots += 1;
+        while self.slots.front().is_some_and(|slot| slot.1.is_none()) {
+            self.slots.pop_front();
+            self.empty_slots -= 1;
+        }
+        if self.empty_slots > self.slots.len() / 4 {
+            self.slots.retain(|slot| slot.1.is_some());
+            self.empty_slots = 0;
+        }
+        if self.slots.capacity() > MIN_SLOTS.max(4 * self.slots.len()) {
+            self.slots.shrink_to(MIN_SLOTS.max(2 * self.slots.len()));
         }
     }
 
@@ -90,4 +114,26 @@ impl Responses {
 /// The memory needed to store a response, in bytes, including the overhead.
 pub(super) fn memory_cost_bytes(answer: &MachineResponse) -> usize {
     response_bytes(answer).len() + RESPONSE_OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_response_does_not_keep_the_slots_of_later_ones() {
+        let response = |index: u64| Ok(Bytes::from(index.to_string()));
+        let mut responses = Responses::default();
+        for index in 1..=10_000 {
+            responses.insert(LogIndex(index), &response(index));
+            if index > 11 {
+                responses.remove(LogIndex(index - 10));
+            }
+            assert!(responses.slots.len() <= 16, "{index}");
+        }
+        for index in 1..=10_000 {
+            let expected = (index == 1 || index > 9_990).then(|| response(index));
+            assert_eq!(responses.get(LogIndex(index)), expected, "{index}");
+        }
+    }
 }

@@ -237,6 +237,7 @@ impl Ledger {
                 return Err(CorruptLedger::Impossible("too many outcomes"));
             }
         }
+        answers.sort_by_key(|(index, _)| *index);
         store_responses(&mut sessions, &answers)?;
         let mut ledger = Self {
             last_applied,

@@ -184,8 +184,10 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes, CodecError> {
 /// # Errors
 /// The bytes contain another type, are nested too deeply, or do not end after the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    // Unlike `contains`, this loop is compiled to vector instructions.
+    let may_have_extension = (bytes.iter()).fold(false, |found, byte| found | (*byte == FIX_EXT_1));
     let somes = match lib_version() {
-        _ if !bytes.contains(&FIX_EXT_1) => NestedSomeMode::Ignored,
+        _ if !may_have_extension => NestedSomeMode::Ignored,
         ..NESTED_OPTIONS_VERSION => NestedSomeMode::Ignored,
         NESTED_OPTIONS_VERSION => NestedSomeMode::Exact,
         _ => NestedSomeMode::Lenient,
