@@ -3,7 +3,7 @@
 //! Invariants, by name:
 //! - `convergence`: within 20 election timeouts of the slowest clock, plus the time needed to catch up, all running
 //!   members follow one leader and have delivered a new entry.
-//! - `no-idle-election`: leadership then stays unchanged for 100 election timeouts.
+//! - `no-idle-election`: for 100 election timeouts, the leadership then moves only to a higher priority.
 //! - `progress`: an entry is committed at least every 20 election timeouts, even if links from or to a minority of the
 //!   nodes stay disconnected.
 //! - `clients-are-answered`: no client is still waiting at the end.
@@ -222,8 +222,14 @@ impl World {
         self.trace_line(format_args!("=== RESTS: {before:?}"));
         self.run_until(self.now + 100 * u64::from(self.params.election_tick_range.0) * TICK)?;
         let after = terms(self);
+        // A joining node replaces an unreachable voter only after a delay, and can then claim the leadership.
+        let configuration = self.history.configuration_at(LogIndex::MAX);
+        let is_preferred = before.iter().zip(&after).all(|((.., old), (.., new))| {
+            let priorities = [old, new].map(|leader| leader.map(|id| configuration.priority(id)));
+            matches!(priorities, [Some(old), Some(new)] if old < new)
+        });
         ensure!(
-            before == after,
+            before == after || is_preferred,
             "no-idle-election",
             "terms and leaders changed from {before:?} to {after:?}"
         );
