@@ -171,8 +171,9 @@ impl<P: Ports> Group<P> {
         if let Some(through) = self.outbox.last_durable_write.take() {
             self.on_snapshots_recorded(through);
         }
-        let awaited =
-            self.snapshots.has_pending_write() || self.view.raft().is_some_and(Raft::awaits_disk);
+        let awaited = self.snapshots.has_pending_write()
+            || self.holds_proposals_for_sync()
+            || self.view.raft().is_some_and(Raft::awaits_disk);
         self.ports.set_write_wakeup(awaited);
     }
 }

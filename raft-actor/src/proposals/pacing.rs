@@ -10,6 +10,9 @@
 //! Holding back only helps if the callers propose again at once. Otherwise the time is wasted, so the leader stops
 //! holding proposals back for [`INITIAL_PAUSE_BATCHES`] batches. The pause doubles after each further failure.
 //!
+//! If the followers are far away, a batch is uncommitted mostly because of the network, and the disks are idle. The
+//! leader then holds proposals back only during its own sync.
+//!
 //! Invariants:
 //! - Proposals are held back only if a batch is uncommitted or was just committed. So a single caller never waits.
 //! - Proposals are held back for at most [`MAX_HOLD_TIME`] plus [`MAX_CALLER_WAIT`], rounded up to the next tick.
@@ -19,9 +22,11 @@
 use std::time::{Duration, Instant};
 
 use raft_core::Raft;
+use raft_core::quorum::majority;
 
 use crate::group::Group;
 use crate::group::ports::{Ports, WakeReason};
+use crate::view::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.
 pub(crate) const MAX_HELD: usize = 256;
@@ -29,6 +34,8 @@ pub(crate) const MAX_HELD: usize = 256;
 pub(crate) const MAX_HELD_BYTES: usize = 128 << 10;
 /// How long proposals are held back while the previous batch is uncommitted.
 const MAX_HOLD_TIME: Duration = Duration::from_millis(10);
+/// A follower is far away if it answers pings later than this.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(2);
 /// How long to wait for the next proposals of callers that were just answered.
 pub(crate) const MAX_CALLER_WAIT: Duration = Duration::from_millis(1);
 /// After callers have proposed again immediately after this many batches in a row, the leader expects them to keep
@@ -49,6 +56,7 @@ pub(crate) struct BatchPacer {
     phase: Phase,
     /// How many times in a row the callers have sent new proposals immediately after receiving their answers.
     steady_rounds: u32,
+    is_majority_far: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,11 +76,13 @@ impl BatchPacer {
             pause: INITIAL_PAUSE_BATCHES,
             phase: Phase::Idle,
             steady_rounds: 0,
+            is_majority_far: false,
         }
     }
 
-    /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries.
-    /// `outstanding` is the number of callers awaiting an answer. Returns how many proposals to wait for, if any.
+    /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries, or
+    /// unsynced ones if the majority is far away. `outstanding` is the number of callers awaiting an answer. Returns how
+    /// many proposals to wait for, if any.
     pub(crate) fn update_phase(
         &mut self,
         has_uncommitted: bool,
@@ -84,7 +94,8 @@ impl BatchPacer {
                 self.phase = Phase::Uncommitted { held_at: None };
             }
             (Phase::Uncommitted { .. }, false) => {
-                let count = outstanding.min(MAX_HELD);
+                // With distant followers, the sync ends before any caller is answered.
+                let count = outstanding.min(if self.is_majority_far { 0 } else { MAX_HELD });
                 let until = now + MAX_CALLER_WAIT;
                 self.phase = Phase::AwaitingCallers { count, until };
                 return Some(count);
@@ -183,7 +194,15 @@ impl<P: Ports> Group<P> {
     /// Decides after each event whether to wait for further proposals, because callers that were just answered may
     /// propose again at once.
     pub(crate) fn update_pacer(&mut self) {
-        let is_uncommitted = |raft: &Raft| raft.last().index > raft.commit();
+        let is_far = self.router.pacer.is_majority_far;
+        let is_uncommitted = |raft: &Raft| {
+            raft.last().index
+                > if is_far {
+                    raft.durable()
+                } else {
+                    raft.commit()
+                }
+        };
         let has_uncommitted = self.view.leads() && self.view.raft().is_some_and(is_uncommitted);
         let outstanding = self.queue.waiting_count();
         let queued_len = self.queued_count();
@@ -207,6 +226,27 @@ impl<P: Ports> Group<P> {
             self.router.is_hold_timer_set = true;
             self.ports.set_batch_timer(Some(MAX_CALLER_WAIT));
         }
+    }
+
+    /// Tells the pacer whether a commit needs a follower that is far away. Called on every tick.
+    pub(crate) fn update_majority_distance(&mut self) {
+        let Some(raft) = self.view.as_leader() else {
+            return;
+        };
+        let voters = &raft.configuration().voters;
+        let peers = voters.iter().filter_map(|id| self.view.peers.get(id));
+        let far = peers.filter(|peer| {
+            let round_trip = peer.link.stats().round_trip;
+            !peer.connected
+                || round_trip.is_some_and(|it| it.last.min(it.smoothed) > MAX_ROUND_TRIP)
+        });
+        self.router.pacer.is_majority_far = voters.len() - far.count() < majority(voters.len());
+    }
+
+    /// Whether proposals are held back until this leader's own sync has ended.
+    pub(crate) fn holds_proposals_for_sync(&self) -> bool {
+        let pacer = &self.router.pacer;
+        pacer.is_majority_far && pacer.has_uncommitted_batch() && self.queued_count() > 0
     }
 
     /// The number of proposals that are ready to be appended or forwarded.
@@ -286,6 +326,16 @@ mod tests {
         assert!(pacer.should_hold(1, ms_after(start, 5)));
         assert!(pacer.should_hold(2, ms_after(start, 14)));
         assert!(!pacer.should_hold(2, ms_after(start, 15)));
+    }
+
+    #[test]
+    fn a_leader_with_distant_followers_waits_for_no_caller() {
+        let (mut pacer, now) = (BatchPacer::new(), Instant::now());
+        pacer.is_majority_far = true;
+        pacer.update_phase(true, 8, now);
+        assert!(pacer.should_hold(1, now), "the leader is syncing");
+        assert_eq!(pacer.update_phase(false, 8, now), Some(0));
+        assert!(!pacer.should_hold(1, now));
     }
 
     #[test]

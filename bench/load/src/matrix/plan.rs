@@ -21,7 +21,7 @@ pub(super) const STATES: [State; 4] = [
 /// The commands per second for the plot of latency against load.
 pub(super) const OFFERED_RATES: [u64; 7] = [1_000, 5_000, 10_000, 20_000, 40_000, 60_000, 80_000];
 /// The commands per second with a round trip.
-pub(super) const ROUND_TRIP_RATE: u64 = 2_000;
+pub(super) const ROUND_TRIP_RATES: [u64; 2] = [500, 2_000];
 
 /// An experiment with a unique name. It is measured once per round.
 #[derive(Clone, Debug)]
@@ -256,10 +256,8 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
     let offered = OFFERED_RATES.map(|rate| WorkloadSpec::at_rate(ClientLocation::Leader, rate));
     add(OFFERED_LOAD_GROUP, map(), offered.to_vec());
     let delayed = [ClientLocation::Leader, ClientLocation::Follower].map(|at| {
-        [
-            WorkloadSpec::propose(at, 1),
-            WorkloadSpec::at_rate(at, ROUND_TRIP_RATE),
-        ]
+        let [low, high] = ROUND_TRIP_RATES.map(|rate| WorkloadSpec::at_rate(at, rate));
+        [WorkloadSpec::propose(at, 1), low, high]
     });
     add(
         ROUND_TRIP_GROUP,

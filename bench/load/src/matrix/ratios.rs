@@ -11,7 +11,7 @@ use raft_storage::StoreKind;
 
 use super::plan::{
     DATABASE_GROUP, FIVE_NODES_GROUP, OFFERED_LOAD_GROUP, OFFERED_RATES, OPEN_LOG_GROUP,
-    REPLAY_GROUP, ROUND_TRIP_GROUP, ROUND_TRIP_RATE, SEPARATE_CLIENTS_GROUP, SLOW_FOLLOWER_GROUP,
+    REPLAY_GROUP, ROUND_TRIP_GROUP, ROUND_TRIP_RATES, SEPARATE_CLIENTS_GROUP, SLOW_FOLLOWER_GROUP,
     SLOW_LEADER_GROUP, STATES, THREE_NODES_GROUP, TLS_GROUP, WorkloadSpec, group_name, large_group,
     small_group,
 };
@@ -206,19 +206,20 @@ impl MetricsBuilder<'_> {
             GET_MEDIAN_MS,
         );
         self.add("slow_leader_over_slow_follower_median", slow, "ratio");
-        for at in [ClientLocation::Leader, ClientLocation::Follower] {
+        let locations = [ClientLocation::Leader, ClientLocation::Follower];
+        for (at, rate) in locations
+            .into_iter()
+            .flat_map(|at| ROUND_TRIP_RATES.map(|rate| (at, rate)))
+        {
             for (name, value) in [("median", GET_MEDIAN_MS), ("p99", GET_P99_MS)] {
                 let ratio = self.median_of_rounds(|round| {
-                    let steady = self.row(
-                        round,
-                        ROUND_TRIP_GROUP,
-                        WorkloadSpec::at_rate(at, ROUND_TRIP_RATE),
-                    )?;
+                    let steady =
+                        self.row(round, ROUND_TRIP_GROUP, WorkloadSpec::at_rate(at, rate))?;
                     let alone = self.row(round, ROUND_TRIP_GROUP, WorkloadSpec::propose(at, 1))?;
                     Some(value(steady) / GET_MEDIAN_MS(alone))
                 });
                 self.add(
-                    &format!("round_trip_{name}_at_{}_over_one_client", at.name()),
+                    &format!("round_trip_{rate}_{name}_at_{}_over_one_client", at.name()),
                     ratio,
                     "ratio",
                 );
@@ -433,11 +434,11 @@ mod tests {
             ("segments.large_persistent_map_longest_pause", "0 ms"),
             ("segments.slow_leader_over_slow_follower_median", "1 ratio"),
             (
-                "segments.round_trip_median_at_follower_over_one_client",
+                "segments.round_trip_500_median_at_follower_over_one_client",
                 "1 ratio",
             ),
             (
-                "segments.round_trip_p99_at_leader_over_one_client",
+                "segments.round_trip_2000_p99_at_leader_over_one_client",
                 "2 ratio",
             ),
             ("segments.offered_1000_p99", "0.800 ms"),
