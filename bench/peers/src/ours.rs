@@ -80,7 +80,7 @@ impl RunMode {
             }
             Self::HttpClient => {
                 "raft-actor, three processes, no state machine; the callers are in a separate process, and use \
-                 `raft_http::Client`, which opens a connection for each request in flight"
+                 `raft_http::Client`, which merges their calls into batches on one connection"
             }
             Self::Memory => "raft-actor, three nodes and the clients in one process, log in memory",
         }
