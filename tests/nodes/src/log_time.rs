@@ -21,6 +21,9 @@ pub(crate) struct LogTimeChecker {
     min_offset_ms: Option<i64>,
     /// The term of the last command.
     term: u64,
+    /// The log time of the last command, and of the last one in an earlier term.
+    last_time_ms: i64,
+    term_floor_ms: i64,
     /// The number of elections since the last command, or `None` if several nodes may have had faults.
     elections_since_command: Option<i64>,
     is_single_fault_phase: bool,
@@ -51,6 +54,7 @@ impl LogTimeChecker {
     ) -> Result<(), String> {
         let (min_offset, max_offset) = (log_time - applied, log_time - proposed);
         if std::mem::replace(&mut self.term, term) != term {
+            self.term_floor_ms = self.last_time_ms;
             let allowed = self
                 .elections_since_command
                 .map(|count| count.max(1) * MAX_LAG_PER_ELECTION_MS);
@@ -66,7 +70,11 @@ impl LogTimeChecker {
             self.max_offset_ms
                 .map_or(max_offset, |before| before.min(max_offset)),
         );
-        self.min_offset_ms = self.min_offset_ms.max(Some(min_offset));
+        self.last_time_ms = log_time;
+        // If a new leader's clock is behind the log, the log time stands still until that clock has caught up.
+        if log_time > self.term_floor_ms {
+            self.min_offset_ms = self.min_offset_ms.max(Some(min_offset));
+        }
         if gained > TOLERANCE_MS {
             return Err(format!(
                 "time-not-fast: the log time has gained {gained} ms"
