@@ -22,13 +22,13 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Run three nodes on this machine, and chat on node 1, also in a browser: `demo-chat demo --data demo`.
     ///
-    /// Kill and restart the other two with the buttons on the page, or with `/kill ID` and `/restart ID`. They end when node 1
-    /// does. Without --http, the page is at 127.0.0.1, on --port plus 1000.
+    /// Kill and restart the other two with the buttons on the page, or with `/kill ID` and `/restart ID`. They end when
+    /// node 1 does. Without --http, the page is at 127.0.0.1, on --port plus 1000.
     Demo(DemoArgs),
     /// Start or restart a node: `demo-chat start a:7001,b:7001,c:7001 --at b:7001 --data data`.
     ///
-    /// A node with data continues. A node without data joins the cluster of the listed nodes. If all of them are running and
-    /// have no data, they found a cluster.
+    /// A node with data continues. A node without data joins the cluster of the listed nodes. If all of them are
+    /// running and have no data, they create a new cluster.
     Start(StartArgs),
     /// Create a cluster, or restart a node: `demo-chat lead --at 127.0.0.1:7001 --data data/a`.
     ///
@@ -38,10 +38,11 @@ pub(crate) enum Command {
     ///
     /// Without the address of a member, the node waits until a member adds it with `/add HOST:PORT`.
     Join(JoinArgs),
-    /// Run one of a fixed list of nodes: `demo-chat node --id 1 --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT --data data/1`.
+    /// Run one of a fixed list of nodes:
+    /// `demo-chat node --id 1 --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT --data data/1`.
     ///
-    /// A new cluster starts when all nodes of the list are connected. With --at instead of --id and --peers, this restarts a
-    /// node that has led or joined a cluster.
+    /// A new cluster starts when all nodes of the list are connected. With --at instead of --id and --peers, this
+    /// restarts a node that has led or joined a cluster.
     Node(NodeArgs),
     /// Chat without being a node: `demo-chat connect 127.0.0.1:8001,127.0.0.1:8002`.
     ///
@@ -63,7 +64,8 @@ pub(crate) struct DemoArgs {
     /// The name that is shown with your messages [default: node-1].
     #[arg(long)]
     name: Option<String>,
-    /// Read and write lines instead of showing a screen. This is the default if the input or the output is not a terminal.
+    /// Read and write lines instead of showing a screen. This is the default if the input or the output is not a
+    /// terminal.
     #[arg(long)]
     plain: bool,
     #[command(flatten)]
@@ -78,10 +80,12 @@ pub(crate) struct ConnectArgs {
     /// The name that is shown with your messages [default: your user name].
     #[arg(long)]
     name: Option<String>,
-    /// Read and write lines instead of showing a screen. This is the default if the input or the output is not a terminal.
+    /// Read and write lines instead of showing a screen. This is the default if the input or the output is not a
+    /// terminal.
     #[arg(long)]
     plain: bool,
-    /// A file that contains only the token, which needs the rights read and write [env: the token itself in DEMO_CHAT_TOKEN].
+    /// A file that contains only the token, which needs read and write rights [env: the token itself in
+    /// DEMO_CHAT_TOKEN].
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// The CA of the nodes' https certificates, in PEM format.
@@ -106,7 +110,8 @@ pub(crate) struct StartArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct JoinArgs {
-    /// The address of any member. Several addresses are separated by commas, and a host name can stand for several nodes.
+    /// The address of any member. Several addresses are separated by commas, and a host name can stand for several
+    /// nodes.
     #[arg(value_name = "HOST:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
     #[command(flatten)]
@@ -120,18 +125,19 @@ pub(crate) struct NodeArgs {
     /// The name that is shown with your messages [default: node-ID].
     #[arg(long)]
     name: Option<String>,
-    /// Read and write lines instead of showing a screen: each input line is a message. Messages go to the standard output,
-    /// results and logs to the standard error. This is the default if the input or the output is not a terminal.
+    /// Read and write lines instead of showing a screen: each input line is a message. Messages go to the standard
+    /// output, results and logs to the standard error. This is the default if the input or the output is not a
+    /// terminal.
     #[arg(long)]
     plain: bool,
-    /// End when the standard input does. `demo` starts its nodes with this.
+    /// Exit when the standard input is closed. `demo` passes this flag to the nodes that it starts.
     #[arg(long, hide = true, requires = "plain")]
     supervised: bool,
     #[command(flatten)]
     server: HttpArgs,
 }
 
-/// How the program takes part in the chat.
+/// Whether the program runs as a node or as an HTTP client.
 #[derive(Debug)]
 pub(crate) enum Mode {
     Node {
@@ -144,32 +150,32 @@ pub(crate) enum Mode {
     Client(Client),
 }
 
-/// What the program is run with.
+/// The validated settings from the command line.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) mode: Mode,
-    /// Whom this node's messages are from, if not from node-ID.
+    /// The sender name for this user's messages, or `None` for the default, node-ID.
     pub(crate) name: Option<String>,
     pub(crate) plain: bool,
     /// Whether this is a child process of `demo-chat demo`.
     pub(crate) supervised: bool,
 }
 
-/// How a node comes into its cluster, the first time.
+/// How a node creates or joins its cluster on its first start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// As its settings say: usually with a list of peers.
+    /// Starts from the configuration alone, which usually lists the peers.
     Listed,
-    /// From the addresses of all nodes.
+    /// Creates or joins the cluster of the nodes at these addresses.
     Cluster(Vec<String>),
-    /// As the first.
+    /// Creates a new cluster with this node as its first member.
     Lead,
-    /// By one that is found at any of these addresses.
+    /// Joins through a member at one of these addresses. If the list is empty, waits to be added.
     Join(Vec<String>),
 }
 
 impl Command {
-    /// Everything, checked.
+    /// Validates the arguments and converts them into settings.
     pub(crate) fn settings(&self) -> Result<Settings, String> {
         match self {
             Self::Demo(demo) => demo.settings(),

@@ -1,8 +1,8 @@
-//! What a chat message is as a command of the log, and how one is written on a line.
+//! Encodes chat messages as log commands, and escapes them for output on one line.
 //!
-//! The bytes are MessagePack: an array of version, sender and text. Another program may put other bytes
-//! into the same log, or a later version of this one: [`Message::decode`] refuses them, and whoever shows
-//! them shows them as such.
+//! A command is a MessagePack array of version, sender and text. Another program, or a later version of this one, may
+//! write other commands to the same log. [`Message::decode`] rejects those, and the user interface labels them "not a
+//! chat message".
 
 use std::fmt::Write;
 
@@ -12,23 +12,23 @@ use raft_http::Codec;
 use raft_http::wire::Json;
 use serde::{Deserialize, Serialize};
 
-/// The longest command that this program proposes or takes, on every node.
+/// The maximum size of a command, in bytes. Every node uses the same limit.
 pub(crate) const COMMAND_BYTES_MAX: usize = 1 << 20;
-/// The longest name that a node may give itself.
+/// The maximum length of a sender name, in characters.
 pub(crate) const NAME_CHARS_MAX: usize = 32;
-/// The sender that is shown for a command that is no chat message. No node may call itself so.
+/// The sender shown for a command that is not a chat message. This name is reserved.
 pub(crate) const NOBODY: &str = "?";
 
 const VERSION: u8 = 1;
-/// How many bytes of a command that is no chat message are shown.
+/// How many bytes are shown of a command that is not a chat message.
 const FOREIGN_BYTES_SHOWN: usize = 64;
 
-/// The name of a node's messages: what was given, else one after the node's id.
+/// Returns the sender name: `given` if it is set, otherwise `node-ID`, or `node` if the id is unknown.
 pub(crate) fn name(given: Option<String>, id: Option<NodeId>) -> String {
     given.unwrap_or_else(|| id.map_or_else(|| "node".to_owned(), |id| format!("node-{id}")))
 }
 
-/// Checks the name of a sender. The error continues a sentence whose subject is the name.
+/// Validates a sender name. The error has no subject ("is empty"), so the caller must prepend one.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let chars = name.chars().count();
     if name.trim().is_empty() {
@@ -64,7 +64,7 @@ impl Codec for MessageCodec {
     }
 }
 
-/// What one person said.
+/// A chat message: the sender's name and the text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Message {
@@ -79,13 +79,13 @@ struct Encoded<'a>(u8, &'a str, &'a str);
 struct Decoded(u8, String, String);
 
 impl Message {
-    /// The command's bytes.
+    /// Encodes a message as a log command.
     pub(crate) fn encode(from: &str, text: &str) -> Vec<u8> {
-        // Writing to memory cannot fail, and an empty command would still be shown as no chat message.
+        // Writing to memory cannot fail. Even if it did, the empty command would be shown as "not a chat message".
         rmp_serde::to_vec(&Encoded(VERSION, from, text)).unwrap_or_default()
     }
 
-    /// How long the command of a text of `text_len` bytes is, without making it.
+    /// Returns the encoded length of a message with `text_len` bytes of text, without encoding it.
     pub(crate) fn encoded_len(from: &str, text_len: usize) -> usize {
         let string = |len: usize| match len {
             0..32 => 1 + len,
@@ -96,13 +96,14 @@ impl Message {
         2 + string(from.len()) + string(text_len)
     }
 
-    /// The longest text whose command is not too long.
+    /// Returns the maximum length of a text, in bytes, whose command fits in [`COMMAND_BYTES_MAX`].
     pub(crate) fn text_len_max(from: &str) -> usize {
         let beside_the_text = Self::encoded_len(from, COMMAND_BYTES_MAX) - COMMAND_BYTES_MAX;
         COMMAND_BYTES_MAX - beside_the_text
     }
 
-    /// The message that `command` is, if it is one: to the byte, with nothing behind it.
+    /// Decodes `command`. Returns `None` unless it is exactly one message of the current version, without trailing
+    /// bytes.
     pub(crate) fn decode(command: &[u8]) -> Option<Self> {
         match rmp_serde::from_slice(command) {
             Ok(Decoded(VERSION, from, text))
@@ -114,7 +115,7 @@ impl Message {
         }
     }
 
-    /// The message that `command` is; or one from [`NOBODY`] that says what it is instead.
+    /// Decodes `command`. If that fails, returns a message from [`NOBODY`] with the command's length and first bytes.
     pub(crate) fn decode_or_describe(command: &[u8]) -> Self {
         Self::decode(command).unwrap_or_else(|| {
             let shown = &command[..command.len().min(FOREIGN_BYTES_SHOWN)];
@@ -136,17 +137,17 @@ impl Message {
     }
 }
 
-/// Whether `c` is written in another way: it would break the line, move the cursor, or turn the direction
-/// of what stands around it.
+/// Whether `c` must be escaped, because it could break the line, move the cursor or change the text direction.
 pub(crate) fn must_escape(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Appends `text` to `out` as one field of one line: `\t`, `\n`, `\r` and `\\` for tabulator, newline,
-/// carriage return and backslash, `\xNN` for the other control characters of ASCII, `\u{N…}` for those
-/// beyond it, for the line and paragraph separators and for what turns the direction of writing. Everything
-/// else is itself, so that the original can be had back.
+/// Appends `text` to `out`, escaped so that it forms one field of one line.
+///
+/// Tab, newline, carriage return and backslash become `\t`, `\n`, `\r` and `\\`. Other ASCII control characters become
+/// `\xNN`. Non-ASCII control characters, line and paragraph separators, and text direction controls become `\u{N…}`.
+/// All other characters are unchanged. The escaping is reversible.
 pub(crate) fn escape_into(out: &mut String, text: &str) {
     for c in text.chars() {
         match c {
@@ -169,7 +170,7 @@ pub(crate) fn escape_char_into(out: &mut String, c: char) {
     };
 }
 
-/// `text` as one line, for errors that quote what they were given.
+/// Escapes control characters so that `text` stays on one line, for example in an error that quotes user input.
 pub(crate) fn one_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for c in text.chars() {

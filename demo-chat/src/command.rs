@@ -1,4 +1,4 @@
-//! What somebody typed: a message, or a command that begins with a slash.
+//! Parses a line of input into a message or a command. A command begins with a slash.
 
 use raft_actor::NodeId;
 
@@ -8,15 +8,15 @@ use crate::wish::Wish;
 /// One line of input.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
-    /// Say this.
+    /// A chat message to send.
     Message(&'a str),
-    /// End the node, and the program with it.
+    /// Shut down the node and exit.
     Quit,
-    /// Show how the node sees itself and its cluster.
+    /// Show the status of the node.
     Status,
-    /// Show what can be typed.
+    /// List the commands.
     Help,
-    /// Something for the cluster to say or to do.
+    /// A request to list the members, change the membership or transfer leadership.
     Wish(Wish),
     /// Kill or restart another node of the demo.
     Control(Control, NodeId),
@@ -24,13 +24,13 @@ pub(crate) enum Entry<'a> {
     Unknown(&'a str),
 }
 
-/// What can be typed, in one line.
+/// The list of commands, on one line.
 pub(crate) const HELP: &str = "/quit, /status, /members, /leave, /remove ID [--force], /promote ID, /demote ID [--force], \
                                /priority ID N, /transfer [ID], /add HOST:PORT, /kill ID, /restart ID, /help; any other \
                                line is sent as a message, and //text is sent as /text";
 
 impl<'a> Entry<'a> {
-    /// A second slash makes a message of a line that begins with one.
+    /// Parses `line`. A line that begins with two slashes is a message, without the first slash.
     pub(crate) fn parse(line: &'a str) -> Self {
         let Some(command) = line.strip_prefix('/') else {
             return Self::Message(line);

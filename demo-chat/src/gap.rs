@@ -1,7 +1,7 @@
 //! Messages that cannot be shown, because the log does not hold them any more.
 //!
-//! With `--retention-entries` the log keeps only its newest entries. The chat then continues where the log begins, and says
-//! what is missing.
+//! With `--retention-entries` the log keeps only its newest entries. The chat then continues where the log begins, and
+//! says what is missing.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use raft_actor::{Compacted, LogIndex};
 /// Entries that were removed from the log before this node delivered them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// The last one of them.
+    /// The index of the last missing entry.
     pub(crate) last: LogIndex,
     first: LogIndex,
 }
@@ -22,7 +22,8 @@ impl From<Compacted> for Gap {
                 first: from,
                 last: first.prev(),
             },
-            // Only a program with a state machine is handed one. What the chat would need is the messages.
+            // Only a program with a state machine receives a snapshot. The chat needs the individual messages, so it
+            // treats a snapshot as a gap.
             Compacted::Snapshot(snapshot) => Self {
                 first: LogIndex(1),
                 last: snapshot.last().index,

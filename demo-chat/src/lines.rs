@@ -1,15 +1,15 @@
-//! Lines of the standard input, each of them bounded.
+//! Reads lines from the standard input, with a limit on their length.
 //!
-//! A line over the bound is counted to its end and not kept: an endless one costs time and no memory.
+//! A line over the limit is measured and discarded, so even an endless line uses a bounded amount of memory.
 
 use std::io::{self, BufRead};
 
 /// One line, without its newline.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// A whole one.
+    /// A line within the limit.
     Whole(Vec<u8>),
-    /// One that is too long to be kept.
+    /// A line that exceeded the limit and was discarded.
     TooLong {
         /// Its length, in bytes.
         len: usize,
@@ -28,7 +28,7 @@ impl<R: BufRead> Lines<R> {
         Self { input, len_max }
     }
 
-    /// The next line; what stands behind the last newline is one too, unless it is empty.
+    /// Returns the next line, or `None` at the end of the input. The last line does not need a newline.
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Line>> {
         let (mut kept, mut len) = (Vec::new(), 0_usize);
         loop {

@@ -1,4 +1,5 @@
-//! Where the library's logs go: `RUST_LOG` says which, and without it what the raft crates tell an operator.
+//! Sets up logging. `RUST_LOG` sets the filter. The default is `info` for the main raft crates and this program, and
+//! `warn` for everything else.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -29,7 +30,7 @@ where
         .compact()
         .with_ansi(false)
         .with_env_filter(filter)
-        // It would be told by a panicking macro.
+        // The subscriber would report these errors with `eprintln!`, which panics if the write fails.
         .log_internal_errors(false)
         .with_writer(writer);
     if let Err(error) = logging.try_init() {
@@ -37,7 +38,7 @@ where
     }
 }
 
-/// The last lines of the logs, kept in memory, for a screen that they must not run into.
+/// The most recent log lines. They are kept in memory, because printing them would corrupt the screen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recent {
     lines: Arc<Mutex<VecDeque<String>>>,

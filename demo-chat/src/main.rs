@@ -1,14 +1,19 @@
-//! A chat across terminals: one node of a replicated log in each, and every one shows the same messages in
-//! the same order, because the log's order is the chat's.
+//! A terminal chat on a replicated log. Each terminal runs one node, and all nodes show the messages in log order.
 //!
-//! On a terminal it draws a screen ([`tui`]); for scripts, and with `--plain`, it speaks lines ([`plain`]).
-//! Both stand on [`node`], which owns the replica's life, and [`chat`], which says what a message's bytes are.
-//! With `connect`, the terminal is not a node but a client of the nodes' HTTP servers ([`remote`]).
-//! With `demo`, it also runs two more nodes ([`demo`]). The chat in the browser is `chat.js`.
+//! On a terminal, the program draws a full-screen interface ([`tui`]). In scripts, and with `--plain`, it reads and
+//! writes lines ([`plain`]). Both modes use [`node`], which starts and stops the replica, and [`chat`], which encodes
+//! the messages. With `connect`, the program is not a node but a client of the nodes' HTTP servers ([`remote`]). With
+//! `demo`, it also runs two more nodes ([`demo`]). The chat in the browser is `chat.js`.
 //!
-//! It exits with 0 after `/quit`, `/leave`, ctrl-c or SIGTERM, and with 131 after ctrl-\\, which ends it at once; with 2 when the node could not start or the cluster
-//! will not have it; with 3 when it was removed from its cluster, now or before; with 1 when it failed later. The cause is the
-//! last line on standard error.
+//! Exit codes:
+//!
+//! - 0 after `/quit`, `/leave`, ctrl-c or SIGTERM;
+//! - 1 if the node failed after it started;
+//! - 2 if the node could not start or the cluster rejected it;
+//! - 3 if the node was removed from its cluster, in this run or an earlier one;
+//! - 131 after ctrl-\\, which ends the program immediately.
+//!
+//! The last line on the standard error gives the cause.
 
 mod args;
 mod chat;
@@ -55,7 +60,7 @@ fn main() {
             } else {
                 system.block_on(tui::run(settings))
             };
-            // Not dropped: that would wait for whatever still blocks, a look-up of a name for example.
+            // Dropping the system would wait for blocking tasks, such as a DNS lookup.
             std::mem::forget(system);
             if let Some(demo) = demo {
                 demo.stop();

@@ -14,7 +14,7 @@ struct Json<'a> {
     tolerance: Option<HowMany>,
 }
 
-/// A member; what only its leader can know is left out elsewhere.
+/// The JSON form of a member. Fields that only the leader knows are `null` in the status of other nodes.
 #[derive(Serialize)]
 pub(crate) struct Member<'a> {
     id: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Member<'a> {
     matched: Option<u64>,
 }
 
-/// How many voters may fail, and who is why it is not more.
+/// How many voters may fail, and which unhealthy voters reduce that number.
 #[derive(Serialize)]
 pub(crate) struct HowMany {
     now: usize,
@@ -90,11 +90,11 @@ pub(crate) fn json(members: &Members) -> String {
         members: members.members.iter().map(Member::from).collect(),
         tolerance: members.tolerance.as_ref().map(HowMany::from),
     };
-    // Text and numbers always have a form in JSON.
+    // Serializing strings and numbers cannot fail.
     serde_json::to_string(&json).unwrap_or_default()
 }
 
-/// `members` in lines for a person.
+/// Formats `members` as human-readable lines.
 pub(crate) fn text(members: &Members) -> Vec<String> {
     let mut lines = vec![match &members.tolerance {
         Some(tolerance) => tolerance.to_string(),

@@ -1,5 +1,5 @@
-//! The replica's life as a program sees it: start, status, signals, shutdown, end, and the exit code of each.
-//! A [client](crate::remote) takes the place of the replica in `demo-chat connect`.
+//! Manages the lifecycle of the replica: startup, status polling, signals, shutdown and the exit code. A
+//! [client](crate::remote) takes the place of the replica in `demo-chat connect`.
 
 use std::error::Error;
 use std::future::Future;
@@ -27,26 +27,26 @@ use crate::remote::{Connection, Remote};
 use crate::status;
 use crate::wish::{self, Said, Wish};
 
-/// How long a node may take to say who it is.
+/// The timeout for a status request.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 /// How long a shutdown may take.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
-/// A signal that follows the first one within this time is a repetition of it, and does not interrupt the shutdown: `timeout`
-/// signals the program and then its process group, and a key that is held down repeats itself.
+/// A signal that follows the first one within this time is a repetition of it, and does not interrupt the shutdown:
+/// `timeout` signals the program and then its process group, and a key that is held down repeats itself.
 const REPETITION: Duration = Duration::from_secs(1);
 
 type Future0<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// How the program ends.
+/// The exit code and the final message of the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Exit {
     pub(crate) code: i32,
-    /// What the last line on the standard error says.
+    /// The last line to write to the standard error.
     pub(crate) message: Option<String>,
 }
 
 impl Exit {
-    /// As it was asked to.
+    /// The node shut down on request.
     pub(crate) fn clean() -> Self {
         Self {
             code: 0,
@@ -62,7 +62,7 @@ impl Exit {
         }
     }
 
-    /// It never took part.
+    /// The node could not start, or the cluster rejected it.
     pub(crate) fn failed_start(message: impl Into<String>) -> Self {
         Self {
             code: 2,
@@ -70,7 +70,7 @@ impl Exit {
         }
     }
 
-    /// It is a member of its cluster no more, and never will be again.
+    /// The node was permanently removed from its cluster.
     pub(crate) fn departed(message: impl Into<String>) -> Self {
         Self {
             code: 3,
@@ -78,7 +78,7 @@ impl Exit {
         }
     }
 
-    /// It did, and cannot any more.
+    /// The node failed after it started.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Self {
             code: 1,
@@ -87,14 +87,14 @@ impl Exit {
     }
 }
 
-/// What became of a message.
+/// The outcome of proposing a message.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// It is in the log at this index.
+    /// The message is committed at this index.
     Committed(u64),
-    /// It is not in the log, and never will be.
+    /// The message is not in the log, and never will be.
     Failed(String),
-    /// It may be in the log, now or later.
+    /// The message may be committed, now or later.
     Unknown(String),
 }
 
@@ -109,16 +109,16 @@ impl From<Result<Result<Committed, ProposeError>, MailboxError>> for Outcome {
     }
 }
 
-/// Something that whoever shows the chat must heed.
+/// An event that the user interface must handle.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// How the node sees itself now.
+    /// The current status of the node.
     Status(Box<NodeStatus>),
-    /// A client has reached or lost its cluster.
+    /// The client has connected to the cluster or lost its connection.
     Connection(Connection),
-    /// A signal came, and the shutdown is under way.
+    /// A signal arrived, and the shutdown is in progress.
     Ending,
-    /// The node is no more. Nothing comes after this.
+    /// The node has stopped. This is the last event.
     Over(Exit),
 }
 
@@ -150,15 +150,16 @@ pub(crate) struct Node {
     status: Option<Future0<Result<NodeStatus, MailboxError>>>,
     status_times: Interval,
     took_part: bool,
-    /// It was asked to leave, so that its end is no surprise.
+    /// Whether the user typed `/leave`, in which case the node is expected to stop.
     may_leave: bool,
     signals: Signals,
-    /// Only a service has this. On a terminal, SIGHUP means that the terminal was closed.
+    /// Set only for a node without a terminal. On a terminal, SIGHUP means that the terminal was closed.
     reload: Option<ReloadSignal>,
 }
 
 impl Node {
-    /// Starts it, which may take until its cluster has let it in, and asks for its status each `status_interval`.
+    /// Starts the replica or the client. A joining replica may wait here until the cluster admits it. Afterwards,
+    /// [`Self::next`] polls the replica's status every `status_interval`.
     pub(crate) async fn start(mode: Mode, status_interval: Duration) -> Result<Self, Exit> {
         let no_signals = |error| Exit::failed_start(format!("cannot listen for signals: {error}"));
         let mut signals = Signals::listen().map_err(no_signals)?;
@@ -179,7 +180,7 @@ impl Node {
             } => {
                 let (raft, server) = tokio::select! {
                     started = start_replica(*config, start, http.map(|http| *http), demo.as_deref()) => started?,
-                    // Nothing has begun that could not be begun again.
+                    // It is safe to interrupt the startup, because the next run can repeat it.
                     _ = signals.recv() => return Err(Exit::clean()),
                 };
                 let ended: Future0<_> = Box::pin(raft.clone().send(WaitForEnd));
@@ -214,7 +215,8 @@ impl Node {
         })
     }
 
-    /// The replica's address. A clone of it takes any message at once, in order, however full the mailbox is.
+    /// The replica's address, or `None` for a client. A fresh clone of the address enqueues a message immediately and
+    /// in order, even if the mailbox is full.
     fn raft(&self) -> Option<Addr<RaftActor>> {
         match &self.link {
             Link::Replica(raft) => Some(raft.clone()),
@@ -229,7 +231,7 @@ impl Node {
             .ok()
     }
 
-    /// Which node it is.
+    /// The id of the node, or `None` for a client or if the replica does not answer.
     pub(crate) async fn id(&self) -> Option<NodeId> {
         Some(self.ask_status().await?.id)
     }
@@ -263,7 +265,7 @@ impl Node {
         wish::no_leader(self.raft()?).await
     }
 
-    /// Starts to deliver the messages, and notes on those that the log no longer has.
+    /// Subscribes `messages` to the committed messages, and `gaps` to notices about compacted entries.
     pub(crate) async fn subscribe(
         &self,
         messages: Recipient<DeliveredBatch>,
@@ -324,7 +326,7 @@ impl Node {
         })
     }
 
-    /// Something was delivered or acknowledged here.
+    /// Records that a message was delivered or acknowledged, so that a later failure is not reported as a failed start.
     pub(crate) fn has_taken_part(&mut self) {
         self.took_part = true;
     }
@@ -334,7 +336,7 @@ impl Node {
         self.closing.is_some()
     }
 
-    /// Begins the shutdown. [`Event::Over`] says how it went.
+    /// Begins the shutdown. [`Event::Over`] reports the result.
     pub(crate) fn shut_down(&mut self) {
         self.closing_since.get_or_insert_with(Instant::now);
         self.closing.get_or_insert_with(|| match &self.link {
@@ -351,12 +353,12 @@ impl Node {
         exit
     }
 
-    /// The next event. Nothing is lost when it is dropped before one comes.
+    /// Waits for the next event. This method is cancel safe: dropping the future loses no event.
     pub(crate) async fn next(&mut self) -> Event {
         loop {
             tokio::select! {
                 exit = poll(&mut self.closing) => return Event::Over(exit),
-                // Once the shutdown has begun, its own answer says more.
+                // During a shutdown, the reply to `Shutdown` determines the exit code instead.
                 ended = poll(&mut self.ended), if self.closing.is_none() => {
                     return Event::Over(match ended {
                         Ok(Ok(())) if self.may_leave => Exit::left(),
@@ -389,8 +391,8 @@ impl Node {
         }
     }
 
-    /// Begins the shutdown, as a signal or ctrl-c asks. True if that was asked before and is asked again on purpose: then the
-    /// program ends without waiting for the node.
+    /// Begins the shutdown after a signal or ctrl-c. Returns `true` if the shutdown began more than [`REPETITION`] ago,
+    /// in which case the program exits without waiting for the node.
     pub(crate) fn interrupt(&mut self) -> bool {
         match self.closing_since {
             Some(since) => interrupts(since.elapsed()),
@@ -434,7 +436,8 @@ async fn start_replica(
     http: Option<HttpConfig>,
     demo: Option<&Demo>,
 ) -> Result<(Addr<RaftActor>, Option<Server>), Exit> {
-    // The server comes first: it answers `/livez` meanwhile, and the node joins no cluster if the address is in use.
+    // Bind the server first, so that it answers `/livez` during startup and the node joins no cluster if the address is
+    // in use.
     let no_server = |error| match demo {
         Some(_) => Exit::failed_start(format!(
             "cannot serve the page: {error}{}",
@@ -466,7 +469,7 @@ async fn shut_down_replica(raft: Addr<RaftActor>) -> Exit {
     }
 }
 
-/// Why a client cannot continue.
+/// Converts a fatal client error into an exit code and message.
 fn disconnected(error: &raft_http::ClientError, took_part: bool) -> Exit {
     let advice = match error.code() {
         Some(Code::Unauthenticated) => " (set --token-file or DEMO_CHAT_TOKEN)",
@@ -480,12 +483,12 @@ fn disconnected(error: &raft_http::ClientError, took_part: bool) -> Exit {
     }
 }
 
-/// Whether a signal interrupts a shutdown that began so long ago.
+/// Whether a signal interrupts the shutdown, given the time since the shutdown began.
 fn interrupts(after: Duration) -> bool {
     after > REPETITION
 }
 
-/// Waits for what is in `slot` and empties it; for ever, if nothing is.
+/// Awaits the future in `slot`, then clears the slot. Never completes if the slot is empty.
 async fn poll<T>(slot: &mut Option<Future0<T>>) -> T {
     match slot {
         Some(future) => {
@@ -497,7 +500,7 @@ async fn poll<T>(slot: &mut Option<Future0<T>>) -> T {
     }
 }
 
-/// Why a node did not start.
+/// Converts a start error into an exit code and message.
 fn no_start(error: &StartError) -> Exit {
     match error {
         StartError::Departed { .. } => Exit::departed(with_causes(error)),
@@ -505,7 +508,7 @@ fn no_start(error: &StartError) -> Exit {
     }
 }
 
-/// What a node's end that nobody asked for means.
+/// Returns the exit code and message for a node that stopped without a shutdown request.
 fn end_of(ended: Result<Result<(), NodeFailure>, MailboxError>, took_part: bool) -> Exit {
     let (never_will, cause) = match ended {
         Ok(Ok(())) => (false, "the node stopped unexpectedly".to_owned()),
@@ -533,7 +536,7 @@ fn end_of(ended: Result<Result<(), NodeFailure>, MailboxError>, took_part: bool)
     }
 }
 
-/// An error with those behind it, unless it names them itself.
+/// Formats an error with its chain of sources, skipping any source that the text already contains.
 fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

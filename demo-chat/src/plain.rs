@@ -1,26 +1,30 @@
-//! Lines for scripts.
+//! Plain mode: line-based input and output for scripts.
 //!
-//! Each line of the standard input is a message, and the n-th message gets one line on the standard error:
+//! Each line of the standard input is a message. For the n-th message, one line on the standard error reports the
+//! outcome:
 //!
-//! - `ack n index`: it is committed, at this place of the log;
-//! - `err n REASON`: it is not in the log and never will be;
-//! - `unknown n REASON`: it may be in the log, now or later.
+//! - `ack n index`: the message is committed at this log index;
+//! - `err n REASON`: the message is not in the log and never will be;
+//! - `unknown n REASON`: the message may be committed, now or later.
 //!
-//! Commands (`/help` lists them) are no messages and are not counted; neither is a line with a slash
-//! that is none of them. `/status` and `/members` get a line of JSON on the standard error, each other thing that the
-//! cluster is asked one that begins with it: `done /remove 3: …` or `failed /remove 3: …`. `/leave` ends the program once
-//! the others know. Messages are proposed in the order of their lines and many wait for their outcome at
-//! a time; outcomes come in the order in which they are known. When too many wait, reading pauses.
+//! Commands (`/help` lists them), including unknown ones, do not count as messages. `/status` and `/members` write a
+//! line of JSON to the standard error. Other cluster commands write a line that repeats the command:
+//! `done /remove 3: …` or `failed /remove 3: …`. `/leave` ends the program once the other nodes know that this node has
+//! left.
 //!
-//! The standard output carries what is delivered and nothing else: `index<TAB>from<TAB>text`, with control
-//! characters [escaped](chat::escape_into). Where the log begins later than the chat, a line on the standard error says which
-//! entries are missing, and the deliveries begin with the first one that is there.
+//! Messages are proposed in input order, and many can be in flight at once. Outcomes are reported as they arrive.
+//! Reading pauses while too many messages are in flight.
 //!
-//! With `connect`, a line on the standard error says when the chat has reached or lost the cluster.
+//! The standard output contains only delivered messages: `index<TAB>from<TAB>text`, with control characters
+//! [escaped](chat::escape_into). If older entries were compacted, a line on the standard error reports the missing
+//! range, and delivery starts at the first entry that is still in the log.
 //!
-//! The end of the input leaves the node running. `/quit` waits for the outcomes of the lines before it, and
-//! for their delivery, and ends it; SIGTERM and SIGINT end it at once. When nobody reads the standard output
-//! any more the program ends too.
+//! With `connect`, a line on the standard error reports when the client connects to the cluster or loses the
+//! connection.
+//!
+//! The node keeps running when the input ends. `/quit` waits until the earlier messages have an outcome and are
+//! delivered, then shuts the node down. SIGTERM and SIGINT shut it down without waiting for messages. The program also
+//! ends when the reader closes the standard output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -44,17 +48,17 @@ use crate::printer::{Flush, Printed, Printer};
 use crate::stderr::Stderr;
 use crate::wish::{Said, WISHES_MAX};
 
-/// How many messages, and how many bytes of them, may wait for their outcome. Beyond it no line is read.
+/// The limits on the number and the total size of messages in flight. Reading pauses at either limit.
 const OUTSTANDING_MAX: usize = 1024;
 const OUTSTANDING_BYTES_MAX: usize = 16 << 20;
 /// How many lines are read ahead.
 const LINES_AHEAD: usize = 16;
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
-/// How many notes on missing entries wait to be written.
+/// The capacity of the queue for notices about missing entries.
 const GAPS_MAX: usize = 1;
-/// How long `/quit` waits for what was said before it.
+/// How long `/quit` waits for earlier messages to be committed and delivered.
 const QUIT_PATIENCE: Duration = Duration::from_secs(5);
-/// How long an ending program waits for outcomes, and for its readers.
+/// The timeout for each step before the program exits: collecting outcomes and flushing the output.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// Runs a node until it ends.
@@ -84,7 +88,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
 
 async fn converse(node: &mut Node, name: String, stderr: &Stderr) -> Exit {
     let (told, mut printed) = watch::channel(Printed::default());
-    // It blocks on the standard output, and nothing else may.
+    // The printer gets its own thread, because writes to the standard output can block.
     let thread = Arbiter::new();
     let (tell_gap, mut gaps) = mpsc::channel(GAPS_MAX);
     let printer = Printer::start_in_arbiter(&thread.handle(), move |_| {
@@ -205,7 +209,7 @@ async fn converse(node: &mut Node, name: String, stderr: &Stderr) -> Exit {
     }
 }
 
-/// Reads lines on a thread of its own, which blocks there and ends with the program.
+/// Reads the standard input on a dedicated thread, because reads block. The program does not wait for that thread.
 fn read_stdin(len_max: usize) -> io::Result<mpsc::Receiver<Line>> {
     let (read, lines) = mpsc::channel(LINES_AHEAD);
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
@@ -228,7 +232,7 @@ fn read_stdin(len_max: usize) -> io::Result<mpsc::Receiver<Line>> {
     Ok(lines)
 }
 
-/// What is told of a wish, on one line.
+/// Formats the result of a request as one line.
 fn line_of(said: Said) -> String {
     match said {
         Said::Members { json, .. } => json + "\n",
@@ -236,7 +240,7 @@ fn line_of(said: Said) -> String {
     }
 }
 
-/// What it means that the standard output takes no more. A reader that went away is no failure.
+/// Converts a write error on the standard output into an exit code and message. A broken pipe is not a failure.
 fn stdout_failed(error: &io::Error) -> Exit {
     let message = format!("cannot write to the standard output: {error}");
     if error.kind() == io::ErrorKind::BrokenPipe {
@@ -249,17 +253,17 @@ fn stdout_failed(error: &io::Error) -> Exit {
     }
 }
 
-/// Counts messages, and says what became of each.
+/// Numbers the messages and reports the outcome of each.
 struct Talk {
     name: String,
-    /// How many messages there were.
+    /// The number of messages read so far.
     count: u64,
-    /// Those without an outcome, with the lengths of their commands.
+    /// The encoded length of each message in flight, by message number.
     outstanding: BTreeMap<u64, usize>,
     outstanding_bytes: usize,
     /// The greatest index that was acknowledged.
     acked: u64,
-    /// Lines for the standard error, which may be slow.
+    /// Lines that are queued for the standard error, whose reader may be slow.
     telling: VecDeque<String>,
 }
 
@@ -280,12 +284,13 @@ impl Talk {
             && self.outstanding_bytes < OUTSTANDING_BYTES_MAX
     }
 
-    /// Whether all that was said has its outcome, and all that was acknowledged up to `shown` is shown.
+    /// Whether every message has an outcome and every acknowledged message is printed. `shown` is the last printed
+    /// index.
     fn is_settled(&self, shown: u64) -> bool {
         self.outstanding.is_empty() && self.acked <= shown
     }
 
-    /// Counts a message that is to be proposed.
+    /// Records a message as in flight and returns its number.
     fn begin(&mut self, text: &str) -> u64 {
         let len = Message::encoded_len(&self.name, text.len());
         self.count += 1;
@@ -294,7 +299,7 @@ impl Talk {
         self.count
     }
 
-    /// Counts a message that cannot be proposed.
+    /// Assigns a number to a message that cannot be proposed, and reports `err` for it.
     fn refuse(&mut self, reason: &str) {
         self.count += 1;
         self.say_outcome("err", self.count, reason);
@@ -326,7 +331,7 @@ impl Talk {
         }
     }
 
-    /// The program ends: nobody will know what became of these.
+    /// Reports `unknown` for every message that is still in flight when the program exits.
     fn give_up(&mut self) {
         self.outstanding_bytes = 0;
         for n in std::mem::take(&mut self.outstanding).into_keys() {
@@ -338,7 +343,7 @@ impl Talk {
         }
     }
 
-    /// Has a line told, which ends with a newline.
+    /// Queues `line` for the standard error. The line must end with a newline.
     fn say(&mut self, line: String) {
         self.telling.push_back(line);
     }
@@ -354,7 +359,7 @@ impl Talk {
         !self.telling.is_empty()
     }
 
-    /// Hands lines over for as long as there is room.
+    /// Passes queued lines to `stderr` until its queue is full.
     fn tell(&mut self, stderr: &Stderr) {
         while let Some(line) = self.telling.pop_front() {
             if let Err(line) = stderr.line(line) {

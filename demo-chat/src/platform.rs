@@ -75,7 +75,7 @@ impl Signals {
     }
 }
 
-/// SIGHUP as the request to reload files, which a service gets from its supervisor. Windows has no such signal.
+/// Listens for SIGHUP, which a supervisor sends to make a service reload its files. Windows has no such signal.
 pub(crate) struct ReloadSignal(#[cfg(unix)] Signal);
 
 impl ReloadSignal {

@@ -1,5 +1,5 @@
-//! Writes what is delivered to the standard output: a batch at a time, in order, on a thread of its own, for a
-//! reader may be slow. It then falls behind by itself; the node goes on.
+//! Writes delivered messages to the standard output, in order and one batch at a time. The printer has its own thread,
+//! so a slow reader delays only the output and not the node.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use tokio::sync::{mpsc, watch};
 use crate::chat::{self, Message};
 use crate::gap::Gap;
 
-/// How far the standard output has got.
+/// The progress of the printer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Printed {
     /// The index of the last message that was written.
     pub(crate) through: u64,
-    /// Why nothing more can be.
+    /// The write error that stopped the output, if any.
     pub(crate) failed: Option<Arc<io::Error>>,
 }
 
-/// The subscriber.
+/// An actor that subscribes to the log and writes each message to `output`.
 pub(crate) struct Printer<W> {
     output: W,
     printed: watch::Sender<Printed>,
@@ -28,7 +28,7 @@ pub(crate) struct Printer<W> {
 }
 
 impl<W> Printer<W> {
-    /// What is missing in the log goes to `gaps`: the output has deliveries alone.
+    /// Creates a printer. It reports missing entries to `gaps`, so that `output` contains only messages.
     pub(crate) fn new(output: W, printed: watch::Sender<Printed>, gaps: mpsc::Sender<Gap>) -> Self {
         Self {
             output,
@@ -70,13 +70,13 @@ impl<W: Write + Unpin + 'static> Handler<Compacted> for Printer<W> {
     fn handle(&mut self, compacted: Compacted, _: &mut Self::Context) -> Self::Result {
         let (gaps, gap) = (self.gaps.clone(), Gap::from(compacted));
         Box::pin(async move {
-            // Nobody takes it when the program ends.
+            // The send fails only if the program is exiting.
             let _ = gaps.send(gap).await;
         })
     }
 }
 
-/// Answered when all is written that was handed over before.
+/// The printer replies to this message after it has written all earlier batches.
 #[derive(actix::Message)]
 #[rtype(result = "()")]
 pub(crate) struct Flush;

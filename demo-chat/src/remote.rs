@@ -20,7 +20,8 @@ use crate::node::Outcome;
 
 /// The chat begins with the last entries of the log.
 const START: &str = "last:1000";
-/// A batch ends after this many messages, or before it exceeds this many bytes. Received batches have the same count.
+/// The limits on the number of messages and bytes in an outgoing batch. The message limit also applies to received
+/// batches.
 const MAX_BATCH_MESSAGES: usize = 256;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// How long the chat waits for the leader to confirm a new connection, and to close its session.
@@ -59,7 +60,7 @@ type Change = Result<Connection, ClientError>;
 
 pub(crate) struct Remote {
     client: Client,
-    /// The screen and the plain mode limit how many messages wait.
+    /// This channel is unbounded, because both user interfaces limit the number of messages in flight.
     outbox: mpsc::UnboundedSender<Outgoing>,
     changes: (mpsc::Sender<Change>, mpsc::Receiver<Change>),
     pub(crate) connection: Connection,
@@ -93,7 +94,7 @@ impl Remote {
     /// Queues a message at once, and returns its outcome later.
     pub(crate) fn propose(&self, message: &Message) -> impl Future<Output = Outcome> + use<> {
         let (answer, outcome) = oneshot::channel();
-        // Two strings are always JSON.
+        // Serializing two strings as JSON cannot fail.
         let _ = self
             .outbox
             .send((Json::new(message).unwrap_or_default(), answer));
@@ -116,7 +117,7 @@ impl Remote {
         Ok(self.connection.clone())
     }
 
-    /// Closes the session. If that fails, it expires.
+    /// Closes the client's session. If the request fails, the session expires later.
     pub(crate) fn close(&self) -> impl Future<Output = ()> + use<> {
         let client = self.client.clone();
         async move { drop(tokio::time::timeout(CLOSE_TIMEOUT, client.close()).await) }
@@ -152,7 +153,7 @@ async fn send(client: Client, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
     }
 }
 
-/// Delivers the log. Returns why it cannot continue, or `None` if the program is ending.
+/// Streams log entries to `messages`. Returns the error that stopped the stream, or `None` if the program is exiting.
 async fn receive(
     client: &Client,
     messages: &Recipient<DeliveredBatch>,
@@ -208,7 +209,8 @@ async fn receive(
     }
 }
 
-/// A node without a leader also accepts a stream, and ends it a few seconds later.
+/// Checks that the cluster has a leader. An open stream does not prove that: a node without a leader also accepts a
+/// stream, and closes it a few seconds later.
 async fn has_leader(client: &Client) -> bool {
     let client = client.with_timeout(CONFIRM_TIMEOUT);
     client

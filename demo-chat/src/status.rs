@@ -1,4 +1,4 @@
-//! How a node sees itself, as one line of JSON for scripts and as text for people.
+//! Formats the status of a node, as one line of JSON for scripts and as text for people.
 
 use raft_actor::{NodeStatus, Phase};
 use serde::Serialize;
@@ -30,7 +30,7 @@ struct Waiting<'a> {
     why: &'a str,
 }
 
-/// One word for where the node is in its life.
+/// Returns the name of a lifecycle phase.
 pub(crate) fn phase(phase: &Phase) -> &'static str {
     match phase {
         Phase::Forming { .. } => "forming",
@@ -70,11 +70,11 @@ pub(crate) fn json(status: &NodeStatus) -> String {
         proposals_waiting: status.proposals_waiting,
         tolerance: status.tolerance.as_ref().map(HowMany::from),
     };
-    // Text and numbers always have a form in JSON.
+    // Serializing strings and numbers cannot fail.
     serde_json::to_string(&json).unwrap_or_default()
 }
 
-/// `status` in lines for a person.
+/// Formats `status` as human-readable lines.
 pub(crate) fn text(status: &NodeStatus) -> Vec<String> {
     let or_none = |value: Option<String>| value.unwrap_or_else(|| "not known".into());
     let mut lines = vec![

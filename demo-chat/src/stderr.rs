@@ -1,8 +1,7 @@
-//! The standard error, written by a thread of its own.
+//! Writes to the standard error on a dedicated thread.
 //!
-//! Outcomes and logs share it. Whoever reads it slowly, or not at all, must not hold up the node: a log line
-//! that finds the queue full is dropped and counted; an outcome waits. Each line is written at once, so that
-//! none stands within another.
+//! Outcomes and logs share the stream, and a slow or stalled reader must not block the node. When the queue is full, a
+//! log line is dropped and counted, whereas an outcome waits. Each line is written whole, so lines never interleave.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ enum Item {
     Flush(oneshot::Sender<()>),
 }
 
-/// A way to write lines.
+/// A handle that queues lines for the writer thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Stderr {
     items: mpsc::Sender<Item>,
@@ -58,21 +57,21 @@ impl Stderr {
         Ok(this)
     }
 
-    /// Hands over `line`, which ends with a newline; or gives it back, if too many wait.
+    /// Queues `line`, which must end with a newline. Returns the line as the error if the queue is full.
     pub(crate) fn line(&self, line: String) -> Result<(), String> {
         match self.items.try_send(Item::Line(line)) {
             Err(TrySendError::Full(Item::Line(line))) => Err(line),
-            // The thread does not end before the program; there would be nobody to tell.
+            // The writer thread runs until the program exits. If it had stopped, there would be nowhere to report that.
             _ => Ok(()),
         }
     }
 
-    /// Waits until a line could be handed over.
+    /// Waits until the queue has room for a line.
     pub(crate) async fn room(&self) {
         let _ = self.items.reserve().await;
     }
 
-    /// Waits until all is written that was handed over before, for at most `limit`.
+    /// Waits until all lines queued so far are written, for at most `limit`.
     pub(crate) async fn flush(&self, limit: Duration) {
         let flush = async {
             let (done, written) = oneshot::channel();
@@ -84,7 +83,7 @@ impl Stderr {
     }
 }
 
-/// For [`tracing`]: it hands over each event's line in one piece.
+/// The writer for [`tracing`], which passes each event's line in a single call.
 impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self
@@ -101,12 +100,12 @@ impl Write for Stderr {
     }
 }
 
-/// Says what ended the program, or what should be known, at once and on one line.
+/// Writes an error or a notice as one line to the standard error, bypassing the queue.
 pub(crate) fn complain(message: &str) {
     write(&format!("demo-chat: {}\n", chat::one_line(message)));
 }
 
 fn write(line: &str) {
-    // A closed standard error is no reason to end.
+    // The program keeps running if the standard error is closed.
     let _ = io::stderr().lock().write_all(line.as_bytes());
 }

@@ -1,8 +1,8 @@
-//! The chat on a terminal.
+//! The full-screen terminal interface.
 //!
-//! One loop on one thread: what the node delivers, what becomes of proposals, how the node sees itself, keys.
-//! Each changes [`App`](app::App) and nothing else; the screen is drawn only after a change, and at most 30
-//! times a second. Logs stay in memory, behind F2: on the screen they would be in the way.
+//! A single thread handles delivered messages, proposal outcomes, status updates and key presses. Each event updates
+//! [`App`](app::App). The screen is redrawn only after a change, and at most 30 times a second. Logs are kept in memory
+//! so that they do not corrupt the screen, and F2 shows them.
 
 mod app;
 mod history;
@@ -45,7 +45,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     let logs = Recent::default();
     let writer = logs.clone();
     logs::start(move || writer.clone());
-    // There is no screen before there is a node, and whom it waits for may take a while.
+    // The screen opens only after the node has started. That can take a while, so tell the user what it waits for.
     let Settings { mode, name, .. } = settings;
     if let Mode::Node { start, .. } = &mode {
         match start {
@@ -57,7 +57,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
             }
             Start::Lead | Start::Listed => {}
         }
-        // The log says for which nodes the start waits.
+        // The log lists the nodes that this node is waiting for.
         logs.echo(matches!(start, Start::Cluster(_)));
     }
     let mut node = match Node::start(mode, STATUS_INTERVAL).await {
@@ -77,7 +77,7 @@ pub(crate) async fn run(settings: Settings) -> Exit {
     node.close(exit).await
 }
 
-/// Puts what is delivered into the history, on the thread that draws it.
+/// An actor that adds delivered messages to the history. It runs on the thread that draws the screen.
 struct Feed {
     app: Rc<RefCell<App>>,
     news: Rc<Notify>,
@@ -220,7 +220,7 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
     }
 }
 
-/// A terminal that goes away ends the chat in order, and is said to have; nothing has failed.
+/// Adds the cause to a clean exit if the terminal was closed. A closed terminal is not a failure.
 fn with_cause(exit: Exit, lost_terminal: Option<io::Error>) -> Exit {
     match lost_terminal {
         Some(error) if exit.code == 0 => Exit {

@@ -1,4 +1,4 @@
-//! What the cluster is asked to say or to do, and how that came out, in words.
+//! Runs membership and leadership commands, and formats their results.
 
 use actix::Addr;
 use raft_actor::{
@@ -8,31 +8,31 @@ use raft_actor::{
 
 use crate::members;
 
-/// How many wait for their outcome at a time, at most.
+/// The maximum number of requests in flight. Further requests are rejected.
 pub(crate) const WISHES_MAX: usize = 64;
 
-/// Something that the node, or its leader, is asked.
+/// A request to this node or to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wish {
-    /// Who belongs to the cluster?
+    /// List the members of the cluster.
     Members,
-    /// This node goes for good.
+    /// Remove this node from the cluster permanently.
     Leave,
-    /// That node goes for good; forced, also if too few healthy voters are left.
+    /// Remove a node permanently. The flag forces the change even if too few healthy voters remain.
     Remove(NodeId, bool),
-    /// The learner votes.
+    /// Promote a learner to voter.
     Promote(NodeId),
-    /// The voter does not; forced as above.
+    /// Demote a voter to learner. The flag forces the change even if too few healthy voters remain.
     Demote(NodeId, bool),
-    /// Who is to lead rather than others.
+    /// Set a node's priority. Nodes with a higher priority are preferred as leader.
     Priority(NodeId, u32),
-    /// Somebody else leads.
+    /// Transfer leadership to the given node, or to one that the leader chooses.
     Transfer(Option<NodeId>),
-    /// The node that waits at an address comes in.
+    /// Add the node that is waiting to join at this address.
     Add(String),
 }
 
-/// What is shown of an outcome.
+/// The result of a request, formatted for display.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Said {
     /// The members: a line of JSON for scripts, and lines for people.
@@ -42,7 +42,7 @@ pub(crate) enum Said {
 }
 
 impl Wish {
-    /// Has it carried out, and says what came of it.
+    /// Sends the request to `raft` and returns the formatted result.
     pub(crate) async fn carry_out(self, raft: Addr<RaftActor>) -> Said {
         let what = self.to_string();
         match self.ask(raft.clone()).await {
@@ -94,7 +94,8 @@ impl Wish {
     }
 }
 
-/// Why there is no leader, with the voters that are missing and what to do about it; none if there is one again.
+/// Explains why there is no leader, which voters are missing and what to do. Returns `None` if there is a leader or the
+/// node has stopped.
 pub(crate) async fn no_leader(raft: Addr<RaftActor>) -> Option<String> {
     let missing = raft.send(GetMissingLeader).await.ok()?;
     Some(missing?.to_string())
@@ -117,7 +118,7 @@ fn outcome(changed: &MembershipChanged) -> String {
 }
 
 impl std::fmt::Display for Wish {
-    /// As it is typed.
+    /// Formats the request as the command that the user types.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let force = |forced: &bool| if *forced { " --force" } else { "" };
         match self {

@@ -1,4 +1,4 @@
-//! What the screen shows and what keys do, without a terminal.
+//! The state of the user interface and its key handling. This module does not access the terminal.
 
 use crossterm::event::{Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseEventKind};
 use raft_actor::{NodeId, NodeStatus};
@@ -11,30 +11,30 @@ use crate::logs::Recent;
 use crate::remote::Connection;
 use crate::wish::{Said, Wish};
 
-/// How many own messages may wait for their outcome.
+/// The maximum number of the user's messages in flight. At the limit, a new message stays in the input line.
 const WAITING_MAX: usize = 256;
-/// How many messages that went wrong are kept in view.
+/// The maximum number of messages that are kept with a failed or unknown outcome. The oldest is dropped first.
 const TROUBLES_MAX: usize = 20;
 const WHEEL_ROWS: usize = 3;
 
-/// What a key asks of the world.
+/// An action that the event loop performs in response to a key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Propose this text; its outcome is told with this number.
+    /// Propose this text. The number identifies the message in [`App::settle`].
     Send(u64, String),
-    /// End.
+    /// Shut down the node and exit.
     Quit,
-    /// End at once, without shutting the node down.
+    /// Exit immediately, without shutting the node down.
     Abort,
-    /// Ask the cluster; what it says is told.
+    /// Send a request to the cluster, and pass the result to [`App::told`].
     Ask(Wish),
     /// Kill or restart another node of the demo.
     Control(Control, NodeId),
-    /// Draw all of the screen anew.
+    /// Redraw the whole screen.
     Redraw,
 }
 
-/// What stands in the place of the history for a while.
+/// A panel that temporarily replaces the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Overlay {
     Help,
@@ -43,7 +43,7 @@ pub(crate) enum Overlay {
     Logs,
 }
 
-/// An own message that is not history, or not yet.
+/// A message that the user sent and that is pending, has failed or has an unknown outcome.
 #[derive(Debug)]
 pub(crate) struct Own {
     number: u64,
@@ -54,15 +54,15 @@ pub(crate) struct Own {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OwnState {
     Sending,
-    /// At this index; it is history as soon as it is delivered.
+    /// Committed at this index. The message moves to the history when it is delivered.
     Committed(u64),
-    /// Certainly not in the log.
+    /// The message is not in the log, and never will be.
     Failed(String),
-    /// Perhaps in the log.
+    /// The message may be committed, now or later.
     Unknown(String),
 }
 
-/// All that is shown.
+/// The state of the user interface.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) name: String,
@@ -74,14 +74,14 @@ pub(crate) struct App {
     pub(crate) connection: Option<Connection>,
     /// The address of the page, if this is node 1 of the demo.
     pub(crate) demo_url: Option<String>,
-    /// The members as the leader knew them when it was last asked.
+    /// The output of the last `/members` command.
     pub(crate) members: Vec<String>,
     pub(crate) overlay: Option<Overlay>,
-    /// A word on the last key, until the next.
+    /// Feedback on the last key or command. The next key press clears it.
     pub(crate) notice: Option<String>,
     pub(crate) is_ending: bool,
     pub(crate) logs: Recent,
-    /// How wide a text and how high the history was when last drawn.
+    /// The width of the message text and the height of the history in the last frame.
     pub(crate) page: (usize, usize),
     numbers: u64,
 }
@@ -106,14 +106,14 @@ impl App {
         }
     }
 
-    /// The history has grown: own messages that are in it are not shown twice.
+    /// Removes the user's delivered messages from `own`, so that they are not shown twice.
     pub(crate) fn delivered(&mut self) {
         let last = self.history.last_index();
         self.own
             .retain(|own| !matches!(own.state, OwnState::Committed(index) if index <= last));
     }
 
-    /// What became of an own message.
+    /// Records the outcome of the user's message with this `number`.
     pub(crate) fn settle(&mut self, number: u64, state: OwnState) {
         if let Some(own) = self.own.iter_mut().find(|own| own.number == number) {
             own.state = state;
@@ -128,7 +128,7 @@ impl App {
         }
     }
 
-    /// What came of something that the cluster was asked.
+    /// Shows the result of a command.
     pub(crate) fn told(&mut self, said: Said) {
         match said {
             Said::Members { text, .. } => {
@@ -143,7 +143,7 @@ impl App {
         }
     }
 
-    /// A key, a paste or the mouse.
+    /// Handles a key, paste or mouse event, and returns the action that it triggers, if any.
     pub(crate) fn on_event(&mut self, event: &Event) -> Option<Action> {
         let (columns, height) = self.page;
         match event {
@@ -174,7 +174,7 @@ impl App {
         self.notice = None;
         match key.code {
             KeyCode::Char('c') if ctrl => return Some(Action::Quit),
-            // Ctrl-\ and ctrl-4 are the same byte, and most terminals name it after the digit.
+            // Most terminals send the same byte for ctrl-\ and ctrl-4, and it is reported as ctrl-4.
             KeyCode::Char('\\' | '4') if ctrl && !alt => return Some(Action::Abort),
             KeyCode::Char('l') if ctrl => return Some(Action::Redraw),
             KeyCode::F(1) => self.toggle(Overlay::Help),
@@ -204,7 +204,7 @@ impl App {
             KeyCode::Backspace if ctrl || alt => self.input.delete_word(),
             KeyCode::Backspace => self.input.backspace(),
             KeyCode::Delete => self.input.delete(),
-            // AltGr comes as both.
+            // AltGr is reported as ctrl plus alt.
             KeyCode::Char(c) if ctrl == alt => drop(self.input.insert(c.encode_utf8(&mut [0; 4]))),
             _ => {}
         }
@@ -219,7 +219,8 @@ impl App {
         };
     }
 
-    /// Leaves whatever is most in the way.
+    /// Handles esc with the first step that applies: close the overlay, dismiss the messages with a failed or unknown
+    /// outcome, or scroll to the newest message.
     fn escape(&mut self) {
         let waits = |own: &Own| matches!(own.state, OwnState::Sending | OwnState::Committed(_));
         if self.overlay.take().is_some() {

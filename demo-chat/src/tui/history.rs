@@ -1,8 +1,8 @@
-//! What has been delivered, newest last, and which part of it is looked at.
+//! The delivered messages, oldest first, and the scroll position.
 //!
-//! Only what was delivered is history. It is bounded: older messages are in the log, where plain mode shows
-//! them. The view either follows the end or stands still, with its lowest row tied to a message, so that
-//! neither news nor another width moves what somebody reads.
+//! The history holds only delivered messages, and its size is limited. Plain mode can show older messages that are
+//! still in the log. The view either follows the newest message or has its bottom row anchored to a message, so that
+//! new messages and width changes do not move the text that the user is reading.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,9 @@ use super::wrap;
 use crate::chat::Message;
 
 const MESSAGES_MAX: usize = 10_000;
-/// How much of a text is kept.
+/// The maximum length of a message text, in bytes. Longer texts are truncated.
 const TEXT_LEN_MAX: usize = 4096;
-/// How much of a name is kept.
+/// The maximum length of a sender name, in characters. Longer names are truncated.
 const NAME_CHARS_MAX: usize = 32;
 
 /// One message.
@@ -25,7 +25,7 @@ pub(crate) struct Entry {
     pub(crate) text: String,
 }
 
-/// One row of the screen: a message's first, or a later one.
+/// One screen row of a wrapped message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Row<'a> {
     pub(crate) entry: &'a Entry,
@@ -33,20 +33,20 @@ pub(crate) struct Row<'a> {
     pub(crate) text: String,
 }
 
-/// The lowest row that is shown: the `rows`-th of the `number`-th message.
+/// The position of the bottom visible row: row `rows`, counted from 1, of the message with this `number`.
 #[derive(Clone, Copy, Debug)]
 struct Bottom {
     number: u64,
     rows: usize,
 }
 
-/// See the module.
+/// The most recent delivered messages and the scroll position.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     entries: VecDeque<Entry>,
-    /// The number of the first entry. Numbers count messages, without gaps.
+    /// The sequence number of the first entry. Unlike log indexes, these numbers have no gaps.
     first: u64,
-    /// None follows the end.
+    /// The scroll position, or `None` while the view follows the newest message.
     bottom: Option<Bottom>,
     /// How many messages there were when the view stopped following.
     seen: u64,
@@ -54,7 +54,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Adds what was delivered at `index`.
+    /// Appends the message that was delivered at `index`. Drops the oldest message if the history is full.
     pub(crate) fn push(&mut self, index: u64, message: &Message) {
         if self.entries.len() == MESSAGES_MAX {
             self.entries.pop_front();
@@ -74,22 +74,22 @@ impl History {
         self.entries.is_empty()
     }
 
-    /// The index of the last message; 0 before the first.
+    /// The log index of the last message, or 0 if the history is empty.
     pub(crate) fn last_index(&self) -> u64 {
         self.entries.back().map_or(0, |entry| entry.index)
     }
 
-    /// How wide the widest name has been.
+    /// The width of the widest sender name so far, in columns.
     pub(crate) fn name_width(&self) -> usize {
         self.name_width
     }
 
-    /// How many messages have come since the view stopped following; none while it follows.
+    /// The number of messages that arrived since the user scrolled up, or `None` while the view follows the newest one.
     pub(crate) fn unseen(&self) -> Option<u64> {
         self.bottom.map(|_| self.end() - self.seen)
     }
 
-    /// Goes to the end, and follows it.
+    /// Scrolls to the newest message and follows new ones.
     pub(crate) fn follow(&mut self) {
         self.bottom = None;
     }
@@ -108,7 +108,7 @@ impl History {
             .map_or(0, |entry| wrap::wrap(&entry.text, columns).len())
     }
 
-    /// The lowest row, wherever the view stands; none if there is nothing.
+    /// Returns the position of the bottom visible row, or `None` if the history is empty.
     fn bottom(&self, columns: usize) -> Option<Bottom> {
         let last = self
             .end()
@@ -125,7 +125,7 @@ impl History {
         Some(Bottom { number, rows })
     }
 
-    /// Scrolls by `rows` towards the beginning, as far as the screen stays full.
+    /// Scrolls up by `rows`, stopping when the first row reaches the top of the screen.
     pub(crate) fn scroll_up(&mut self, rows: usize, columns: usize, height: usize) {
         let Some(start) = self.bottom(columns) else {
             return;
@@ -154,7 +154,7 @@ impl History {
         self.bottom = Some(bottom);
     }
 
-    /// Scrolls by `rows` towards the end; at the end, follows it again.
+    /// Scrolls down by `rows`. At the end of the history, the view follows new messages again.
     pub(crate) fn scroll_down(&mut self, rows: usize, columns: usize) {
         if self.bottom.is_none() {
             return;
@@ -178,7 +178,7 @@ impl History {
         self.bottom = Some(bottom);
     }
 
-    /// The rows that are looked at, from the top: at most `height`, each text at most `columns` wide.
+    /// Returns at most `height` visible rows, from top to bottom, with the text wrapped to `columns`.
     pub(crate) fn visible(&self, columns: usize, height: usize) -> Vec<Row<'_>> {
         let mut rows = VecDeque::new();
         let Some(bottom) = self.bottom(columns) else {
@@ -205,7 +205,7 @@ impl History {
             };
             number = before;
         }
-        // A wider screen may leave room below.
+        // If the screen has become wider, the rows so far may not fill it. Add the rows below the anchor.
         let mut below = bottom;
         while let Some(entry) = self.entry(below.number).filter(|_| rows.len() < height) {
             for (at, text) in wrap::wrap(&entry.text, columns)
@@ -233,7 +233,7 @@ impl History {
     }
 }
 
-/// As much of `text` as is kept, for a screen, and how much is not.
+/// Truncates `text` to [`TEXT_LEN_MAX`] bytes, escapes it for the screen, and appends the number of bytes omitted.
 fn kept(text: &str) -> String {
     if text.len() <= TEXT_LEN_MAX {
         return wrap::printable(text);

@@ -1,4 +1,4 @@
-//! The line that is being typed: edited by what a terminal shows as characters, with the lines before it.
+//! The input line: an editor that works on grapheme clusters and can recall earlier lines.
 
 use std::collections::VecDeque;
 
@@ -7,17 +7,18 @@ use unicode_width::UnicodeWidthStr;
 
 /// How many lines are remembered.
 const LINES_MAX: usize = 100;
-/// The longest line, in bytes. More is not taken.
+/// The maximum length of a line, in bytes. Input beyond the limit is dropped.
 const LINE_LEN_MAX: usize = 64 << 10;
 
 /// A line editor.
 #[derive(Debug, Default)]
 pub(crate) struct Input {
     text: String,
-    /// A byte offset, at the border of a character as shown.
+    /// The cursor position, as a byte offset on a grapheme boundary.
     cursor: usize,
     before: VecDeque<String>,
-    /// Which of the lines before is shown, counted from the newest, and what was being typed.
+    /// While an earlier line is shown: its index in `before` (0 is the newest), and the unfinished line that it
+    /// replaced.
     recalled: Option<(usize, String)>,
 }
 
@@ -26,7 +27,8 @@ impl Input {
         &self.text
     }
 
-    /// Takes the line, and remembers it.
+    /// Returns the line and clears the editor. Saves the line for recall, unless it is blank or repeats the previous
+    /// one.
     pub(crate) fn take(&mut self) -> String {
         let text = std::mem::take(&mut self.text);
         (self.cursor, self.recalled) = (0, None);
@@ -37,8 +39,8 @@ impl Input {
         text
     }
 
-    /// Types `text`: newlines stay, tabulators too, other control characters are left out. Returns whether
-    /// all of it fitted.
+    /// Inserts `text` at the cursor, dropping control characters other than newlines and tabs. Returns `false` if the
+    /// text was truncated to fit the length limit.
     pub(crate) fn insert(&mut self, text: &str) -> bool {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut text: String = text
@@ -56,7 +58,7 @@ impl Input {
         fits
     }
 
-    /// What has come together at the cursor may be one character now: the cursor goes behind it.
+    /// Moves the cursor forward to a grapheme boundary, because an edit can merge the characters around the cursor.
     fn leave_character(&mut self) {
         while !self.is_border(self.cursor) {
             self.cursor += self.text[self.cursor..]
@@ -152,7 +154,7 @@ impl Input {
         self.leave_character();
     }
 
-    /// The line before the one that is shown.
+    /// Recalls the previous line.
     pub(crate) fn up(&mut self) {
         let at = self.recalled.as_ref().map_or(0, |(at, _)| at + 1);
         let Some(line) = self.before.get(at) else {
@@ -164,7 +166,7 @@ impl Input {
         self.end();
     }
 
-    /// The line behind the one that is shown; at last what was being typed.
+    /// Recalls the next line. After the newest one, restores the unfinished line.
     pub(crate) fn down(&mut self) {
         let Some((at, typed)) = self.recalled.take() else {
             return;
@@ -178,8 +180,8 @@ impl Input {
         self.end();
     }
 
-    /// What of the line is shown in `columns`, and in which of them the cursor stands: as much of what
-    /// stands before the cursor as there is room for, then what stands behind it.
+    /// Returns the part of the line that fits in `columns`, and the column of the cursor. Text before the cursor takes
+    /// priority, and text after it fills the remaining space.
     pub(crate) fn window(&self, columns: usize) -> (String, usize) {
         let columns = columns.max(1);
         let (mut shown, mut cursor) = (Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! The terminal: taken at the start and given back as it was, however the program ends.
+//! Switches the terminal to raw mode and the alternate screen, and restores it on exit or panic.
 
 use std::io::{self, Stdout};
 use std::sync::Once;
@@ -18,11 +18,11 @@ use ratatui::backend::CrosstermBackend;
 use super::app::App;
 use super::view;
 
-/// Whether the terminal is ours. A panic, on whatever thread, gives it back first, and nothing is drawn
-/// after that.
+/// Whether the terminal is in full-screen mode. A panic on any thread restores the terminal and clears this flag, which
+/// stops further drawing.
 static IS_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// The terminal while it is ours.
+/// The terminal in full-screen mode. Dropping this value restores the terminal.
 pub(crate) struct Screen {
     terminal: Terminal<CrosstermBackend<Stdout>>,
 }
@@ -47,8 +47,8 @@ impl Screen {
                 EnableBracketedPaste,
                 SetTitle(title)
             )?;
-            // One that was killed here before has left its screen behind. (`Terminal::clear` would ask the
-            // terminal where its cursor is, and not every terminal answers.)
+            // Clear anything that a killed process left on the screen. `Terminal::clear` would query the cursor
+            // position, and not every terminal answers.
             execute!(io::stdout(), Clear(ClearType::All))?;
             Terminal::new(CrosstermBackend::new(io::stdout()))
         };
@@ -64,7 +64,7 @@ impl Screen {
         Ok(())
     }
 
-    /// Draws all of it anew with the next frame.
+    /// Clears the screen, so that the next frame redraws everything.
     pub(crate) fn clear(&mut self) -> io::Result<()> {
         self.terminal.clear()
     }
@@ -78,7 +78,7 @@ impl Drop for Screen {
 
 fn restore() {
     if IS_TAKEN.swap(false, Ordering::SeqCst) {
-        // The terminal may be gone; then there is nothing to give back.
+        // Ignore errors: if the terminal is closed, there is nothing to restore.
         let _ = execute!(
             io::stdout(),
             DisableBracketedPaste,

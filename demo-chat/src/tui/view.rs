@@ -1,6 +1,6 @@
-//! Draws the screen: who and where this node is, who else, what was said, what is on its way, what is typed.
+//! Draws the screen: the node's status, the members, the history, the pending messages and the input line.
 //!
-//! On a low or narrow terminal the parts that can be missed go first; nothing is drawn outside of it.
+//! On a small terminal, the least important parts are omitted first. Nothing is drawn outside the terminal's area.
 
 use raft_actor::{NodeStatus, Phase, Role};
 use ratatui::Frame;
@@ -21,10 +21,10 @@ const GOOD: Style = Style::new().fg(Color::Indexed(71));
 const WARN: Style = Style::new().fg(Color::Indexed(179));
 const BAD: Style = Style::new().fg(Color::Indexed(167));
 const PLAIN: Style = Style::new();
-/// Colours that can be read on dark and on light, and told from one another.
+/// Colours that are easy to tell apart, and readable on both dark and light backgrounds.
 const NAME_COLOURS: [u8; 12] = [38, 107, 71, 169, 178, 69, 141, 203, 37, 208, 173, 132];
 
-/// How many own messages are listed below the history.
+/// The maximum number of the user's pending or failed messages that are listed below the history.
 const MAX_OWN_SHOWN: usize = 4;
 const NAME_WIDTH_MAX: usize = 16;
 const HINTS: [&str; 6] = [
@@ -65,14 +65,14 @@ fn name_style(name: &str) -> Style {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    // Its low bits are its weak ones.
+    // Use the high bits, because the low bits of this hash are poorly distributed.
     let colour = NAME_COLOURS[((hash >> 32) % NAME_COLOURS.len() as u64) as usize];
     Style::new()
         .fg(Color::Indexed(colour))
         .add_modifier(Modifier::BOLD)
 }
 
-/// Draws all of it.
+/// Draws the whole screen.
 pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     let area = frame.area();
     let height = usize::from(area.height);
@@ -141,7 +141,7 @@ pub(crate) fn draw(frame: &mut Frame<'_>, app: &mut App) {
     frame.render_widget(Paragraph::new(notice), hints);
 }
 
-/// The first `room` rows. If there are more, the last one says so.
+/// Truncates `rows` to `room` rows. If any are dropped, the last row shows an ellipsis.
 fn fit(mut rows: Vec<Line<'static>>, room: usize) -> Vec<Line<'static>> {
     match room {
         _ if rows.len() <= room => {}
@@ -153,7 +153,7 @@ fn fit(mut rows: Vec<Line<'static>>, room: usize) -> Vec<Line<'static>> {
     rows
 }
 
-/// What the last key or command led to: an error may say in several rows what to do.
+/// Wraps the notice about the last key or command into rows. An error with advice may need several.
 fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
     let notice = app.notice.iter();
     notice
@@ -162,7 +162,7 @@ fn notice_rows(app: &App, columns: usize) -> Vec<Line<'static>> {
         .collect()
 }
 
-/// The first hints, as many as there is room for.
+/// Joins as many hints as fit in `columns`, starting with the first.
 fn hints_that_fit(columns: usize) -> String {
     let mut line = String::new();
     for hint in HINTS {
@@ -184,7 +184,7 @@ fn last_row(area: Rect) -> Rect {
     row.intersection(area)
 }
 
-/// Who this is, and where: as much of it as there is room for, the most telling first.
+/// Builds the header: the user's name, then as many status fields as fit, the most important first.
 fn header_line(app: &App, columns: u16) -> Line<'static> {
     let columns = usize::from(columns);
     let name = wrap::cut(&app.name, columns.saturating_sub(2));
@@ -244,7 +244,7 @@ fn facts(app: &App) -> Vec<(String, Style)> {
     facts
 }
 
-/// All nodes, with as much on each as there is room for.
+/// Lists all members on one line, with as much detail as fits in `columns`.
 fn members_line(status: &NodeStatus, columns: u16) -> Line<'static> {
     let line = |detail: u8| {
         let mut spans = vec![Span::raw(" ")];
@@ -295,7 +295,7 @@ fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
     app.page = (text_width, usize::from(area.height));
 
     let rows = app.history.visible(text_width, usize::from(area.height));
-    // The newest stand at the bottom, where the eyes are.
+    // Align the messages to the bottom, so that the newest is next to the input line.
     let above = usize::from(area.height).saturating_sub(rows.len());
     let mut lines = vec![Line::default(); above];
     for row in rows {
@@ -319,7 +319,7 @@ fn draw_history(frame: &mut Frame<'_>, app: &mut App, area: Rect) {
     frame.render_widget(Paragraph::new(lines), area);
 }
 
-/// What to say while there is no history.
+/// Returns the placeholder text for an empty history.
 fn why_empty(app: &App) -> Vec<(String, Style)> {
     let Some(status) = &app.status else {
         let is_connected = matches!(app.connection, Some(Connection::Connected { .. }));
@@ -404,7 +404,7 @@ fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) 
     for line in lines {
         rows.extend(wrap::wrap(&crate::chat::one_line(&line), columns));
     }
-    // The newest logs matter most; of the rest the beginning does.
+    // If the text does not fit, show the end of the logs, but the beginning of any other overlay.
     let skip = if overlay == Overlay::Logs {
         rows.len().saturating_sub(height)
     } else {
@@ -422,7 +422,7 @@ fn draw_overlay(frame: &mut Frame<'_>, app: &App, overlay: Overlay, area: Rect) 
     frame.render_widget(Paragraph::new(lines), area);
 }
 
-/// Says that the newest messages are out of view, and how many came meanwhile.
+/// While the history is scrolled up, draws an indicator with the number of new messages below.
 fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
     let text = match app.history.unseen() {
         Some(0) => " ↓ more below ".to_owned(),
@@ -436,7 +436,7 @@ fn draw_unseen(frame: &mut Frame<'_>, app: &App, row: Rect) {
     frame.render_widget(Paragraph::new(text).style(style), area);
 }
 
-/// The newest own messages that are not in the history, in at most `room` rows.
+/// Formats the user's newest messages that are not in the history, in at most `room` rows.
 fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
     let last = |count: usize| {
         let (hidden, shown) = app.own.split_at(app.own.len() - count);
@@ -449,20 +449,20 @@ fn own_rows(app: &App, columns: usize, room: usize) -> Vec<Line<'static>> {
         all @ ..=MAX_OWN_SHOWN => all,
         _ => MAX_OWN_SHOWN - 1,
     };
-    // Only the newest one may take more than half of the room.
+    // Show several messages only if they fit in half of the available rows. Otherwise show only the newest.
     let several = (2..=most)
         .rev()
         .map(last)
         .find(|rows| rows.len() <= room / 2);
     let mut rows = several.unwrap_or_else(|| last(most.min(1)));
     if rows.len() > room && most > 1 {
-        // The count of the others matters least.
+        // Drop the "… and N more" row first.
         rows.remove(0);
     }
     fit(rows, room)
 }
 
-/// The beginning of the text, and its outcome in full.
+/// Formats one of the user's messages: its text, truncated to fit, and its full outcome.
 fn own_message_rows(Own { text, state, .. }: &Own, columns: usize) -> Vec<Line<'static>> {
     let (mark, what, style) = match state {
         OwnState::Sending | OwnState::Committed(_) => (" … ", "sending".to_owned(), DIM),

@@ -1,4 +1,4 @@
-//! What the screen looks like, at sizes from nothing to plenty.
+//! Tests the rendering of the screen at terminal sizes from zero upwards.
 
 use raft_actor::{NodeFailure, NodeId, NodeStatus, Phase};
 use ratatui::Terminal;
@@ -262,7 +262,7 @@ fn no_size_and_no_content_panics() {
     ] {
         for overlay in overlays {
             app.overlay = overlay;
-            // Every width and every height occurs, in a quarter of their combinations.
+            // Test a quarter of the combinations, chosen so that every width and every height occurs.
             for width in 0..30 {
                 for height in (width % 4..16).step_by(4) {
                     draw(app, width, height);

@@ -1,4 +1,5 @@
-//! Text in columns: what a terminal shows as one character may be several code points, and two columns wide.
+//! Measures, truncates and wraps text in terminal columns. One displayed character may consist of several code points,
+//! and may be two columns wide.
 
 use unicode_segmentation::UnicodeSegmentation;
 use unicode_width::UnicodeWidthStr;
@@ -10,7 +11,7 @@ pub(crate) fn width(text: &str) -> usize {
     text.graphemes(true).map(UnicodeWidthStr::width).sum()
 }
 
-/// `text` with what would disturb a screen written out: newlines stay, tabulators become blanks.
+/// Escapes the characters that would corrupt the screen. Newlines are kept, and each tab becomes four spaces.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -24,7 +25,7 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
-/// `text` in at most `columns`, with an ellipsis if something had to go.
+/// Truncates `text` to at most `columns`. Truncated text ends with an ellipsis.
 pub(crate) fn cut(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
@@ -43,7 +44,7 @@ pub(crate) fn cut(text: &str, columns: usize) -> String {
     out
 }
 
-/// `text` in rows of at most `columns`, broken between words where that is possible. At least one row.
+/// Wraps `text` into rows of at most `columns`, breaking between words where possible. Returns at least one row.
 pub(crate) fn wrap(text: &str, columns: usize) -> Vec<String> {
     let mut rows = Vec::new();
     for paragraph in text.split('\n') {
@@ -54,7 +55,7 @@ pub(crate) fn wrap(text: &str, columns: usize) -> Vec<String> {
 
 fn wrap_paragraph(text: &str, columns: usize, rows: &mut Vec<String>) {
     let (mut row, mut row_width) = (String::new(), 0);
-    // Where in the row a word begins, and how wide the row is up to there.
+    // The byte offset of the last word in the row, and the width of the row before that word.
     let mut word = None;
     for grapheme in text.graphemes(true) {
         let grapheme_width = grapheme.width();
