@@ -33,7 +33,7 @@ metadata:
   name: kv
 spec:
   serviceName: kv-peers
-  # One pod for each address in --cluster. Before you change this, read docs/deploy.md.
+  # One pod for each address in --cluster-start. Before you change this, read docs/deploy.md.
   replicas: 3
   # By default, the second pod starts when the first is ready, which needs the second. Updates still replace one pod at
   # a time, and wait until it is ready.
@@ -73,7 +73,7 @@ spec:
           command: [kv]
           args:
             # The same command founds the cluster, restarts a node, and replaces a node that has lost its volume.
-            - --cluster=kv-0.kv-peers:7001,kv-1.kv-peers:7001,kv-2.kv-peers:7001
+            - --cluster-start=kv-0.kv-peers:7001,kv-1.kv-peers:7001,kv-2.kv-peers:7001
             - --at=$(POD_NAME).kv-peers:7001
             # The pod's own name may not resolve yet when it starts.
             - --listen=0.0.0.0:7001

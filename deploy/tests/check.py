@@ -44,7 +44,7 @@ def unit_setting(key):
 def unit_commands():
     """Returns the arguments of each node by its host name, and creates its certificate."""
     command = unit_setting("ExecStart")
-    hosts = re.findall(r"([\w.-]+):7001", re.search(r"--cluster=(\S+)", command)[1])
+    hosts = re.findall(r"([\w.-]+):7001", re.search(r"--cluster-start=(\S+)", command)[1])
     certificates = [["node", "--ca", WORK, "--name", host, "--host", "127.0.0.1"] for host in hosts]
     for arguments in [["ca"], *certificates]:
         subprocess.run([PROGRAMS / "raftctl", "cert", *arguments, "--out", WORK], check=True, stdout=subprocess.DEVNULL)
@@ -205,7 +205,7 @@ def check_restore(cluster, only_joins):
     cluster.lose_volumes()
     if only_joins:
         for words in cluster.commands.values():
-            words[:] = [word.replace("--cluster=", "--cluster=join=") for word in words]
+            words[:] = [word.replace("--cluster-start=", "--cluster-start=join=") for word in words]
         command = [*cluster.command_line(cluster.hosts[0]), "--join-timeout=1s"]
         code = subprocess.run(command, env=cluster.environment, capture_output=True, timeout=TIMEOUT_SECONDS).returncode
         require(code == 2, f"{cluster.recipe}: a node that only joins exits with {code} without a cluster")

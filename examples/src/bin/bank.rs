@@ -31,7 +31,7 @@ struct Args {
 }
 
 /// Moves money to an account, and opens it if necessary. Without `from`, this is a deposit.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Transfer {
     from: Option<String>,
     to: String,
@@ -163,4 +163,42 @@ async fn main() -> Result<()> {
     }
     reports.join_all().await.into_iter().for_each(print);
     Ok(raft.shutdown().await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::testing::{Rng, check};
+
+    use super::*;
+
+    fn random_transfer(rng: &mut Rng) -> Transfer {
+        Transfer {
+            from: rng.bool().then(|| rng.char('a'..='c').to_string()),
+            to: rng.char('a'..='c').to_string(),
+            amount: rng.u32(..100),
+        }
+    }
+
+    fn all_rows(bank: &OnDisk<Sqlite<Bank>>) -> Vec<String> {
+        let sql = "SELECT printf('%s has %d', name, balance) FROM accounts
+            UNION ALL SELECT printf('%d: %Q to %Q, %d', id, sender, receiver, amount) FROM transfers
+            ORDER BY 1";
+        let mut select = bank.connection().prepare(sql).unwrap();
+        let rows = select.query_map([], |row| row.get::<_, String>(0)).unwrap();
+        rows.map(|row| row.unwrap()).collect()
+    }
+
+    fn balances_equal_deposits(bank: &OnDisk<Sqlite<Bank>>) -> bool {
+        let sql = "SELECT (SELECT total(balance) FROM accounts)
+            = (SELECT total(amount) FROM transfers WHERE sender IS NULL)";
+        let db = bank.connection();
+        db.query_row(sql, [], |row| row.get(0)).unwrap()
+    }
+
+    #[test]
+    fn the_bank_is_replicated_correctly() {
+        check(OnDisk::<Sqlite<Bank>>::new, random_transfer, all_rows)
+            .invariant(balances_equal_deposits)
+            .run();
+    }
 }

@@ -183,3 +183,15 @@ fn run_parent() -> Result<()> {
     );
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::testing::check;
+
+    use super::*;
+
+    #[test]
+    fn the_counter_is_replicated_correctly() {
+        check(Counter::default, |rng| rng.u64(..100), |counter| counter.0).run();
+    }
+}

@@ -107,3 +107,16 @@ async fn main() -> Result<()> {
     println!("all nodes agree on {}", results[0]);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::testing::{Rng, check};
+
+    use super::*;
+
+    #[test]
+    fn the_choice_is_replicated_correctly() {
+        let restaurant = |rng: &mut Rng| format!("restaurant {}", rng.u8(..3));
+        check(Dinner::default, restaurant, |dinner| dinner.0.clone()).run();
+    }
+}

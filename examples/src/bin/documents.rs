@@ -29,7 +29,7 @@ struct Args {
     server: HttpArgs,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Command {
     /// With `if_revision`, the command is refused unless the document has this revision. A missing document has 0.
     Put {
@@ -57,7 +57,7 @@ enum Query {
 }
 
 /// The value in the database. Its key is the id.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Stored {
     revision: u64,
     /// The log time of the last change.
@@ -174,4 +174,39 @@ async fn main() -> anyhow::Result<()> {
     };
     server.shutdown().await;
     Ok(result?)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::testing::{Rng, check};
+
+    use super::*;
+
+    fn random_command(rng: &mut Rng) -> Command {
+        let id = rng.char('a'..='c').to_string();
+        match rng.u8(..4) {
+            0 => Command::Delete { id },
+            number => Command::Put {
+                id,
+                document: json!({ "number": number }),
+                if_revision: rng.bool().then(|| rng.u64(..3)),
+            },
+        }
+    }
+
+    fn all_documents(db: &OnDisk<Rocks<Documents>>) -> Vec<(String, Stored)> {
+        let mut documents = Vec::new();
+        for item in db.database().iterator(IteratorMode::Start) {
+            let (id, bytes) = item.unwrap();
+            let id = String::from_utf8(id.into_vec()).unwrap();
+            documents.push((id, rmp_serde::from_slice(&bytes).unwrap()));
+        }
+        documents
+    }
+
+    #[test]
+    fn the_documents_are_replicated_correctly() {
+        let new = OnDisk::<Rocks<Documents>>::new;
+        check(new, random_command, all_documents).run();
+    }
 }

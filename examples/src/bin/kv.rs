@@ -42,9 +42,9 @@ const MAX_VALUE_BYTES: usize = 256 << 10;
 #[command(mut_arg("http", |flag| flag.required(true)))]
 #[command(mut_arg("cluster_start", |flag| flag.visible_alias("cluster")))]
 struct Args {
-    /// Instead of --cluster: the addresses (--at) of one or more members of the cluster to join.
+    /// Instead of --cluster-start: the addresses (--at) of one or more members of the cluster to join.
     ///
-    /// Without --cluster and --join, a node with an empty folder starts a new cluster.
+    /// Without --cluster-start and --join, a node with an empty folder starts a new cluster.
     #[arg(long, value_name = "ADDRESS,...", value_delimiter = ',')]
     #[arg(conflicts_with = "cluster_start")]
     join: Vec<String>,
@@ -70,27 +70,27 @@ impl Args {
 
 const EXAMPLES: &str = "\
 Start or restart one of three nodes, also after the loss of its folder:
-  kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
+  kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
 
 Without a list, start a new cluster, or restart a node that has data in its folder:
-  kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1
+  kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start lead
 
 Add a node to the cluster:
-  kv --http 127.0.0.1:8002 --at 127.0.0.1:7002 --data data/2 --join 127.0.0.1:7001
+  kv --http 127.0.0.1:8002 --at 127.0.0.1:7002 --data data/2 --cluster-start join=127.0.0.1:7001
 
-The same without the names of the flags:
+The same in short form, in which every failure has the exit code 1:
   kv 127.0.0.1:8002 127.0.0.1:7002 data/2 127.0.0.1:7001";
 
 type Node = State<Addr<RaftActor>>;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Command {
     Put { key: String, value: String },
     Delete { key: String },
 }
 
 /// A value with the line break that ends a response. The store, its snapshots and all responses share one copy.
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "String")]
 struct Value(Arc<str>);
 
@@ -295,7 +295,7 @@ async fn main() -> ExitCode {
         3 => eprintln!("{error}"),
         _ => eprintln!("Error: {error:?}"),
     }
-    // Scripts for earlier versions, which did not have --cluster, expect 1 for every failure.
+    // Scripts for earlier versions, which did not have --cluster-start, expect 1 for every failure.
     match matches.contains_id("cluster_start") {
         true => exit_code(&error).into(),
         false => ExitCode::FAILURE,
@@ -325,14 +325,12 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let server = Server::bind(http.keep_own_routes_open())
         .map_err(|error| anyhow::anyhow!("--http: {error}"))?;
 
-    let start = async {
-        match args.join.is_empty() {
-            true => RaftActor::start_with(config, Store::default()).await,
-            false => RaftActor::join_with(config, args.join, Store::default()).await,
-        }
+    let config = match args.join.is_empty() {
+        true => config,
+        false => config.join(args.join),
     };
     let node = tokio::select! {
-        node = start => node?,
+        node = RaftActor::start_with(config, Store::default()) => node?,
         () = signals.wait_for_shutdown(&server) => return Ok(()),
     };
     server.attach(&node, api(&node)).await?;
@@ -350,4 +348,27 @@ async fn run(args: Args) -> anyhow::Result<()> {
     // Waits for running requests, such as the one to `/leave`.
     server.shutdown().await;
     Ok(result?)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::testing::{Rng, check};
+
+    use super::*;
+
+    fn random_command(rng: &mut Rng) -> Command {
+        let key = rng.char('a'..='c').to_string();
+        let value = rng.alphabetic().to_string().repeat(rng.usize(..3));
+        match rng.bool() {
+            true => Command::Put { key, value },
+            false => Command::Delete { key },
+        }
+    }
+
+    #[test]
+    fn the_store_is_replicated_correctly() {
+        check(Store::default, random_command, |store| store.0.clone())
+            .invariant(|store| store.0.values().all(|value| value.0.ends_with('\n')))
+            .run();
+    }
 }

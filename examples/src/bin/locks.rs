@@ -27,14 +27,14 @@ struct Args {
 }
 
 /// What to do with a lock.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Action {
     Acquire { seconds: u32 },
     Renew { token: u64, seconds: u32 },
     Release { token: u64 },
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Lease {
     token: u64,
     end_ms: u64,
@@ -173,11 +173,37 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use raft_actor::NodeId;
-    use raft_actor::testing::TestCluster;
+    use raft_actor::testing::{Rng, TestCluster, check};
 
     use super::*;
 
     const LEASE: Duration = Duration::from_secs(2);
+
+    fn random_command(rng: &mut Rng) -> (String, Action) {
+        // With a low term and index, the token is sometimes the holder's.
+        let token = (rng.u64(..3) << 32) + rng.u64(..10);
+        let seconds = rng.u32(..10);
+        let action = match rng.u8(..3) {
+            0 => Action::Acquire { seconds },
+            1 => Action::Renew { token, seconds },
+            _ => Action::Release { token },
+        };
+        (rng.char('a'..='b').to_string(), action)
+    }
+
+    fn each_lease_has_one_timer(locks: &Locks) -> bool {
+        let leases = locks.leases.iter();
+        let ends = leases.map(|(name, lease)| (lease.end_ms, name.clone()));
+        locks.ends == ends.collect::<BTreeSet<_>>()
+    }
+
+    #[test]
+    fn the_locks_are_replicated_correctly() {
+        let view = |locks: &Locks| (locks.leases.clone(), locks.ends.clone());
+        check(Locks::default, random_command, view)
+            .invariant(each_lease_has_one_timer)
+            .run();
+    }
 
     async fn acquire(raft: &Raft, seconds: u32) -> Result<u64> {
         let command = ("door".to_owned(), Action::Acquire { seconds });

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
-use raft_actor::{Config, Event, Events, NodeId, Position, Raft};
+use raft_actor::{Config, NodeId, Position, Raft, Update, Updates};
 
 /// Three nodes with a worker that follows the log and, after a restart, continues where it stopped.
 #[derive(Parser)]
@@ -26,7 +26,7 @@ const ORDERS: usize = 20;
 const ORDERS_BEFORE_STOP: usize = 8;
 
 struct Worker {
-    events: Events,
+    updates: Updates,
     /// One line for each mail: the term, the index and the text of the order.
     outbox: File,
     /// The term and the index of the last order that was mailed.
@@ -35,8 +35,8 @@ struct Worker {
 
 impl Worker {
     async fn start(node: &Raft, outbox: &Path) -> Result<Self> {
-        let events = node.subscribe(Position::Cursor("mailer".into())).await?;
-        println!("the worker starts at entry {}", events.first());
+        let updates = node.updates(Position::Cursor("mailer".into())).await?;
+        println!("the worker starts at entry {}", updates.subscription().next);
         let file = File::options().create(true).append(true).open(outbox)?;
         let last_mailed = match fs::read_to_string(outbox)?.lines().last() {
             Some(mail) => {
@@ -47,7 +47,7 @@ impl Worker {
             None => (0, 0),
         };
         Ok(Self {
-            events,
+            updates,
             outbox: file,
             last_mailed,
         })
@@ -56,13 +56,16 @@ impl Worker {
     /// Waits for the next order that was not mailed yet, and mails it.
     async fn mail_next(&mut self) -> Result<()> {
         loop {
-            let order = match self.events.recv().await? {
-                Event::Delivered(order) => order,
+            let (at, order) = match self.updates.recv().await? {
+                Update::Command { at, command, .. } => (at, command),
                 // The node has neither a state machine nor `Config::retention`, so it keeps its whole log.
-                Event::Snapshot(_) | Event::Gap { .. } => bail!("orders were removed from the log"),
+                Update::Snapshot(_) | Update::Gap { .. } => {
+                    bail!("orders were removed from the log")
+                }
+                _ => continue,
             };
-            let (term, index) = (order.term.0, order.index.0);
-            let text = String::from_utf8_lossy(&order.command);
+            let (term, index) = (at.term.0, at.index.0);
+            let text = String::from_utf8_lossy(&order);
             if (term, index) <= self.last_mailed {
                 println!("skipped {text}, which was already mailed");
                 continue;
