@@ -16,7 +16,8 @@ not healthy, and with 4 if there is no leader or no healthy majority, or the URL
 Start with `raftctl --node URL status` for a running cluster, or with `raftctl log status DIR` for the data folder of \
 each node. Without --yes, no command for a data folder changes it.";
 
-/// Administers running clusters; inspects, checks, backs up, converts, repairs and recovers data folders; creates certificates.
+/// Administers running clusters, creates certificates, and inspects, checks, backs up, converts, repairs and recovers
+/// data folders.
 ///
 /// DIR is the data folder of a node. Commands that only read can be used while the node runs, and change nothing.
 #[derive(Debug, Parser)]
@@ -38,7 +39,7 @@ pub(crate) enum Command {
     /// Inspect and check the log.
     #[command(subcommand)]
     Log(LogCommand),
-    /// List the members of a running cluster, or those that a data folder records and has in its log.
+    /// List the members of a running cluster, or the members stored in a data folder's records and log.
     Members {
         /// The data folder. Without it, the command asks a running node.
         dir: Option<PathBuf>,
@@ -63,18 +64,18 @@ pub(crate) enum Command {
     /// Check and unpack a backup, and make it the only voter of a new cluster.
     ///
     /// Use this when all nodes are lost, or to make a copy of a cluster. Run it for one node only, on any machine. The
-    /// other nodes join that one with empty folders.
+    /// other nodes then join that node with empty folders.
     Restore(RestoreArgs),
     /// Convert the data folder of a stopped node to the other store: from RocksDB to segments, or back.
     ///
-    /// Everything is checked and copied to the folder TO, with which the node then continues as the same member. DIR is
-    /// disabled permanently. Convert one node at a time: the nodes of a cluster can use different stores. If the command is
-    /// interrupted, run it again with the same arguments. Without --yes, it only prints what it would do.
+    /// Everything is checked and copied to the folder TO. The node then runs on TO as the same member, and DIR is
+    /// disabled permanently. Convert one node at a time: the nodes of a cluster can use different stores. If the
+    /// command is interrupted, run it again with the same arguments. Without --yes, it only prints what it would do.
     Convert(ConvertArgs),
     /// Write a repaired copy of the damaged data folder of a stopped node.
     ///
-    /// Damaged entries and snapshots are taken from the sources in --from, but only if Raft's log matching proves that they
-    /// fit. The term and the vote come only from DIR. Neither DIR nor a source is changed.
+    /// Damaged entries and snapshots are replaced from the sources in --from, but only if Raft's log matching proves
+    /// that the replacements fit. The term and the vote come only from DIR. Neither DIR nor a source is changed.
     ///
     /// A complete copy starts as the same node: never start DIR again. Otherwise, the command says what is missing and
     /// exits with 1, and the copy only starts after `recover`.
@@ -84,19 +85,19 @@ pub(crate) enum Command {
     Repair(RepairArgs),
     /// Let the remaining nodes continue after the permanent loss of a majority. This is the last resort.
     ///
-    /// Stop all remaining nodes, run this on the data folder of EACH of them with the same --voters, and start them again.
-    /// Entries that only the lost nodes had are lost, even if they were acknowledged. Without --yes, the command only
-    /// prints the consequences. If a majority of the voters can still be started, start it instead.
+    /// Stop all remaining nodes, run this on the data folder of EACH of them with the same --voters, and start them
+    /// again. Entries that only the lost nodes had are lost, even if they were acknowledged. Without --yes, the command
+    /// only prints the consequences. If a majority of the voters can still be started, start it instead.
     Recover(RecoverArgs),
     /// Create certificates for TLS between the nodes: a CA, and a certificate for each node.
     ///
-    /// They are meant for development and small clusters. With a CA of your own, give each node a certificate for the DNS
-    /// name node-ID that allows both servers and clients.
+    /// They are meant for development and small clusters. With a CA of your own, give each node a certificate for the
+    /// DNS name node-ID that allows both server and client authentication.
     #[command(subcommand)]
     Cert(CertCommand),
     /// Print completions for a shell, for example with `source <(raftctl completions bash)`.
     Completions {
-        /// The shell that uses them.
+        /// The shell to print completions for.
         shell: clap_complete::Shell,
     },
 }
@@ -135,7 +136,7 @@ pub(crate) struct CertNodeArgs {
     /// The DNS name by which other nodes identify this one [default: node-ID].
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// An additional name or IP address for the certificate, as a certificate for --http-cert needs. Nodes ignore it.
+    /// An additional DNS name or IP address, needed to use the certificate with --http-cert. Nodes ignore it.
     #[arg(long = "host", value_name = "HOST", value_parser = host)]
     pub(crate) hosts: Vec<String>,
     /// How many days the certificate is valid.
@@ -160,7 +161,8 @@ pub(crate) enum LogCommand {
     },
     /// Print the entries of the log, one per line.
     ///
-    /// Commands in MessagePack are shown as JSON, and all others as text. With --json, the former are in the field `command`.
+    /// MessagePack commands are shown as JSON, and all others as text. With --json, a MessagePack command is in the
+    /// field `command`.
     Entries(EntriesArgs),
     /// Read and check every entry, every record and the snapshot, and list all problems.
     ///
@@ -193,8 +195,8 @@ pub(crate) struct EntriesArgs {
 pub(crate) enum SnapshotCommand {
     /// Check the snapshot and write it to a file.
     Export(ExportArgs),
-    /// Install an exported snapshot from the same cluster in the data folder of a stopped node, as if the leader had sent
-    /// it.
+    /// Install an exported snapshot from the same cluster in the data folder of a stopped node, as if the leader had
+    /// sent it.
     ///
     /// Without --yes, the command only prints what it would do. If the log contains the last entry of the snapshot, the
     /// entries after it stay. Otherwise, the snapshot replaces the whole log.
@@ -234,7 +236,7 @@ pub(crate) struct BackupArgs {
     pub(crate) path: PathBuf,
     /// The folder for the copy. It must be empty or not exist.
     pub(crate) to: Option<PathBuf>,
-    /// Download what a node has, even without a leader. Acknowledged commands can be missing.
+    /// Download a node's current data, even without a leader. Acknowledged commands can be missing.
     #[arg(long, conflicts_with = "to")]
     pub(crate) stale: bool,
 }
@@ -273,8 +275,8 @@ pub(crate) struct RepairArgs {
 pub(crate) struct RecoverArgs {
     /// The data folder of a remaining node.
     pub(crate) dir: PathBuf,
-    /// The ids or addresses of the remaining nodes, which will be the only voters, for example 1,2. Use the same list on
-    /// each of them.
+    /// The ids or addresses of the remaining nodes, which will be the only voters, for example 1,2. Use the same list
+    /// on each of them.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', required = true)]
     pub(crate) voters: Vec<MemberArg>,
     /// Recover the folder. Without this flag, nothing is changed.

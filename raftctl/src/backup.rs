@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::out::{Exit, Out};
 use crate::text;
 
-/// What a backup is for, and what it is not for.
+/// The advice printed after a backup: how to use the copy, and how not to.
 const PURPOSE: &str = "\
 Use it to read the data, for `raftctl snapshot export`, and for `raftctl restore`.
 Never start it as the node while other members of the cluster run: it lacks the votes and the entries that the node has
@@ -18,7 +18,7 @@ pub(crate) fn backup(from: &Path, to: &Path, out: &mut Out) -> anyhow::Result<Ex
     print_summary(to, &offline::backup(from, to)?, PURPOSE, out)
 }
 
-/// Says what the backup at `to` contains.
+/// Prints what the backup at `to` contains, followed by `purpose`.
 pub(crate) fn print_summary(
     to: &Path,
     copied: &BackupSummary,

@@ -1,8 +1,9 @@
 //! `raftctl cert ca` and `raftctl cert node`: a CA for development, and the nodes' certificates.
 //!
-//! Invariants: nothing is replaced without `--force`, and then at once, by a rename, so that a running node finds the
-//! old file or the new one; a key is never readable by others, except that on Windows it inherits the access list
-//! of its folder; what is put in place is what a node would start with.
+//! Invariants:
+//! - A file is replaced only with `--force`, and atomically, so a running node reads either the old or the new file.
+//! - Only its owner can read a key. On Windows, a key inherits the access list of its folder instead.
+//! - A node's certificate and key get their final names only after they pass the checks that a node runs at startup.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -25,10 +26,10 @@ use crate::out::{Exit, Out};
 const CA_CERT: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Certificates are valid from a little before they are made: the hosts' clocks differ.
+/// How far the start of a certificate's validity is backdated, to allow for clock skew between hosts.
 const SINCE: Duration = Duration::from_secs(60 * 60);
 
-/// A file is there already, and may not be replaced.
+/// An output file already exists, and `--force` was not given.
 #[derive(Debug, thiserror::Error)]
 #[error("{} already exists, and nothing was changed: to replace it, use --force", .0.display())]
 pub(crate) struct Exists(PathBuf);
@@ -38,7 +39,7 @@ pub(crate) fn ca(args: &CertCaArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    // Two CAs have two names, so that nobody takes one for the other.
+    // The name includes part of the key identifier, so that different CAs can be told apart.
     let number: String = params
         .key_identifier(&key)
         .iter()
@@ -162,7 +163,7 @@ fn named(name: &str) -> DistinguishedName {
     names
 }
 
-/// Makes it valid from about now on; gives the end.
+/// Makes the certificate valid from [`SINCE`] ago until `days` days from now. Returns the expiry time.
 fn valid_for(params: &mut CertificateParams, days: u16) -> SystemTime {
     let unix = SystemTime::UNIX_EPOCH;
     let now = SystemTime::now().duration_since(unix).unwrap_or_default();
@@ -173,7 +174,7 @@ fn valid_for(params: &mut CertificateParams, days: u16) -> SystemTime {
     unix + end
 }
 
-/// A certificate and its key, on the way to their places.
+/// The output files for a certificate and its key. Both are written under temporary names, and then published.
 struct Made {
     paths: [PathBuf; 2],
     force: bool,
@@ -205,7 +206,7 @@ impl Made {
             .map(|(path, (content, mode))| (path, content, mode))
         {
             let write = || {
-                // What an earlier attempt has left may have another mode.
+                // A file left by an earlier attempt may have different permissions.
                 match fs::remove_file(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                     _ => {}
@@ -219,7 +220,8 @@ impl Made {
         Ok(())
     }
 
-    /// Puts both in place, the key first: until the certificate follows, a running node keeps what it has.
+    /// Moves both files to their final names, the key first. A running node keeps using its old key and certificate
+    /// until the new certificate is in place too.
     fn publish(&self) -> anyhow::Result<()> {
         for (from, to) in self.unpublished().iter().zip(&self.paths).rev() {
             let place = || {
@@ -240,7 +242,7 @@ impl Made {
 
     fn discard(&self) {
         for path in self.unpublished() {
-            // It is of no use, and harms nobody.
+            // Errors are ignored, because a leftover temporary file is harmless.
             let _ = fs::remove_file(path);
         }
     }

@@ -1,20 +1,20 @@
-//! Commands in MessagePack, as the typed API and the chat write them, converted to JSON.
+//! Converts MessagePack commands, as written by the typed API and the chat example, to JSON.
 
 use rmpv::ValueRef;
 use rmpv::decode::read_value_ref_with_max_depth;
 use serde::{Serialize, Serializer};
 
-/// Deeper commands are shown as bytes, because parsers of JSON refuse more than about 128 levels.
+/// The nesting limit. Deeper commands are shown as bytes, because JSON parsers reject more than about 128 levels.
 const MAX_DEPTH: usize = 120;
-/// The type of the extension with which the library encodes `Some(None)`. Its only byte counts the `Some`s.
+/// The MessagePack extension type that the library uses for `Some(None)`. Its only byte is the number of `Some`s.
 const NESTED_NIL: i8 = 0x6e;
 
-/// A command that serializes as the most similar JSON.
+/// A decoded command, which serializes to its closest JSON equivalent.
 pub(crate) struct Command<'a>(ValueRef<'a>);
 
 impl<'a> Command<'a> {
-    /// Returns `None` unless all of `data` is one value of MessagePack, and is not text. Short texts can be both: `5` is
-    /// also the number 53.
+    /// Returns `None` if `data` is text, or is not exactly one MessagePack value. Text takes precedence because short
+    /// input is ambiguous: the text `5` is also the MessagePack number 53.
     pub(crate) fn decode(mut data: &'a [u8]) -> Option<Self> {
         if str::from_utf8(data).is_ok_and(|text| !text.starts_with(char::is_control)) {
             return None;
@@ -63,7 +63,7 @@ impl Serialize for Json<'_> {
     }
 }
 
-/// Text as a string, and other bytes as an array of numbers.
+/// Serializes valid UTF-8 as a string, and other bytes as an array of numbers.
 fn bytes<S: Serializer>(data: &[u8], to: S) -> Result<S::Ok, S::Error> {
     match str::from_utf8(data) {
         Ok(text) => text.serialize(to),

@@ -1,4 +1,4 @@
-//! `raftctl log entries`: streamed, one entry on a line.
+//! `raftctl log entries`: streams the log, one entry per line.
 
 use raft_actor::{ClusterFormation, LogEntryData, ProposalId, SessionId, VersionSwitch};
 use raft_core::membership::Configuration;
@@ -11,12 +11,12 @@ use crate::command::Command;
 use crate::out::{Exit, Out};
 use crate::{log, text};
 
-/// So much of an entry's data is shown unless all of it is asked for.
+/// The number of bytes of an entry's data that are shown without `--data`.
 const PREVIEW_BYTES: usize = 60;
-/// The same for a command that is shown as JSON.
+/// The number of characters of a command's JSON that are shown without `--data`.
 const PREVIEW_CHARS: usize = 100;
 
-/// The arguments describe a range without entries, whatever the log contains.
+/// The requested range is empty, because `--through` is lower than `--from`.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the range from entry {from} through entry {through} is empty: --through must not be lower than --from"
@@ -61,7 +61,7 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
     let (id, size) = (entry.id, entry.data.len());
     let kind = kind(entry.kind);
     let words = in_words(entry);
-    // A command is shown without the library's envelope around it; what has none is shown as it is.
+    // Strip the library's envelope from a command. Data without an envelope is shown unchanged.
     let (name, data) = match command(entry) {
         Some((id, command)) => (id, command),
         None => (None, entry.data.clone()),
@@ -118,7 +118,7 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
     ))
 }
 
-/// The command of an entry that has one, and its name.
+/// Returns the proposal id, if any, and the command of an entry, or `None` if the entry contains no command.
 fn command(entry: &Entry) -> Option<(Option<ProposalId>, bytes::Bytes)> {
     match (entry.kind, LogEntryData::decode(&entry.data)?) {
         (EntryKind::Command, (_, LogEntryData::Command { id, command })) => Some((id, command)),
@@ -126,7 +126,7 @@ fn command(entry: &Entry) -> Option<(Option<ProposalId>, bytes::Bytes)> {
     }
 }
 
-/// The kind for scripts. These names are part of the JSON output.
+/// Returns the name of an entry kind. These names are part of the JSON output, so scripts depend on them.
 fn kind(kind: EntryKind) -> &'static str {
     match kind {
         EntryKind::Noop => "no-op",
@@ -136,7 +136,7 @@ fn kind(kind: EntryKind) -> &'static str {
     }
 }
 
-/// What an entry means that is no command of a user's.
+/// Describes an internal entry as text and as JSON. Returns `None` for user commands, no-ops and undecodable data.
 fn in_words(entry: &Entry) -> Option<(String, Value)> {
     match entry.kind {
         EntryKind::Noop => None,

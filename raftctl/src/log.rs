@@ -13,7 +13,7 @@ use crate::members;
 use crate::out::{Exit, Out};
 use crate::text::{self, row, size};
 
-/// So many terms are listed for people; scripts get all.
+/// The maximum number of terms in the text output. The JSON output has all of them.
 const TERMS_SHOWN: usize = 8;
 
 pub(crate) fn status(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
@@ -32,7 +32,7 @@ pub(crate) fn status(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     })
 }
 
-/// The status in words. `unknown` is the reason if it is unknown whether the folder is in use.
+/// Formats the status as text. `unknown` is the error, if any, from checking whether the folder is in use.
 fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<String> {
     let mut lines = vec![row("data folder", status.dir.display())];
     lines.extend(store(status).map(|store| row("store", store)));
@@ -91,12 +91,13 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
     lines
 }
 
-/// The name of the folder's store. It is unknown without a valid mark file, which the refusal then reports.
+/// Returns the name of the folder's store, or `None` without a valid mark file. `status.refusal` reports that error.
 fn store(status: &FolderStatus) -> Option<String> {
     Some(offline::store_kind(&status.dir).ok()?.to_string())
 }
 
-/// Whether the folder is a backup that was neither started nor recovered. Only a backup has an owner but no starts.
+/// Whether the folder is a backup that was neither started nor recovered. Only such a backup has an owner and a start
+/// count of 0.
 pub(crate) fn is_backup(status: &FolderStatus) -> bool {
     let owner = status.content.as_ref().and_then(|content| content.owner);
     matches!(owner, Some((_, _, 0)))
@@ -149,7 +150,7 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
     }
 }
 
-/// The entries that the log contains.
+/// Describes the range of entries in the log.
 pub(crate) fn range(content: &DatabaseStatus) -> String {
     let (start, last) = (content.log_start.index, content.last.index);
     let compacted = match start.0 {
@@ -212,7 +213,7 @@ fn status_json(status: &FolderStatus, unknown: Option<&StorageError>) -> Value {
     json!({
         "dir": status.dir.display().to_string(),
         "store": store(status),
-        // If this is unknown, scripts must not treat the folder as free.
+        // This is also true if the check failed, so that scripts do not treat the folder as free.
         "in_use": in_use,
         "in_use_unknown": unknown.map(ToString::to_string),
         "process": process,

@@ -1,12 +1,16 @@
-//! `raftctl`: the tool for people in trouble.
+//! `raftctl`: the command-line tool for administration and disaster recovery.
 //!
-//! It looks into a node's data folder, checks it, copies it and, when it is told to with `--yes`, repairs it. It reads
-//! arguments and prints; the work is [`raft_storage::offline`]'s. Beside that it makes certificates, and administers
-//! running clusters ([`remote`]).
+//! It inspects, checks, copies and repairs a node's data folder, and changes the folder only with `--yes`. This crate
+//! parses the arguments and prints the results; [`raft_storage::offline`] does the work. The tool also creates
+//! certificates and administers running clusters ([`remote`]).
 //!
-//! Exit codes: 0, done and all is well; 1, something is wrong with the folder, or what was asked for was refused
-//! or failed; 2, the question was wrong (usage, no data folder), or `--yes` is missing and nothing was done. `status`
-//! has two more; see [`Exit`].
+//! Exit codes:
+//! - 0: success.
+//! - 1: the folder has a problem, or the operation was refused or failed.
+//! - 2: the arguments are wrong (for example, the path is not a data folder) or `--yes` is missing. Nothing was
+//!   changed.
+//!
+//! `status` has two more exit codes; see [`Exit`].
 
 mod args;
 mod backup;
@@ -36,9 +40,9 @@ use crate::remote::{Failure, NodeArgs, Task};
 
 fn main() {
     let args = Args::parse();
-    // Reading the folder of a running node takes all its files at once.
+    // Reading the folder of a running node requires all its files to be open at once.
     raft_storage::offline::raise_files_limit();
-    // Some consoles of Windows would print escape sequences as text.
+    // Without this, some Windows consoles print escape sequences as text.
     anstyle_query::windows::enable_ansi_colors();
     let mut out = Out::new(args.json);
     let exit = run(args.command, &args.nodes, &mut out);
@@ -49,7 +53,7 @@ fn main() {
         Err(error) => {
             let mut out = Out::new(args.json);
             let words = words(&error);
-            // Whoever reads the standard output may be gone; the standard error has it too.
+            // The standard output may be closed. Write errors are ignored, as the message also goes to standard error.
             let _ = out
                 .json(|| {
                     error
@@ -107,7 +111,8 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
     }
 }
 
-/// The text of an error. If the system denies access to a file, its advice is only correct for a node.
+/// Returns the message for an error. A permission error is reworded, because its original advice only applies to a
+/// node.
 fn words(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(OfflineError::Open(refusal)) if members::is_denied(refusal) => {
@@ -117,7 +122,7 @@ fn words(error: &anyhow::Error) -> String {
     }
 }
 
-/// Whether it was the question that was wrong, or what it was asked of.
+/// Returns the exit code for an error: [`Exit::NotDone`] for wrong arguments, and [`Exit::Bad`] for a failed operation.
 fn exit_of(error: &anyhow::Error) -> Exit {
     if let Some(failure) = error.downcast_ref::<Failure>() {
         return failure.exit;

@@ -29,7 +29,7 @@ impl FromStr for MemberArg {
 }
 
 impl MemberArg {
-    /// Returns the id. `members` has the ids and the addresses, which are empty if they are not known.
+    /// Returns the member's id. `members` lists each member's id and address; an unknown address is empty.
     pub(crate) fn resolve(&self, members: &[(NodeId, String)]) -> Result<NodeId, UnknownAddress> {
         let address = match self {
             Self::Id(id) => return Ok(*id),

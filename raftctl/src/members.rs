@@ -1,7 +1,7 @@
-//! `raftctl members`: who belongs to the cluster, as a folder knows it.
+//! `raftctl members`: the cluster membership stored in a data folder.
 //!
-//! A folder knows it twice: what its node has recorded when it took part for the first time, or departed; and what
-//! stands in its log, which is newer, but need not be committed.
+//! A folder stores the membership in two places. The node writes a record when it first takes part in the cluster and
+//! when it leaves. The log contains a configuration that is usually newer, but may be uncommitted.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use crate::out::{Exit, Out};
 use crate::text::row;
 
-/// What is said where nothing is recorded.
+/// The text shown if the folder records no members.
 pub(crate) const NONE: &str = "none yet: its cluster has not formed, or it has not joined one";
 
 pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
@@ -74,20 +74,20 @@ pub(crate) fn members(dir: &Path, out: &mut Out) -> anyhow::Result<Exit> {
     })
 }
 
-/// Why a folder could not be looked at as its node would: because the node would refuse it, or because the system has
-/// refused something to this program, which says nothing of the node.
+/// Explains why a folder could not be opened. The message distinguishes a folder that a node would reject from one that
+/// only this program cannot read, and that a node may still be able to use.
 pub(crate) fn refusal_line(refusal: &OpenError) -> String {
     match refusal {
         OpenError::Refused { cause } if !is_read_only(refusal) => {
             format!("this folder cannot be read: {cause}")
         }
-        // The node can have the feature that this program lacks.
+        // The node may be built with RocksDB support even though this program is not.
         OpenError::NoRocksDb { .. } => format!("this folder cannot be read: {refusal}"),
         refusal => format!("a node would not start on this folder: {refusal}"),
     }
 }
 
-/// Whether the folder can be read, and only a node refuses it, because its file system is read-only.
+/// Whether the error is caused by a read-only file system. A node cannot start on such a folder, but it can be read.
 fn is_read_only(refusal: &OpenError) -> bool {
     let OpenError::Refused { cause } = refusal else {
         return false;
@@ -101,13 +101,13 @@ pub(crate) fn is_denied(refusal: &OpenError) -> bool {
         OpenError::Refused {
             cause: StorageError::Io { cause, .. },
         } if cause.kind() == ErrorKind::PermissionDenied => true,
-        // The errors of RocksDB have only a text.
+        // RocksDB reports this error only as a message.
         OpenError::Refused { cause } => cause.to_string().contains("Permission denied"),
         _ => false,
     }
 }
 
-/// Whether a node would open the folder; none if that is not known.
+/// Whether a node would open the folder, or `None` if that is unknown.
 pub(crate) fn opens(status: &FolderStatus) -> Option<bool> {
     match &status.refusal {
         None => Some(true),
@@ -117,20 +117,21 @@ pub(crate) fn opens(status: &FolderStatus) -> Option<bool> {
     }
 }
 
-/// Whose folder it is. When it is given, the database says so before the mark does.
+/// Returns the id of the node that owns the folder. The database takes precedence, because a newly assigned id is
+/// written there before it is written to the mark file.
 pub(crate) fn node(status: &FolderStatus) -> Option<NodeId> {
     let owner = status.content.as_ref().and_then(|content| content.owner);
     let marked = status.mark.and_then(|mark| mark.node);
     owner.and_then(|(node, ..)| node).or(marked)
 }
 
-/// Whose folder it is, if that is no member of its cluster any more.
+/// Returns the id of the node that owns the folder, if that node has left its cluster or was removed.
 pub(crate) fn departed(status: &FolderStatus) -> Option<NodeId> {
     let content = status.content.as_ref()?;
     node(status).filter(|_| content.has_departed())
 }
 
-/// That in words.
+/// Formats the output row with the id of the node that owns the folder.
 pub(crate) fn node_row(status: &FolderStatus) -> String {
     match node(status) {
         Some(node) => row("node", node),
@@ -138,7 +139,7 @@ pub(crate) fn node_row(status: &FolderStatus) -> String {
     }
 }
 
-/// The newest members that the folder knows: those in the log or the snapshot, or else the recorded ones.
+/// Returns the newest membership in the folder: the one in the log or the snapshot, or else the recorded one.
 pub(crate) fn latest(content: &DatabaseStatus) -> Option<Configuration> {
     let known = content.known.as_ref();
     // The log of a node can end before the entry that added or removed it.
@@ -152,12 +153,12 @@ pub(crate) fn latest(content: &DatabaseStatus) -> Option<Configuration> {
     Some(latest)
 }
 
-/// Whether `in_log` lacks the addition or the removal of a node that `known` has. Ids are never used again.
+/// Whether `known` reflects the addition or removal of a node that `in_log` does not. Node ids are never reused.
 fn is_older(in_log: &Configuration, known: &Configuration) -> bool {
     in_log.next_id() < known.next_id() || in_log.members().iter().any(|id| known.has_departed(*id))
 }
 
-/// The members, one in a row.
+/// Appends one row per member to `lines`.
 pub(crate) fn rows(title: &str, configuration: &Configuration, lines: &mut Vec<String>) {
     for (at, node) in configuration.members().into_iter().enumerate() {
         let title = if at == 0 { title } else { "" };
@@ -165,14 +166,14 @@ pub(crate) fn rows(title: &str, configuration: &Configuration, lines: &mut Vec<S
     }
 }
 
-/// The members by their ids.
+/// Returns the members as a JSON object, keyed by id.
 pub(crate) fn json(configuration: &Configuration) -> Map<String, Value> {
     let members = configuration.members().into_iter();
     let members = members.map(|id| (id.to_string(), member_json(configuration, id)));
     members.collect()
 }
 
-/// What a member does; none for a voter, as most are.
+/// Describes a member's role. Returns `None` for a regular voter, which is the common case.
 fn role(configuration: &Configuration, node: NodeId) -> Option<&'static str> {
     if configuration.voters.contains(&node) {
         None
@@ -185,7 +186,7 @@ fn role(configuration: &Configuration, node: NodeId) -> Option<&'static str> {
     }
 }
 
-/// A member, and what is known of it.
+/// Formats a member's id with its role, incarnation, address and TLS name, where known.
 fn member(configuration: &Configuration, node: NodeId) -> String {
     let member = configuration.about.get(&node).cloned().unwrap_or_default();
     let mut words = Vec::new();

@@ -1,4 +1,4 @@
-//! What goes to the standard output: lines for people, or JSON for scripts.
+//! Writes to the standard output: either human-readable text, or JSON for scripts.
 
 use std::io::{BufWriter, ErrorKind, Stdout, Write, stdout};
 
@@ -6,14 +6,14 @@ use serde_json::Value;
 
 use crate::text::printable_json;
 
-/// How the program ends.
+/// The exit code of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Done, and all is well.
+    /// The command succeeded and found no problem.
     Good = 0,
-    /// Something is wrong with the folder, or it was refused.
+    /// The folder has a problem, or the operation was refused or failed.
     Bad = 1,
-    /// The question was wrong, or nothing was done for want of `--yes`.
+    /// The arguments are wrong or `--yes` is missing. Nothing was changed.
     NotDone = 2,
     /// `status`: a node leads, but a member is not healthy.
     Degraded = 3,
@@ -35,12 +35,12 @@ impl Out {
         }
     }
 
-    /// Whether it is JSON that is wanted.
+    /// Whether `--json` was given.
     pub(crate) fn is_json(&self) -> bool {
         self.json
     }
 
-    /// A line for people.
+    /// Prints a line of text. Does nothing with `--json`.
     pub(crate) fn line(&mut self, line: impl AsRef<str>) -> anyhow::Result<()> {
         if !self.json {
             writeln!(self.to, "{}", line.as_ref().trim_end())?;
@@ -48,7 +48,7 @@ impl Out {
         Ok(())
     }
 
-    /// A value for scripts, on a line of its own.
+    /// Prints a JSON value on its own line. Does nothing without `--json`.
     pub(crate) fn json(&mut self, value: impl FnOnce() -> Value) -> anyhow::Result<()> {
         if self.json {
             writeln!(self.to, "{}", printable_json(&value().to_string()))?;
@@ -61,7 +61,7 @@ impl Out {
     }
 }
 
-/// Whether the reader has gone, which is no failure: `raftctl log entries DIR | head`.
+/// Whether the reader has closed the pipe, as in `raftctl log entries DIR | head`. This is not a failure.
 pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
     io.is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)

@@ -1,4 +1,4 @@
-//! `raftctl recover`: says what it costs before it does it.
+//! `raftctl recover`: prints the consequences of a recovery and, with `--yes`, carries it out.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
         ),
     };
     out.line(&words)?;
-    // A single voter draws its cluster id anew with --yes.
+    // A single voter gets a random cluster id, so the id from a run without --yes is not the final one.
     let is_id_known = args.yes || recovery.done || voters.len() > 1;
     out.json(|| {
         let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
@@ -87,7 +87,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     Ok(exit)
 }
 
-/// Returns the ids for `--voters`. Addresses are those that the folder has recorded.
+/// Resolves `--voters` to node ids. Addresses are looked up in the membership stored in the folder.
 fn resolve_voters(args: &RecoverArgs) -> anyhow::Result<BTreeSet<NodeId>> {
     let mut members = Vec::new();
     if args
@@ -127,7 +127,7 @@ fn headline(args: &RecoverArgs, recovery: &Recovery) -> String {
     )
 }
 
-/// Describes the consequences of this recovery. `can_start` is whether a node would start on the folder without it.
+/// Describes the consequences of this recovery. `can_start` is whether a node would start on the unrecovered folder.
 fn costs(recovery: &Recovery, can_start: bool) -> Vec<String> {
     let before = &recovery.voters_before;
     let left = recovery.voters.intersection(before).count();

@@ -1,4 +1,4 @@
-//! Numbers, names and bytes in words.
+//! Formats numbers, ids and bytes for output.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,12 +7,12 @@ use raft_core::membership::Configuration;
 use raft_core::{LogId, NodeId};
 use serde_json::{Value, json};
 
-/// A row of two columns.
+/// Formats a name and a value as two aligned columns.
 pub(crate) fn row(name: &str, value: impl std::fmt::Display) -> String {
     format!("{name:<14} {value}")
 }
 
-/// A count of bytes for people.
+/// Formats a size in bytes with a binary unit, such as `1.5 KiB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
@@ -27,7 +27,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// `1, 2, 3`.
+/// Formats node ids as `1, 2, 3`, or as `nobody` if there are none.
 pub(crate) fn list<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
     let nodes: Vec<_> = nodes.into_iter().map(NodeId::to_string).collect();
     if nodes.is_empty() {
@@ -36,7 +36,7 @@ pub(crate) fn list<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
     nodes.join(", ")
 }
 
-/// The first `max` bytes as text: printable as they are, others escaped.
+/// Formats the first `max` bytes as text, or all bytes if `max` is `None`. Unprintable bytes are escaped.
 pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
     let shown = &data[..max.unwrap_or(data.len()).min(data.len())];
     let mut text = String::new();
@@ -44,11 +44,11 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
         for character in chunk.valid().chars() {
             match character {
                 '"' | '\'' => text.push(character),
-                // Nothing that moves a cursor or turns the line around.
+                // Escape characters that could move the cursor or change the text direction.
                 _ => text.extend(character.escape_debug()),
             }
         }
-        // Cut in the middle of a character, which is nobody's fault.
+        // The data is not UTF-8, or `max` has split a character.
         for byte in chunk.invalid() {
             let _ = write!(text, "\\x{byte:02x}");
         }
@@ -59,7 +59,7 @@ pub(crate) fn preview(data: &[u8], max: Option<usize>) -> String {
     text
 }
 
-/// The same JSON, with escapes for the characters that move the cursor or change the direction of writing.
+/// Escapes the characters in `json` that could move the cursor or change the text direction.
 pub(crate) fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
@@ -80,7 +80,7 @@ pub(crate) fn hex(data: &[u8]) -> String {
     })
 }
 
-/// `entry 8 of term 1`.
+/// Formats a log id as `entry 8 of term 1`.
 pub(crate) fn entry(id: LogId) -> String {
     format!("entry {} of term {}", id.index, id.term)
 }

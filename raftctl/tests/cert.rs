@@ -1,4 +1,4 @@
-//! `raftctl cert`: what it makes, a node takes.
+//! Tests that `raftctl cert` creates certificates that a node accepts.
 
 #![allow(
     clippy::unwrap_used,
@@ -151,7 +151,7 @@ fn nothing_is_replaced_unless_asked_for() {
     let ca = ["cert", "ca", "--out", &text];
     assert_eq!(told(&ca).0, 0);
     let before = fs::read(dir.path().join("ca.pem")).unwrap();
-    // One of the two is enough.
+    // The command fails even if only one of the two files exists.
     fs::remove_file(dir.path().join("ca.key")).unwrap();
     let (code, _, error) = told(&ca);
     assert_eq!(code, 2);
@@ -176,7 +176,7 @@ fn nothing_is_replaced_unless_asked_for() {
     assert_ne!(fs::read(&key).unwrap(), before);
 }
 
-/// The files of two CAs: what they would sign together, nobody accepts.
+/// With the certificate of one CA and the key of another, no node would accept the new certificate.
 #[test]
 fn a_key_that_is_not_the_cas_makes_nothing() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -1,4 +1,4 @@
-//! The program itself: what it prints, for people and for scripts, and how it ends.
+//! Tests the text output, the JSON output and the exit codes of the `raftctl` binary.
 
 #![allow(
     clippy::unwrap_used,
@@ -28,7 +28,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), LogIndex(index))
 }
 
-/// Three members, of which 3 is known by its address too.
+/// A configuration with three members. Only node 3 has an address.
 fn known() -> Configuration {
     let folder = |node: u64| (NodeId(node), Incarnation(u128::from(node)));
     let mut known = Configuration::of_folders([1, 2, 3].map(folder));
@@ -94,7 +94,7 @@ fn compact(dir: &Path, last: LogId) {
     store.close().unwrap();
 }
 
-/// Runs it for scripts: its exit code, and the JSON of each line.
+/// Runs raftctl with `--json`. Returns the exit code and the parsed JSON of each line.
 fn json(args: &[&str]) -> (i32, Vec<Value>) {
     let (code, out, _) = told(&[&["--json"], args].concat());
     let lines = out.lines().map(|line| serde_json::from_str(line).unwrap());
@@ -147,7 +147,7 @@ fn a_status_tells_people_and_scripts_the_same() {
     }
 }
 
-/// Runs it with a limit of the shell: its exit code, and all that it wrote.
+/// Runs raftctl after the shell command `limit`. Returns the exit code, and stdout followed by stderr.
 fn limited(limit: &str, args: &[&str]) -> (i32, String) {
     let ended = run(limit, args);
     (ended.status.code().unwrap(), ended.stdout + &ended.stderr)
@@ -157,13 +157,13 @@ fn limited(limit: &str, args: &[&str]) -> (i32, String) {
 #[cfg(feature = "rocksdb")]
 fn too_few_open_files_are_not_said_to_be_the_folders_fault() {
     let dir = member();
-    // A node runs on it.
+    // Keep the folder open, as a running node does.
     let _node = open(dir.path(), Some(NODE)).unwrap();
     let temp = tempfile::tempdir().unwrap();
     let copy = temp.path().join("copy");
     let (dir, copy) = (path(dir.path()), path(&copy));
     let status = ["log", "status", dir];
-    // A limit that it may raise itself is none.
+    // A soft limit has no effect, because raftctl raises it.
     let (code, text) = limited("ulimit -S -n 12", &status);
     assert_eq!(code, 0, "{text}");
     for args in [&status[..], &["backup", dir, copy]] {
@@ -193,7 +193,7 @@ fn what_the_system_refuses_is_not_said_to_be_the_folders_fault() {
     assert_eq!(lines[0]["opens"], Value::Null);
 }
 
-/// For [`run`]: a line of the shell that takes the right to ignore permissions from root.
+/// A shell prefix for [`run`] that drops root's capabilities to bypass file permissions.
 const BOUND_BY_PERMISSIONS: &str = r#"
 if test "$(id -u)" = 0; then
     exec setpriv --bounding-set=-dac_override,-dac_read_search -- "$0" "$@"
@@ -227,7 +227,7 @@ fn a_folder_without_access_is_said_to_be_unreadable() {
         assert_eq!(told, (2, words.clone()), "{args:?}");
     }
 
-    // A single file is enough. Readers need no advice for nodes.
+    // One unreadable file causes a failure too. The message omits the advice that only applies to a node.
     let mark = Path::new(dir).join("mark");
     set_mode(&mark, 0o000);
     let (code, text) = limited(BOUND_BY_PERMISSIONS, &commands[2]);
@@ -278,7 +278,7 @@ fn a_node_would_not_start_on_a_read_only_file_system() {
     }
     let dir = member();
     let dir = path(dir.path());
-    // In a namespace of its own, so that the mount ends with the program.
+    // Use a separate mount namespace, so that the mount disappears when raftctl exits.
     let mount = format!("mount --bind {dir} {dir} && mount -o remount,bind,ro {dir}");
     let mounted = format!(r#"exec unshare --mount sh -c '{mount} && exec "$0" "$@"' "$0" "$@""#);
     let (code, text) = limited(&mounted, &["log", "status", dir]);

@@ -106,7 +106,8 @@ fn until(urls: &str, args: &[&str], code: i32, text: &str) -> String {
     found.unwrap()
 }
 
-/// Starts a server that is ready, and otherwise sends what `respond` returns and closes the connection.
+/// Starts a server that answers `/readyz` with 200, and all other requests with the bytes from `respond`. It closes the
+/// connection after each response.
 fn fake_node(respond: impl Fn() -> Vec<u8> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -464,7 +465,7 @@ fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
             whole[..whole.len() - good.len() / 2].to_vec(),
             "the download ended after",
         ),
-        // A proxy has hidden the break.
+        // The body is truncated but its length header matches, as can happen behind a proxy.
         (
             response(200, &good[..good.len() / 2]),
             "No file was written",
@@ -487,7 +488,7 @@ fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
 #[test]
 fn text_from_a_server_stays_text() {
     const TEXT: &str = "a\x1b[2J\u{9b}\u{202e}\rz";
-    /// Replaces every empty string.
+    /// Serializes `value`, with every empty string replaced by `TEXT`.
     fn fill(value: Value) -> String {
         value.to_string().replace("\"\"", &json!(TEXT).to_string())
     }

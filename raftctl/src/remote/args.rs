@@ -93,7 +93,7 @@ impl NodeArgs {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show who leads a running cluster, how many voters can fail, the members, and the latest events.
+    /// Show the leader of a running cluster, how many voters can fail, the members, and the latest events.
     ///
     /// The exit code is 0 if all members are healthy, 3 if a node leads but a member is not healthy, 4 if there is no
     /// leader or no healthy majority or the URLs belong to different clusters, and 1 if no node answers within 5 s.
@@ -102,9 +102,9 @@ pub(crate) enum ClusterCommand {
     Watch,
     /// Add a node that was started with `join` and without addresses, and is waiting.
     Add {
-        /// The address at which it waits for the other nodes (its --at), as HOST:PORT.
+        /// The address at which the new node waits for the other nodes (its --at), as HOST:PORT.
         address: String,
-        /// Keep it a learner, which receives the log but never votes.
+        /// Keep the node a learner, which receives the log but never votes.
         #[arg(long)]
         learner: bool,
         /// Only say which members would change, and how many voters could fail afterwards.

@@ -19,7 +19,7 @@ use super::{Failure, SNAPSHOT_TIMEOUT};
 use crate::out::{Exit, Out};
 use crate::text;
 
-/// A download that is silent for this long has failed.
+/// A download fails if no data arrives for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -131,7 +131,7 @@ async fn receive(mut download: Download, mut file: &File) -> anyhow::Result<()> 
     }
 }
 
-/// Replaces the last line of the terminal, if there is one.
+/// Overwrites the progress line. Does nothing unless the standard error is a terminal.
 fn show_progress(line: &str) {
     if stderr().is_terminal() {
         eprint!("\r\x1b[K{line}");

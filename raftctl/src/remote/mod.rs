@@ -26,9 +26,9 @@ use crate::member_arg::MemberArg;
 use crate::out::{Exit, Out};
 use crate::text;
 
-/// Longer than a node takes for any change. Adding a member can take a minute.
+/// The timeout for a change, which is longer than a node needs for any change. Adding a member can take a minute.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// A large state takes long to write.
+/// The timeout for a snapshot or a backup. Writing a large state takes a long time.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// What to do with a running cluster. The last three commands also have a form for data folders.
@@ -67,7 +67,7 @@ impl Failure {
         json!({ "error": self.message, "code": self.code, "effect": self.effect })
     }
 
-    /// Adds a sentence that says what became of the request.
+    /// Appends a sentence about the outcome of the request to the message.
     fn with_outcome(mut self, outcome: &str) -> Self {
         self.message = format!("{}. {outcome}", self.message.trim_end_matches('.'));
         self
@@ -203,7 +203,7 @@ async fn run_command(
     Ok(Exit::Good)
 }
 
-/// Returns the id of `member`. For an address, this asks `node`, which needs the right `read`.
+/// Returns the id of `member`. An address is looked up on `node`, which requires the `read` right.
 async fn resolve(node: &Client, member: &MemberArg) -> Result<String, Failure> {
     let mut members = Vec::new();
     if let MemberArg::Address(_) = member {
@@ -247,7 +247,7 @@ fn print_answer(answer: &Value, out: &mut Out) -> anyhow::Result<()> {
     out.finish()
 }
 
-/// Sends a request to one node after the other, also after one has failed. Returns the answers if all succeed.
+/// Sends a request to each node in turn, and continues if one fails. Returns the answers if all succeed.
 async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Result<Vec<Value>> {
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
     // Other failures are reported for each node.
@@ -286,7 +286,7 @@ async fn on_each_node(nodes: &[Client], path: &str, out: &mut Out) -> anyhow::Re
     Ok(answers)
 }
 
-/// Only the leader makes the switch, so the command fails if it has not reached the leader.
+/// Allows the upgrade on each listed node. Fails if none of them is the leader, as only the leader switches versions.
 async fn upgrade(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
     let answers = on_each_node(nodes, "/v1/node/allow-upgrade", out).await?;
     anyhow::ensure!(

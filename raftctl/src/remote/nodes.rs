@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The nodes are asked concurrently. Once a member has answered, a frozen node delays a command by [`GRACE_PERIOD`].
-//! - A node that has no cluster yet, or does not answer, contradicts no other node.
+//! - A node that has no cluster yet, or does not answer, never counts as belonging to a different cluster.
 //! - Only the listed URLs are contacted, never those in a report, so the token goes nowhere else.
 
 use std::cmp::Reverse;
@@ -50,7 +50,7 @@ pub(super) async fn clusters(nodes: &[Client]) -> Result<Vec<Cluster<'_>>, Failu
     Ok(groups.into_iter().map(Cluster).collect())
 }
 
-/// Returns the refusal of a command if there are several clusters.
+/// Fails if the listed nodes belong to more than one cluster.
 pub(super) fn check_same(clusters: &[Cluster<'_>]) -> Result<(), Failure> {
     let clusters = clusters
         .iter()
@@ -63,7 +63,7 @@ pub(super) struct Candidates<'a>(Answers<'a, State>);
 
 struct State {
     is_ready: bool,
-    /// It is missing if the node is starting or refuses the request, or if only one node is listed.
+    /// `None` if the node is starting or refuses the request, or if only one node is listed.
     report: Option<NodeReport>,
 }
 
@@ -114,7 +114,7 @@ impl<'a> Candidates<'a> {
         Ok(Self(answers))
     }
 
-    /// Returns the first node that is ready, or else one that can say why it is not.
+    /// Returns the first node that is ready. If none is, prefers a cluster member, whose error gives the reason.
     pub(super) fn ready(&self) -> &'a Client {
         self.best_by(|state| (state.is_ready, state.cluster().is_some()))
             .0
@@ -147,7 +147,7 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Needs the right `read` or `admin`. Nodes of earlier releases accept only the former.
+/// Fetches a node's report. This requires the `read` or `admin` right; nodes of earlier releases accept only `read`.
 async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
     match node.call(Method::GET, "/v1/node", None).await {
         Err(error) if error.code() == Some(Code::Forbidden) => {
@@ -157,7 +157,7 @@ async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
     }
 }
 
-/// Returns at least one answer.
+/// Queries all nodes concurrently. Returns at least one answer, or else an error.
 async fn ask_all<T>(
     nodes: &[Client],
     ask: impl AsyncFn(Client) -> Result<T, ClientError>,
@@ -172,7 +172,7 @@ async fn ask_all<T>(
         Some(deadline) => timeout_at(deadline, requests.next()).await.unwrap_or(None),
         None => requests.next().await,
     } {
-        // A refused token is an answer too: the other nodes would refuse it as well.
+        // A rejected token also starts the grace period, because the other nodes would reject it too.
         if answer.as_ref().map_or_else(is_refusal, &is_member) {
             deadline.get_or_insert(Instant::now() + GRACE_PERIOD);
         }
@@ -214,7 +214,7 @@ fn group_by_cluster<T>(
     groups
 }
 
-/// Fails if there are several clusters. Each has its id and its URLs.
+/// Fails if there are several clusters. Each item of `clusters` is a cluster's id and the URLs of its nodes.
 fn refuse_several(clusters: Vec<(Option<&str>, Vec<&str>)>) -> Result<(), Failure> {
     if clusters.len() < 2 {
         return Ok(());

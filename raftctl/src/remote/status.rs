@@ -14,9 +14,9 @@ use super::printable;
 use crate::out::{Exit, Out};
 use crate::text;
 
-/// The number of events that people see. `--json` has all of them.
+/// The maximum number of events in the text output. `--json` has all of them.
 const SHOWN_EVENTS: usize = 8;
-/// Values of this age are shown as old. Nodes reuse a report for up to a second.
+/// Values at least this old are shown with their age. Nodes reuse a report for up to a second.
 const OLD_AFTER_MS: u64 = 2000;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -72,7 +72,7 @@ pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<E
     Ok(Exit::Good)
 }
 
-/// Continues while no node answers, but not if the first request is refused.
+/// Shows the status repeatedly. Keeps trying while no node answers, but fails if the first request is refused.
 pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
     let is_terminal = stdout().is_terminal();
     let mut printed = None;
@@ -107,7 +107,7 @@ pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exi
     }
 }
 
-/// The values whose change makes `watch` print the cluster again in a pipe.
+/// Returns the values that `watch` compares when it writes to a pipe. It prints the status again if one changes.
 fn watched_state(cluster: &Cluster<'_>) -> Value {
     let report = cluster.report();
     let members = report.members.iter();
@@ -122,7 +122,7 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
     ])
 }
 
-/// Returns the text and the JSON. The latter is the report of the first cluster, with further fields.
+/// Returns the status as text and as JSON. The JSON is the report of the first cluster, with additional fields.
 fn describe_all(clusters: &[Cluster<'_>]) -> (String, Value) {
     let mut value = json!(clusters[0].report());
     value["warnings"] = json!(warnings(&clusters[0]));
@@ -279,7 +279,7 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-/// A duration in the largest unit of which it has at least two.
+/// Formats a duration in the largest unit that gives a value of at least 2.
 fn duration(milliseconds: u64) -> String {
     let units = [
         (86_400_000, "days"),

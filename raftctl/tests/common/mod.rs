@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use processes::{ProcessOutput, command};
 
-/// Runs it behind a line of the shell, which may be empty.
+/// Runs raftctl in a shell, after the shell command `line`, which may be empty.
 #[allow(dead_code, reason = "not every test program needs the line")]
 pub(crate) fn run(line: &str, args: &[&str]) -> ProcessOutput {
     let mut shell = command("sh");
@@ -15,7 +15,7 @@ pub(crate) fn run(line: &str, args: &[&str]) -> ProcessOutput {
     processes::run("raftctl", shell, Duration::from_secs(60)).unwrap()
 }
 
-/// Runs it: its exit code, and what it wrote on the standard output and on the standard error.
+/// Runs raftctl. Returns its exit code, standard output and standard error.
 pub(crate) fn told(args: &[&str]) -> (i32, String, String) {
     let ended = run("", args);
     (ended.status.code().unwrap(), ended.stdout, ended.stderr)
