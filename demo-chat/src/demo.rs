@@ -65,10 +65,8 @@ impl Demo {
         let mut arguments = Vec::from(words.map(OsString::from));
         arguments.push(self.path(id, "").into());
         if !CHILDREN.contains(&id) {
-            // Node 1 should lose the elections. Early ones ignore the priorities, and the first one has none yet.
-            arguments.extend(
-                ["--early-campaign=off", "--election-timeout-max=1500ms"].map(OsString::from),
-            );
+            // Node 1 should lose the first election, which takes place before the priorities are set.
+            arguments.push("--election-timeout-max=1500ms".into());
         }
         arguments
     }
@@ -195,7 +193,8 @@ pub(crate) async fn avoid_leading(raft: Addr<RaftActor>) {
     let mut has_priorities = false;
     while let Ok(status) = raft.send(GetStatus).await {
         if status.role == Role::Leader {
-            // It wins if the others lack entries. The priority of a restarted node would count only after seconds.
+            // Node 1 can win an early election, which ignores the priorities, or one in which the others lack entries.
+            // The priorities alone would move the leadership to a restarted node only after seconds.
             let _ = raft.send(TransferLeadership { to: None }).await;
         } else if status.leader.is_some() && !has_priorities {
             let prefer = |change: ChangeMembership, id| change.priority(id, 1);
