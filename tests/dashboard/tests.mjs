@@ -1,11 +1,13 @@
 // The dashboard and the chat in Chromium, against real nodes. `make dashboard` runs these tests.
 //
-// Invariant: only the time until the page shows a new leader is compared with a limit. Everything else is awaited.
+// Invariant: only the time until the page shows a new leader, and the demo's fastest failover, are compared with a
+// limit. Everything else is awaited.
 
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { PHONE, checkAppearance, launch, openWindow, send, waitForText } from "./browser.mjs";
 import { call, eventually, startCluster, startDemo, startProxy } from "./cluster.mjs";
 
@@ -16,6 +18,8 @@ import { call, eventually, startCluster, startDemo, startProxy } from "./cluster
 const IS_QUICK = Boolean(process.env.QUICK);
 /** The short form runs unoptimised nodes beside other work. */
 const MAX_LEADER_DELAY_MS = IS_QUICK ? 5000 : 1000;
+/** Only an early election is this fast. Any other one waits for the election timeout. */
+const MAX_DEMO_FAILOVER_MS = 200;
 
 const browser = await launch();
 after(() => browser.close());
@@ -63,6 +67,18 @@ async function chooseAction(page, id, name) {
   await page.getByRole("button", { name: `Actions for node ${id}`, exact: true }).click();
   await page.locator("#menu").getByRole("button", { name }).click();
   return page.locator("dialog#confirm");
+}
+
+/**
+ * Returns the position and size of an element, relative to the top of the page.
+ * @param {Page} page
+ * @param {string} selector
+ */
+function boxOf(page, selector) {
+  return page.locator(selector).evaluate((it) => {
+    const { left, right, top, bottom } = it.getBoundingClientRect();
+    return { left, right, top: top + scrollY, bottom: bottom + scrollY };
+  });
 }
 
 /**
@@ -141,11 +157,48 @@ test("without a majority, the page names the missing nodes and a message waits",
   }
   await send(page, "ann", "anyone there?");
   await waitForText(page, "#chat-outbox", /anyone there\?/);
+  await waitForText(page, "#advice", /^This node cannot commit commands until it reaches one more voter.\s+Details$/);
+  assert.doesNotMatch(await page.locator("body").innerText(), /os error/);
   await checkAppearance(page, "no-majority");
+  // The details stay open while the reports change them.
+  await page.locator("#advice summary").click();
+  for (let reports = 0; reports < 2; reports++) await page.waitForResponse("**/v1/cluster");
+  await waitForText(page, "#advice", /Start the missing voters again/);
 
   other.restart();
   await waitForText(page, "#verdict", /leads. The cluster stops if a voter fails/);
   await waitForMessages(page, [own, other], ["ann: anyone there?"]);
+  await page.locator("#advice").waitFor({ state: "hidden" });
+});
+
+test("the timeline marks the start of an outage, and its axis has one unit", async (t) => {
+  const { nodes } = await startCluster(t, { ids: ["1"] });
+  const page = await open(t, nodes[0].url);
+  // A real outage of this length would take minutes, so a real report gets another history.
+  const report = await call(`${nodes[0].url}/v1/cluster`);
+  await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
+  for (const [seconds, unit] of /** @type {const} */ ([[100, "s"], [170, "s"], [280, "min"]])) {
+    const end = { time_ms: report.time_ms - 10_000, term: report.node.term, duration_ms: (seconds - 30) * 1000 };
+    const start = { time_ms: report.time_ms - seconds * 1000, term: end.term - 1, duration_ms: null };
+    report.history = [
+      { ...start, sequence: 1, kind: "election", node: "2", cause: "node 2 started" },
+      { ...end, sequence: 2, kind: "connection_regained", node: "2", cause: "the node answers again" },
+      { ...end, sequence: 3, kind: "election", node: "1", cause: "node 2 became unreachable" },
+    ];
+    const age = seconds < 120 ? `${seconds} s` : `${Math.floor(seconds / 60)} min`;
+    await page.locator("#events", { hasText: `${age} ago` }).waitFor({ state: "attached" });
+    await eventually(async () => {
+      const ticks = await page.locator("#timeline .tick").allTextContents();
+      assert.ok(ticks.length > 4, ticks.join());
+      assert.deepEqual([...new Set(ticks.map((text) => text.replace(/^\d+ /, "")))], ["now", `${unit} ago`]);
+      const outage = await boxOf(page, "#timeline .period.bad rect");
+      const mark = await boxOf(page, "#timeline .election >> nth=1");
+      const label = await boxOf(page, '#timeline text:has-text("became unreachable")');
+      assert.ok(Math.abs(mark.left - outage.left) < 2, "the mark is at the start of the outage");
+      assert.ok(label.left < outage.left + 10, "the label is at the start of the outage");
+    });
+  }
+  await checkAppearance(page, "outage");
 });
 
 test("behind a proxy with a prefix, the page continues after its node restarts", async (t) => {
@@ -307,8 +360,50 @@ test("the demo kills and restarts nodes, in light, dark and on a phone", async (
   await checkAppearance(page, "dark");
   await page.setViewportSize(PHONE);
   await checkAppearance(page, "phone");
+  const [diagram, panel, members] = await Promise.all(["#diagram", "#panel", "#members"].map((it) => boxOf(page, it)));
+  assert.ok(diagram.bottom <= panel.top && panel.bottom <= members.top, "the chat follows the diagram");
+  assert.ok((await boxOf(page, "#demo div")).bottom <= PHONE.height, "the buttons are on the first screen");
 
   await page.getByRole("button", { name: `Restart node ${leader}` }).click();
   await waitForText(page, "#verdict", /One more voter can fail/);
   await eventually(() => assert.match(readFileSync(join(data, `node${leader}.out`), "utf8"), /still here/));
+});
+
+test("the demo replaces a killed leader without waiting for the election timeout", async (t) => {
+  const { url } = await startDemo(t);
+  const durations = [];
+  // A busy machine can delay any one election, so the fastest counts.
+  while (durations.length < 5 && Math.min(...durations) > MAX_DEMO_FAILOVER_MS) {
+    // An election can take longer just after a node has started.
+    await sleep(2000);
+    const { leader, term } = await eventually(async () => {
+      const { node, verdict } = await call(`${url}/v1/cluster`);
+      assert.match(verdict, /^Node [23] leads. One more voter can fail.$/);
+      return node;
+    });
+    await fetch(`${url}/v1/demo/nodes/${leader}`, { method: "DELETE" });
+    durations.push(await eventually(async () => {
+      /** @type {{verdict: string, history: {kind: string, term: number, duration_ms: number?}[]}} */
+      const { verdict, history } = await call(`${url}/v1/cluster`);
+      // If node 1 wins, it hands over the leadership.
+      assert.match(verdict, RegExp(`^Node [^1${leader}] leads`));
+      return history.find((it) => it.kind === "election" && it.term > term)?.duration_ms ?? assert.fail("no election");
+    }));
+    await fetch(`${url}/v1/demo/nodes/${leader}`, { method: "PUT" });
+  }
+  checkFigure("demo_failover", Math.min(...durations), "ms", MAX_DEMO_FAILOVER_MS);
+});
+
+test("the demo does not offer to restart a removed node", async (t) => {
+  const { url } = await startDemo(t);
+  const page = await open(t, url);
+  const [, leader] = await waitForText(page, "#verdict", /^Node ([23]) leads. One more voter can fail.$/);
+  for (const id of [leader === "2" ? "3" : "2", leader]) {
+    const dialog = await chooseAction(page, id, /remove/i);
+    await dialog.getByRole("button", { name: "Confirm" }).click();
+    await waitForText(page, "#demo", RegExp(`Node ${id} was removed from the cluster`));
+    await page.locator("#demo button", { hasText: `node ${id}` }).waitFor({ state: "hidden" });
+    assert.doesNotMatch(await page.locator("#demo").innerText(), /restart|no majority/i);
+  }
+  await checkAppearance(page, "removed");
 });

@@ -28,6 +28,20 @@ function showVerdict(verdict, tone, reason) {
   if (document.title !== `${verdict} · raft-actor`) document.title = `${verdict} · raft-actor`;
 }
 
+/**
+ * Says in one sentence what the node needs, above its full explanation, which is folded away.
+ * @param {string?} details Why the node has no leader, or null to hide the advice.
+ * @param {number} shortfall How many more voters a majority needs.
+ */
+function showAdvice(details, shortfall) {
+  byId("advice").hidden = !details;
+  if (!details) return;
+  const voters = shortfall === 1 ? "one more voter" : `${shortfall} more voters`;
+  show("advice-summary", shortfall > 0 ? `This node cannot commit commands until it reaches ${voters}.`
+    : "This node cannot commit commands, because it has no leader.");
+  show("advice-details", sentence(details));
+}
+
 /** @param {ClusterReport} report */
 function showReport(report) {
   const { node, tolerance, members } = report;
@@ -37,8 +51,8 @@ function showReport(report) {
   show("connection", span("dot good", `Live from node ${node.id}`));
   show("cluster", ...node.cluster ? ["cluster ", span("mono", node.cluster.slice(0, 8))] : []);
   // An ordinary election ends before anyone could read the advice.
-  const advice = !works && node.missing_leader ? [node.missing_leader] : [];
-  show("warnings", ...[...advice, ...node.warnings].map(text => element("li", {}, sentence(text))));
+  showAdvice(works ? null : node.missing_leader, tolerance.needed - tolerance.healthy);
+  show("warnings", ...node.warnings.map(text => element("li", {}, sentence(text))));
   document.body.className = "live";
   byId("login").hidden = true;
   for (const showPart of [showVoters, showDiagram, showTimeline, showStorage]) showPart(report);

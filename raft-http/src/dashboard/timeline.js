@@ -79,6 +79,14 @@ function isElection({ kind }) {
 }
 
 /**
+ * Returns when the previous leader was lost. The cause of an election happened then, and the election can be much later.
+ * @param {HistoryEvent} election
+ */
+function outageStart({ time_ms: time, duration_ms: duration }) {
+  return time - (duration ?? 0);
+}
+
+/**
  * Returns when each node led, was unreachable or received a snapshot.
  * @param {ClusterReport} report
  * @returns {Period[]}
@@ -93,7 +101,7 @@ function periodsOf({ history, members, node: own, time_ms: now }) {
     const next = elections.find(event => event.term === all[index + 1]?.[0]);
     const ending = history.findLast(event =>
       event.node === node && event.term === term && ["stepped_down", "connection_lost"].includes(event.kind));
-    const lost = next && next.duration_ms !== null ? next.time_ms - next.duration_ms : ending?.time_ms ?? to;
+    const lost = next && next.duration_ms !== null ? outageStart(next) : ending?.time_ms ?? to;
     const classes = isCurrent ? "leads" : "led";
     return { node, from, to: isCurrent ? now : Math.max(from, lost), classes, text: `Leader, term ${term}` };
   });
@@ -113,18 +121,20 @@ function periodsOf({ history, members, node: own, time_ms: now }) {
 function showTimeline(report) {
   const width = byId("timeline").clientWidth, isNarrow = width < 560, now = report.time_ms;
   const left = isNarrow ? 84 : 140, right = width - (isNarrow ? 2 : 52);
-  const periods = periodsOf(report), oldest = Math.min(samples[0]?.time ?? now, ...periods.map(period => period.from));
+  const elections = report.history.filter(event => isElection(event) && event.time_ms > now - TIMELINE_MS);
+  const periods = periodsOf(report);
+  const oldest = Math.min(samples[0]?.time ?? now, ...periods.map(period => period.from), ...elections.map(outageStart));
   const length = Math.min(TIMELINE_MS, Math.max(MIN_TIMELINE_MS, now - oldest));
   const x = (/** @type {number} */ time) =>
     Math.round(10 * Math.max(left, right - (right - left) * (now - time) / length)) / 10;
   const axis = { width, left, right, isNarrow, x };
-  const elections = report.history.filter(event => isElection(event) && event.time_ms > now - TIMELINE_MS);
 
   const labels = drawElectionLabels(axis, elections);
   const lanes = drawLanes(axis, labels.bottom + 14, report.members, periods);
   const bottom = lanes.bottom + 2 * CHART_HEIGHT + 22;
-  const marks = elections.map(event =>
-    shape("path", { class: "mark", d: `M${x(event.time_ms)} ${labels.tops.get(event) ?? labels.bottom}V${bottom}` }));
+  const marks = elections.map(event => shape("path", {
+    class: "mark election", d: `M${x(outageStart(event))} ${labels.tops.get(event) ?? labels.bottom}V${bottom}`,
+  }));
   const ticks = drawTicks(axis, bottom + 14, now, length);
   const summary = "A chart of leaders, commits per second and latency. The list of events follows.";
   show("timeline", shape("svg", { width, height: bottom + 24, role: "group", "aria-label": summary },
@@ -138,6 +148,7 @@ function showTimeline(report) {
 }
 
 /**
+ * Labels the time axis. All labels have the same unit.
  * @param {Axis} axis
  * @param {number} y
  * @param {number} now
@@ -147,8 +158,8 @@ function drawTicks({ x, left, isNarrow }, y, now, length) {
   const step = [10, 20, 30, 60].find(seconds => length / 1000 / seconds < (isNarrow ? 3 : 7)) ?? 120;
   return Array.from({ length: Math.floor(length / 1000 / step) + 1 }, (_, index) => {
     const seconds = index * step, at = x(now - seconds * 1000);
-    const text = !index ? "now" : seconds % 60 ? `${seconds} s ago` : `${seconds / 60} min ago`;
-    return svgText(at, y, `scale ${!index ? "end" : at > left ? "middle" : ""}`, text);
+    const text = !index ? "now" : step % 60 ? `${seconds} s ago` : `${seconds / 60} min ago`;
+    return svgText(at, y, `scale tick ${!index ? "end" : at > left ? "middle" : ""}`, text);
   });
 }
 
@@ -161,7 +172,7 @@ function describeEvent(event) {
 }
 
 /**
- * Labels as many elections as fit into three rows, beginning with the newest.
+ * Labels as many elections as fit into three rows, beginning with the newest. A label is at the start of the outage.
  * @param {Axis} axis
  * @param {HistoryEvent[]} elections
  */
@@ -170,7 +181,7 @@ function drawElectionLabels({ x, right, isNarrow }, elections) {
   const free = [];
   const parts = [], tops = new Map();
   for (const event of elections.toReversed()) {
-    const cause = capitalize(event.cause), at = x(event.time_ms);
+    const cause = capitalize(event.cause), at = x(outageStart(event));
     const gap = event.duration_ms === null ? "" : ` · ${formatDuration(event.duration_ms)}`;
     const note = gap && !isNarrow ? `${gap} without a leader` : gap, length = (cause + note).length * 6.2 + 12;
     const start = Math.max(0, at - length < 0 ? Math.min(at, right - length) : at - length);
