@@ -128,7 +128,8 @@ fmt: setup-lint ## format the code
 
 .PHONY: doc
 doc: rocksdb ## build the API documentation
-	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --no-deps --lib --features raft-actor/cli $(LIBRARIES)
+	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --no-deps --lib --features raft-actor/cli,raft-actor-http/cli \
+		$(LIBRARIES) --package raft-actor-http
 
 # ONLY=small,slow selects the groups whose names contain these words. An unknown word lists all groups.
 .PHONY: bench

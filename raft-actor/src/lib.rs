@@ -1,49 +1,61 @@
-//! A Raft library. It replicates a durable log, and every node of a cluster receives the same commands in the same
-//! order.
+//! A Raft library. It replicates a durable log, and every node of a cluster applies the same commands in the same order.
 //!
-//! Each of your processes runs a node. Any node can propose a command. The command is committed when a majority of the
-//! voters has it on disk, and every node then receives it. Committed commands survive crashes, power failures and the
-//! loss of any minority of the voters. If you add a [state machine](SimpleStateMachine), every node also applies the
-//! commands to its own replica of the state, in memory or [in a database](DiskStateMachine).
-//!
-//! You need four items to start: [`Config`] describes a node, [`Raft`] runs it, [`Raft::propose`] appends a command to
-//! the log, and [`Raft::subscribe`] returns the committed commands. This example runs one node of a three-node cluster.
-//! Start it three times, with the arguments 1, 2 and 3:
+//! This program is one node of a replicated counter. Start it three times, with the arguments 1, 2 and 3:
 //!
 //! ```no_run
-#![doc = include_str!("../examples/first.rs")]
+//! use raft_actor::{ApplyError, Config, EntryContext, Raft, SimpleStateMachine};
+//!
+//! #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! impl SimpleStateMachine for Counter {
+//!     type Command = u64;
+//!     type Response = u64;
+//!
+//!     fn apply(&mut self, _: EntryContext, amount: u64) -> Result<u64, ApplyError> {
+//!         self.0 += amount;
+//!         Ok(self.0)
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     let id = std::env::args().nth(1).expect("pass 1, 2 or 3").parse()?;
+//!     let address = |n: u16| format!("127.0.0.1:{}", 7000 + n);
+//!     let config = Config::at(address(id)).cluster([1, 2, 3].map(address)).data_dir(format!("data/{id}"));
+//!     println!("waiting for the other nodes");
+//!     let counter = Raft::start_with(config, Counter(0)).await?.of::<Counter>();
+//!     loop {
+//!         println!("{:?}", counter.apply(&1).await);
+//!         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+//!     }
+//! }
 //! ```
 //!
-//! There are two interfaces to the same node. [`Raft`] is a handle with async methods, which work with any executor,
-//! such as tokio or [`block_on`].
-//! [`RaftActor`] is an actor that accepts messages, for applications that use actix.
+//! [`Config`] describes a node, and [`Raft`] runs it. Any node can propose a command. The command is committed when a
+//! majority of the voters has it on disk, and every node then applies it to its own [state machine](SimpleStateMachine),
+//! which can also be [in a database](DiskStateMachine). Without a state machine, a node is a plain log.
 //!
-//! | task | handle | message |
-//! |---|---|---|
-//! | start a node | [`Raft::start`], [`start_with`](Raft::start_with), [`lead`](Raft::lead), [`join`](Raft::join) | [`RaftActor::start`], [`start_with`](RaftActor::start_with), [`spawn`](RaftActor::spawn), [`lead`](RaftActor::lead), [`join`](RaftActor::join) |
-//! | propose commands | [`propose`](Raft::propose), [`apply`](Raft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
-//! | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`], [`Cancel`], [`CloseSession`] |
-//! | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
-//! | receive committed commands | [`subscribe`](Raft::subscribe), [`channels`](Raft::channels), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
-//! | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
-//! | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
-//! | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
-//! | add and replace nodes | [`join`](Raft::join), [`add`](Raft::add), [`replace`](Raft::replace) | [`RaftActor::join`], [`Invite`] |
-//! | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`], [`ChangeMembership`], [`Leave`] |
-//! | choose the leader | [`transfer_leadership`](Raft::transfer_leadership), [`set_priority`](Raft::set_priority) | [`TransferLeadership`], [`ChangeMembership::priority`] |
-//! | upgrade the state machine | [`versions`](Raft::versions), [`allow_upgrade`](Raft::allow_upgrade) | [`GetVersions`], [`AllowUpgrade`] |
-//! | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report), [`advertise_url`](Raft::advertise_url) | [`GetReport`], [`AdvertiseUrl`] |
-//! | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`health_warnings`](Raft::health_warnings), [`missing_leader`](Raft::missing_leader), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetHealthWarnings`], [`GetMissingLeader`], [`GetMetrics`] |
-//! | take a snapshot, stop a node | [`take_snapshot`](Raft::take_snapshot), [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`TakeSnapshot`], [`Shutdown`], [`WaitForEnd`] |
+//! [`Raft`] has async methods, which work with any executor. In an actix application, you can instead send
+//! [`messages`] to [`RaftActor`], such as [`Propose`] and [`Subscribe`].
 //!
-//! A failed proposal returns a [`ProposeError`], which says whether the command certainly has no effect
-//! ([`ProposeError::is_certainly_not_applied`]). Every queue has a limit, and every request that needs other nodes has
-//! a timeout. The [default timeout](Config::propose_timeout) of proposals and reads starts only when a new cluster has
-//! formed, so until then they wait without a limit. You can set the most important timeouts and limits in [`Config`].
-//! A node that cannot continue safely stops, answers all waiting callers, and reports a [`NodeFailure`].
+//! | task | use |
+//! |---|---|
+//! | start a node | [`Raft::start_with`], or [`Raft::start`] for a plain log; [`settings`] |
+//! | change the state | [`Raft::of`] and [`TypedRaft::apply`], or [`Raft::propose`] for bytes |
+//! | read the state | [`TypedRaft::read`] |
+//! | follow the log | [`TypedRaft::updates`]; [`subscriptions`] |
+//! | retry after a crash of the client | [`Raft::open_session`]; [`sessions`] |
+//! | run a task on the leader, or find its address | [`Raft::while_leader`], [`Raft::watch_labels`] |
+//! | add and remove nodes | [`Config::join`], [`Raft::remove`]; [`members`] |
+//! | monitor the cluster | [`Raft::report`]; [`monitoring`], [`metrics`] |
+//! | test your state machine | [`testing::check`], [`testing::TestCluster`] |
+//! | stop a node | [`Raft::shutdown`] |
 //!
-//! The module [`metrics`] lists the metrics of a node, [`testing`] sets up clusters for tests, and [`store`] has the
-//! parts for a log store of your own.
+//! The error of a command says whether it [certainly has no effect](CommandError::is_certainly_not_applied). Every queue
+//! has a limit, and every request that needs other nodes has a [timeout](Config::propose_timeout), which starts only
+//! when a new cluster has formed. A node that cannot continue safely stops, answers all waiting callers, and reports a
+//! [`NodeFailure`].
 //!
 //! # Features
 //! - `rocksdb` (on by default): adds RocksDB as a [store](Config::store), and makes it the default for new data
@@ -69,6 +81,7 @@ mod deprecated;
 mod error;
 mod formation;
 mod group;
+mod labels;
 mod ledger;
 mod machine;
 mod membership;
@@ -92,74 +105,156 @@ mod upgrade;
 mod view;
 
 pub use api::actor::RaftActor;
-pub use api::backup::{BackupError, OpenBackup};
 pub use api::blocking::block_on;
-pub use api::dry_run::{BeginDryRun, DryRun};
-pub use api::handle::{
-    CommandError, CommandReceiver, CommandSender, Event, Events, Leadership, NodeEnded, Position,
-    Raft, RecvAppliedError, Session, TypedEvent, TypedEvents, TypedRaft, Updates, WatchLeadership,
-};
-pub use api::logged::LogEntryData;
-pub use api::metrics::GetMetrics;
+pub use api::handle::{CommandError, Position, Raft, TypedRaft, Updates};
+pub use config::Config;
 #[cfg(feature = "cli")]
-pub use config::args::{ConfigArgs, ConfigArgsError, PrefixedConfigArgs, SettingSource};
-pub use config::check::{ConfigError, SettingValue};
+pub use config::args::ConfigArgs;
 #[doc(hidden)]
 pub use config::step::Step;
-pub use config::{Config, SnapshotPolicy};
-pub use delivery::applied_log::{AppliedLog, GetAppliedLog};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use error::join::JoinError;
-pub use error::{
-    CodecError, MembershipError, NodeFailure, ProposeError, ReadError, ReadTimeoutReason,
-    SnapshotError, StartError, SubscribeError, UnknownCause,
-};
-pub use formation::ClusterFormation;
-pub use group::leaderless::{GetMissingLeader, MissingLeader, MissingVoter};
+pub use error::{ProposeError, ReadError, StartError};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
-pub use ledger::{ProposalId, SessionId};
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,
 };
-pub use membership::tolerance::{FailureTolerance, UnhealthyReason};
-pub use message::catch_up::CatchUpError;
-pub use message::change::{
-    ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
-};
-pub use message::health::{GetHealth, GetHealthWarnings, Health, HealthWarning, NotReady};
-pub use message::status::{
-    MemberRole, MemberStatus, Members, NodeStatus, Phase, ReplicationProgress,
-};
-pub use message::update::{CommandOutcome, Update, UpdateBatch};
-pub use message::watch::{NodeView, StatusChanged, Watch, WatchStatus};
-pub use message::{
-    Cancel, Cancellation, CloseSession, Committed, Compacted, Consistency, Delivered,
-    DeliveredBatch, ForgetCursor, GetStatus, OpenSession, Propose, ProposeBatch, Read, ReadIndex,
-    ReadValue, Resolve, Shutdown, SnapshotReader, Subscribe, Subscriber, Subscription,
-    SubscriptionEnd, TakeSnapshot, WaitForEnd,
-};
-pub use raft_core::membership::{ChangeError, Configuration, Member};
-pub use raft_core::{
-    ClusterId, Incarnation, LogId, LogIndex, NodeId, PeerState, Role, Term, Violation,
-};
+pub use message::update::Update;
+pub use message::{Committed, Delivered, Propose, ReadValue, Subscribe};
+pub use raft_core::{LogId, LogIndex, NodeId, Term};
 #[doc(hidden)]
 pub use raft_net::LogRateLimiter;
-pub use raft_net::{
-    CertificateProblem, ListenError, PeerStats, Refusal, RoundTrip, TlsFile, TlsFileError,
-    TlsFileProblem,
-};
-pub use raft_storage::offline::{BackupStream, OfflineError};
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
 /// use this re-export if your application also stores data in RocksDB.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
-pub use raft_storage::{MemoryDisk, OpenError, StorageError, StoreKind};
-pub use report::history::{HistoryEvent, HistoryKind};
-pub use report::resources::{NodeResources, SubscriberReport};
-pub use report::{AdvertiseUrl, ClusterReport, GetReport, MemberDetails, MemberReport};
-pub use upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
+pub use report::ClusterReport;
+
+// The items of these modules can also be imported from the root, but are not listed there.
+#[doc(no_inline)]
+pub use {
+    backup::*, errors::*, members::*, messages::*, monitoring::*, sessions::*, settings::*,
+    subscriptions::*,
+};
+
+/// Backups of a running node.
+pub mod backup {
+    pub use raft_storage::offline::{BackupStream, OfflineError};
+
+    pub use crate::api::backup::{BackupError, OpenBackup};
+}
+
+/// The less common errors, and the causes that errors contain.
+pub mod errors {
+    pub use raft_core::Violation;
+    pub use raft_core::membership::ChangeError;
+    pub use raft_net::{
+        CertificateProblem, ListenError, Refusal, TlsFile, TlsFileError, TlsFileProblem,
+    };
+    pub use raft_storage::{OpenError, StorageError};
+
+    pub use crate::api::handle::NodeEnded;
+    pub use crate::error::join::JoinError;
+    pub use crate::error::{
+        CodecError, MembershipError, NodeFailure, ReadTimeoutReason, SnapshotError, SubscribeError,
+        UnknownCause,
+    };
+}
+
+/// The members of a cluster: their roles, labels and versions, and the requests that change them.
+pub mod members {
+    pub use raft_core::membership::{Configuration, Member};
+    pub use raft_core::{ClusterId, Incarnation, Role};
+
+    pub use crate::api::dry_run::{BeginDryRun, DryRun};
+    pub use crate::api::handle::{Leadership, WatchLeadership};
+    pub use crate::formation::ClusterFormation;
+    pub use crate::labels::{ClusterLabels, LabelError, SetLabel, WatchLabels};
+    pub use crate::message::change::{
+        ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
+    };
+    pub use crate::message::status::{MemberRole, MemberStatus, Members};
+    pub use crate::upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
+}
+
+/// Further messages for [`RaftActor`]. The methods of [`Raft`] send them for you.
+///
+/// | task | handle | message |
+/// |---|---|---|
+/// | start a node | [`Raft::start`], [`start_with`](Raft::start_with), [`lead`](Raft::lead), [`join`](Raft::join) | [`RaftActor::start`], [`start_with`](RaftActor::start_with), [`spawn`](RaftActor::spawn), [`lead`](RaftActor::lead), [`join`](RaftActor::join) |
+/// | propose commands | [`propose`](Raft::propose), [`apply`](Raft::apply), [`propose_batch`](Raft::propose_batch) | [`Propose`], [`ProposeBatch`] |
+/// | retry safely after a crash of the client | [`open_session`](Raft::open_session), [`Session`] | [`OpenSession`], [`Propose::with_id`], [`Resolve`], [`Cancel`], [`CloseSession`] |
+/// | read the state | [`read`](Raft::read), [`read_stale`](Raft::read_stale), [`read_with_time`](Raft::read_with_time), [`read_index`](Raft::read_index) | [`Read`], [`ReadIndex`] |
+/// | receive committed commands | [`subscribe`](Raft::subscribe), [`channels`](Raft::channels), [`forget_cursor`](Raft::forget_cursor) | [`Subscribe`], [`ForgetCursor`] |
+/// | see refusals and timers, catch up | [`updates`](Raft::updates), [`Updates::catch_up`] | [`Subscribe::updates`], [`Subscription::caught_up`] |
+/// | run a task on the leader | [`while_leader`](Raft::while_leader) | [`WatchLeadership`] |
+/// | use the types of a state machine | [`Raft::of`], [`TypedRaft`] | [`Propose::of`], [`Delivered::command_as`] |
+/// | add and replace nodes | [`join`](Raft::join), [`add`](Raft::add), [`replace`](Raft::replace) | [`RaftActor::join`], [`Invite`] |
+/// | change the members | [`members`](Raft::members), [`remove`](Raft::remove), [`promote`](Raft::promote), [`demote`](Raft::demote), [`change`](Raft::change), [`leave`](Raft::leave) | [`GetMembers`], [`ChangeMembership`], [`Leave`] |
+/// | choose the leader | [`transfer_leadership`](Raft::transfer_leadership), [`set_priority`](Raft::set_priority) | [`TransferLeadership`], [`ChangeMembership::priority`] |
+/// | upgrade the state machine | [`versions`](Raft::versions), [`allow_upgrade`](Raft::allow_upgrade) | [`GetVersions`], [`AllowUpgrade`] |
+/// | monitor the cluster | [`report`](Raft::report), [`local_report`](Raft::local_report) | [`GetReport`] |
+/// | publish labels | [`set_label`](Raft::set_label), [`watch_labels`](Raft::watch_labels), [`advertise_url`](Raft::advertise_url) | [`SetLabel`], [`WatchLabels`], [`AdvertiseUrl`] |
+/// | monitor a node | [`status`](Raft::status), [`watch`](Raft::watch), [`health`](Raft::health), [`health_warnings`](Raft::health_warnings), [`missing_leader`](Raft::missing_leader), [`metrics`](Raft::metrics) | [`GetStatus`], [`Watch`], [`WatchStatus`], [`GetHealth`], [`GetHealthWarnings`], [`GetMissingLeader`], [`GetMetrics`] |
+/// | take a snapshot, stop a node | [`take_snapshot`](Raft::take_snapshot), [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`TakeSnapshot`], [`Shutdown`], [`WaitForEnd`] |
+pub mod messages {
+    pub use crate::api::metrics::GetMetrics;
+    pub use crate::group::leaderless::GetMissingLeader;
+    pub use crate::message::health::{GetHealth, GetHealthWarnings};
+    pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
+    pub use crate::message::{
+        Consistency, GetStatus, ProposeBatch, Read, ReadIndex, Shutdown, TakeSnapshot, WaitForEnd,
+    };
+    pub use crate::report::{AdvertiseUrl, GetReport};
+}
+
+/// The parts of a [`ClusterReport`], and other views of a node's state.
+pub mod monitoring {
+    pub use raft_core::PeerState;
+    pub use raft_net::{PeerStats, RoundTrip};
+
+    pub use crate::group::leaderless::{MissingLeader, MissingVoter};
+    pub use crate::membership::tolerance::{FailureTolerance, UnhealthyReason};
+    pub use crate::message::health::{Health, HealthWarning, NotReady};
+    pub use crate::message::status::{NodeStatus, Phase, ReplicationProgress};
+    pub use crate::message::watch::NodeView;
+    pub use crate::report::history::{HistoryEvent, HistoryKind};
+    pub use crate::report::resources::{NodeResources, SubscriberReport};
+    pub use crate::report::{MemberDetails, MemberReport};
+}
+
+/// Sessions, in which a command is applied at most once even if its client crashes.
+pub mod sessions {
+    pub use crate::api::handle::Session;
+    pub use crate::ledger::{ProposalId, SessionId};
+    pub use crate::message::{Cancel, Cancellation, CloseSession, OpenSession, Resolve};
+}
+
+/// The values and errors of a [`Config`].
+pub mod settings {
+    pub use raft_storage::{MemoryDisk, StoreKind};
+
+    pub use crate::config::SnapshotPolicy;
+    #[cfg(feature = "cli")]
+    pub use crate::config::args::{ConfigArgsError, PrefixedConfigArgs, SettingSource};
+    pub use crate::config::check::{ConfigError, SettingValue};
+}
+
+/// The details of [`Updates`], and other ways to receive committed commands.
+pub mod subscriptions {
+    pub use crate::api::handle::{
+        CommandReceiver, CommandSender, Event, Events, RecvAppliedError, TypedEvent, TypedEvents,
+    };
+    pub use crate::api::logged::LogEntryData;
+    pub use crate::delivery::applied_log::{AppliedLog, GetAppliedLog};
+    pub use crate::message::catch_up::CatchUpError;
+    pub use crate::message::update::{CommandOutcome, UpdateBatch};
+    pub use crate::message::{
+        Compacted, DeliveredBatch, ForgetCursor, SnapshotReader, Subscriber, Subscription,
+        SubscriptionEnd,
+    };
+}

@@ -5,6 +5,8 @@
 //! - Every wait has a timeout.
 //! - The nodes that a [`TestCluster`] has started are stopped before their folders are deleted.
 
+mod check;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::identity;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -23,6 +25,9 @@ use crate::{
     BytesStateMachine, Config, NodeFailure, NodeId, Raft, RaftActor, ReadIndex, StartError,
     WatchLeadership, block_on,
 };
+pub use check::{Check, CheckFailure, Rule, check};
+/// The source of random numbers for the commands of a [`check`].
+pub use fastrand::Rng;
 
 /// How long to wait for a node to start, or for a leader.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Half the default. Shorter timeouts would cause needless elections on a busy machine.
 const MIN_ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 
-type StartNode = dyn Fn(Config) -> BoxFuture<'static, Result<Raft, StartError>> + Send + Sync;
+type StartNode =
+    dyn Fn(NodeId, Config) -> BoxFuture<'static, Result<Raft, StartError>> + Send + Sync;
 
 /// A cluster that runs in a single process, and whose nodes a test can kill, restart and disconnect. It works with any
 /// executor.
@@ -88,17 +94,13 @@ impl TestCluster {
     /// # Errors
     /// The temporary folder cannot be created.
     pub fn new(size: u64) -> io::Result<Self> {
-        let mut random = [0; 8];
-        getrandom::fill(&mut random).map_err(|error| io::Error::other(error.to_string()))?;
-        let name = format!("raft-test-{:016x}", u64::from_be_bytes(random));
-        let folder = std::env::temp_dir().join(&name);
-        raft_storage::platform::create_private_folder(&folder)?;
+        let (name, folder) = create_temporary_folder()?;
         Ok(Self {
             size,
             name,
             folder,
             configure: Box::new(identity),
-            start_node: Box::new(|config| Raft::start(config).boxed()),
+            start_node: Box::new(|_, config| Raft::start(config).boxed()),
             nodes: BTreeMap::new(),
             disconnected: BTreeSet::new(),
         })
@@ -156,10 +158,22 @@ impl TestCluster {
     /// # Errors
     /// Those of [`start`](Self::start).
     pub async fn start_with<M: BytesStateMachine>(
-        mut self,
+        self,
         new_machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Self, TestClusterError> {
-        self.start_node = Box::new(move |config| Raft::start_with(config, new_machine()).boxed());
+        self.start_with_id(move |_| new_machine()).await
+    }
+
+    /// Like [`start_with`](Self::start_with), but `new_machine` receives the id of its node.
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start).
+    pub async fn start_with_id<M: BytesStateMachine>(
+        mut self,
+        new_machine: impl Fn(NodeId) -> M + Send + Sync + 'static,
+    ) -> Result<Self, TestClusterError> {
+        self.start_node =
+            Box::new(move |id, config| Raft::start_with(config, new_machine(id)).boxed());
         self.start().await
     }
 
@@ -251,7 +265,7 @@ impl TestCluster {
         self.kill(id).await?;
         let config = self.config(id).heartbeat_interval(MIN_ELECTION_TIMEOUT / 5);
         let config = config.election_timeout(MIN_ELECTION_TIMEOUT, MIN_ELECTION_TIMEOUT * 2);
-        let start = (self.start_node)((self.configure)(config));
+        let start = (self.start_node)(id, (self.configure)(config));
         let raft = with_timeout(start)
             .await
             .ok_or_else(|| TestClusterError::TimedOut(format!("node {id} to start")))?
@@ -313,6 +327,15 @@ impl fmt::Debug for TestCluster {
 // A panic cannot leave the cluster in an inconsistent state.
 impl UnwindSafe for TestCluster {}
 impl RefUnwindSafe for TestCluster {}
+
+/// Returns the random name and the path of a new folder.
+fn create_temporary_folder() -> io::Result<(String, PathBuf)> {
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    let name = format!("raft-test-{random:016x}");
+    let folder = std::env::temp_dir().join(&name);
+    raft_storage::platform::create_private_folder(&folder)?;
+    Ok((name, folder))
+}
 
 /// Closes a node without the steps with which a shutdown begins.
 #[derive(Message)]

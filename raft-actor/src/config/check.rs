@@ -12,6 +12,7 @@ use raft_net::{AddressProblem, TlsName, is_within_process};
 
 use super::Config;
 use super::wording::SettingSyntax;
+use crate::labels;
 
 /// A setting's current value and its allowed range.
 pub(super) struct SettingRange {
@@ -98,7 +99,10 @@ impl Config {
             let name = name.clone();
             return Err(ConfigError::OwnTlsName { name });
         }
-        for range in self.ranges() {
+        let (bytes, max) = (labels::size_bytes(&self.labels), labels::MAX_LABEL_BYTES);
+        let why = "the labels are sent to every member ten times a second";
+        let labels = SettingRange::new("labels", bytes, SettingValue::Bytes, 0, max, why);
+        for range in self.ranges().into_iter().chain([labels]) {
             range.check_in_range()?;
         }
         if self.validate_tls()?.is_some() {

@@ -77,7 +77,6 @@ impl Default for SnapshotPolicy {
 
 /// How [`RaftActor::start`](crate::RaftActor::start) starts a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))] // Only `ConfigArgs` selects `Lead` and `Join`.
 pub(crate) enum StartMode {
     /// With the list of peers, or as the member that the data folder belongs to.
     Spawn,
@@ -195,6 +194,22 @@ impl Config {
     #[must_use]
     pub fn lead(mut self) -> Self {
         self.start_mode = StartMode::Lead;
+        self
+    }
+
+    /// Makes `start` act as [`join`](crate::RaftActor::join), like `--cluster-start join=…`: a node without data joins
+    /// the cluster of the members at `addresses` (`host:port`), and never founds one. Without any address, it waits for
+    /// an [invitation](crate::Raft::add).
+    #[must_use]
+    pub fn join<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
+        self.start_mode = StartMode::Join(addresses.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Sets a label that this node has from its start; see [`Raft::set_label`](crate::Raft::set_label).
+    #[must_use]
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        crate::labels::set(&mut self.labels, name.into(), value.into());
         self
     }
 

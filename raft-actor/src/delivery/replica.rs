@@ -277,7 +277,7 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine has failed. With a database, the ledger is then ahead of the state.
-    pub(super) fn apply_batch(
+    pub(crate) fn apply_batch(
         &mut self,
         sync: bool,
         apply: impl FnOnce(&mut Self, &mut Batch<'_>) -> Result<(), NodeFailure>,
@@ -293,7 +293,7 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine has panicked or failed.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         &mut self,
         entry: &Entry,
         batch: &mut Batch<'_>,

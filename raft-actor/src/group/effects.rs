@@ -169,7 +169,8 @@ impl<P: Ports> Group<P> {
                 self.on_summary(from, &data)
             }
             Frame::Manage { request, data } => match StatusReport::decode(&data) {
-                Some(report) => {
+                Some((report, labels)) => {
+                    self.receive_labels(from, labels);
                     if let Some(peer) = self.view.peers.get_mut(&from) {
                         peer.record.progress_at = Some(self.view.now.instant);
                     }

@@ -177,7 +177,7 @@ impl<P: Ports> Group<P> {
             Event::Invite(invite, answer) => self.invite(invite, answer),
             Event::Leave(message, answer) => self.leave(&message, answer),
             Event::Report(request, caller) => self.start_report(request, caller),
-            Event::UrlAdvertised(url) => self.reporter.url = Some(url),
+            Event::UrlAdvertised(url) => self.advertise_url(url),
             Event::ResourcesMeasured(resources) => self.on_resources_measured(*resources),
             Event::Shutdown(answer) => {
                 self.stop_waiters.components.push(answer);

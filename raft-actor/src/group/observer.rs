@@ -32,6 +32,7 @@ const SLOW_WRITE_SAMPLES: u32 = 10;
 pub(crate) struct PublishedState {
     view: watch::Sender<NodeView>,
     pub(crate) leader_state: watch::Sender<LeaderState>,
+    pub(crate) labels: watch::Sender<crate::ClusterLabels>,
     /// The number of committed entries that are not applied yet, if the node is not ready to serve requests. Otherwise
     /// `None`.
     apply_lag_entries: Cell<Option<u64>>,
@@ -47,6 +48,7 @@ impl PublishedState {
         Rc::new(Self {
             view: watch::Sender::new(NodeView::not_started()),
             leader_state: watch::Sender::default(),
+            labels: watch::Sender::default(),
             apply_lag_entries: Cell::new(None),
             missing_leader: RefCell::new(None),
             warnings: RefCell::default(),
@@ -84,6 +86,7 @@ impl PublishedState {
     /// Publishes the failure of a node whose actor has stopped and can no longer publish anything.
     pub(crate) fn publish_failure(&self, failure: NodeFailure) {
         self.leader_state.send_replace(LeaderState::Ended);
+        self.labels.send_modify(|labels| labels.leader = None);
         self.publish(NodeView {
             phase: Phase::Failed(failure),
             ..NodeView::not_started()
@@ -241,6 +244,7 @@ impl<P: Ports> Group<P> {
         };
         if self.observer.view_fingerprint != Some(view_key) {
             self.observer.view_fingerprint = Some(view_key);
+            self.publish_labels();
             self.observer.shared.publish(self.node_view());
             self.renew_span(view_key.term, view_key.role);
             self.record_members();

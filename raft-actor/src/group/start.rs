@@ -347,7 +347,7 @@ impl<L: Link> RecoveredGroup<L> {
                 &shared.metrics,
                 Rc::clone(&shared.published_state),
             ),
-            reporter: Reporter::new(shared.snapshot_progress.clone()),
+            reporter: Reporter::new(shared.snapshot_progress.clone(), &view.config.labels),
             incoming_snapshots: Arc::clone(&shared.incoming_snapshots),
             refusals: RefusalTracker::new(&shared.metrics),
             view,

@@ -106,7 +106,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Applies a command and returns the response. Every node calls this for each command, in log order. After a
     /// restart, a node applies the commands after its last snapshot again. This method should therefore do nothing but
-    /// change the state. Side effects, such as sending an email, belong in a [subscriber](crate::Subscribe).
+    /// change the state. For a side effect, such as sending an email, record it in the state, and let a
+    /// [task on the leader](crate::Raft::while_leader) carry it out.
     ///
     /// # Errors
     /// Return an error to refuse the command, and leave the state unchanged. The proposer receives

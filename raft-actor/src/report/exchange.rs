@@ -16,6 +16,7 @@ use super::resources::{NodeResources, SnapshotProgress};
 use super::summary::{self, Summary};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
+use crate::labels::Labels;
 use crate::message::reply::Reply;
 use crate::metrics::RecentMean;
 use crate::serving::REPORT_INTERVAL;
@@ -39,7 +40,8 @@ pub(crate) struct ReportCaller {
 /// The state that a node keeps for reports.
 #[derive(Default)]
 pub(crate) struct Reporter {
-    pub(crate) url: Option<String>,
+    /// This node's labels, or `None` if it has never had any.
+    pub(crate) labels: Option<Labels>,
     pub(crate) history: History,
     pub(super) snapshot_progress: SnapshotProgress,
     pub(super) disk_sync: RecentMean,
@@ -59,6 +61,8 @@ pub(crate) struct PeerRecord {
     /// When the peer was last known to be there, if it is not connected.
     pub(crate) lost_at: Option<Instant>,
     pub(super) has_connected: bool,
+    /// The labels in the last progress report.
+    pub(crate) labels: Option<Labels>,
     /// When the last progress report arrived on the current connection.
     pub(crate) progress_at: Option<Instant>,
     /// When the oldest unanswered request was sent.
@@ -89,8 +93,9 @@ impl<L: Link> Peer<L> {
 }
 
 impl Reporter {
-    pub(crate) fn new(snapshot_progress: SnapshotProgress) -> Self {
+    pub(crate) fn new(snapshot_progress: SnapshotProgress, labels: &Labels) -> Self {
         Self {
+            labels: (!labels.is_empty()).then(|| labels.clone()),
             snapshot_progress,
             ..Self::default()
         }

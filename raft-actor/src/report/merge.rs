@@ -26,8 +26,12 @@ const MAX_VIEW_AGE: Duration = Duration::from_secs(2);
 impl<P: Ports> Group<P> {
     pub(super) fn summary(&mut self) -> Summary {
         let (view, reporter, metrics) = (&self.view, &mut self.reporter, &self.observer.metrics);
+        let url = reporter
+            .labels
+            .as_ref()
+            .and_then(|it| it.get(crate::labels::URL));
         Summary {
-            url: reporter.url.clone().filter(|url| is_valid_url(url)),
+            url: url.filter(|url| is_valid_url(url)).cloned(),
             starts: view.core_config.start,
             term: view.raft().map(Raft::term).unwrap_or_default(),
             commit: view.raft().map(Raft::commit).unwrap_or_default(),
@@ -154,6 +158,7 @@ impl<P: Ports> Group<P> {
             MemberReport {
                 id,
                 address: member.address.clone(),
+                labels: self.labels_of(id).unwrap_or_default(),
                 role: view.role,
                 priority: member.priority,
                 unhealthy: view.unhealthy,

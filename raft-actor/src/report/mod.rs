@@ -92,6 +92,8 @@ pub struct MemberReport {
     pub id: NodeId,
     /// The address at which this node reaches the member.
     pub address: String,
+    /// The member's [labels](Raft::set_label), as last received.
+    pub labels: std::collections::BTreeMap<String, String>,
     /// Whether the member votes, and whether it is joining or leaving.
     pub role: MemberRole,
     /// The [leadership priority](crate::ChangeMembership::priority) of the member.
@@ -172,7 +174,8 @@ impl Raft {
         sent.unwrap_or(Err(NodeEnded))
     }
 
-    /// Sets the URL that the reports of all members show for this node. A server of raft-http does this itself.
+    /// Sets the [label](Self::set_label) `url`, which the reports of all members also show in this node's details. A
+    /// server of raft-http does this itself.
     ///
     /// Reports replace the hosts `0.0.0.0` and `[::]` by the host of the node's address. They omit a URL that does not
     /// begin with `http://` or `https://`, is longer than 300 bytes, or contains anything but visible ASCII.

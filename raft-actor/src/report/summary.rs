@@ -94,7 +94,7 @@ impl Summary {
     }
 }
 
-pub(super) fn is_valid_url(url: &str) -> bool {
+pub(crate) fn is_valid_url(url: &str) -> bool {
     (url.starts_with("http://") || url.starts_with("https://"))
         && url.len() <= MAX_URL_BYTES
         && url.bytes().all(|byte| byte.is_ascii_graphic())

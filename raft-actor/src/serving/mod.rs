@@ -47,8 +47,8 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
 /// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`], a MessagePack array of
-/// the fields up to `library`, and then each further field. It is not answered. Later versions can append bytes to the
-/// encoding.
+/// the fields up to `library`, each further field, and the sender's [labels](crate::labels) if it has any. It is not
+/// answered. Later versions can append bytes to the encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
     pub(crate) serves: bool,
@@ -72,25 +72,31 @@ pub(crate) struct StatusReport {
 }
 
 impl StatusReport {
-    pub(crate) fn encode(&self) -> Result<Bytes, crate::CodecError> {
+    pub(crate) fn encode(
+        &self,
+        labels: Option<&crate::labels::Labels>,
+    ) -> Result<Bytes, crate::CodecError> {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
+            .and_then(|()| labels.map_or(Ok(()), |it| rmp_serde::encode::write(&mut bytes, it)))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 
-    pub(crate) fn decode(data: &[u8]) -> Option<Self> {
+    /// Returns the report, and the bytes that follow its fields.
+    pub(crate) fn decode(data: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = data.strip_prefix(&REPORT_TAG)?;
         let report = rmp_serde::from_read(&mut rest).ok()?;
-        Some(Self {
+        let report = Self {
             last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             ..report
-        })
+        };
+        Some((report, rest))
     }
 }
 

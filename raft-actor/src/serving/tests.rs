@@ -46,13 +46,18 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
     let bytes = [
         1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2,
     ];
-    assert_eq!(report.encode().unwrap(), bytes[..]);
+    assert_eq!(report.encode(None).unwrap(), bytes[..]);
+    let labels = [("a".to_owned(), "b".to_owned())].into();
+    assert_eq!(
+        report.encode(Some(&labels)).unwrap()[16..],
+        *b"\x81\xa1a\xa1b"
+    );
     let longer = [&bytes[..], b"more"].concat();
-    assert_eq!(StatusReport::decode(&longer), Some(report));
+    assert_eq!(StatusReport::decode(&longer), Some((report, &b"more"[..])));
     report.best = None;
-    assert_eq!(StatusReport::decode(&bytes[..14]), Some(report));
+    assert_eq!(StatusReport::decode(&bytes[..14]).unwrap().0, report);
     report.last = None;
-    assert_eq!(StatusReport::decode(&bytes[..11]), Some(report));
+    assert_eq!(StatusReport::decode(&bytes[..11]).unwrap().0, report);
     assert_eq!(StatusReport::decode(&bytes[..9]), None);
 }
 

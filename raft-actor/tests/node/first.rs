@@ -108,3 +108,19 @@ fn three_example_processes_deliver_the_same_commands() {
     assert_eq!(second[0][..3], first[0]);
     assert_eq!(texts(&second[0][3..]), hellos);
 }
+
+#[test]
+fn the_reference_begins_with_the_example_of_the_readme() {
+    let read =
+        |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    let first_block = |text: String| {
+        let lines = text
+            .lines()
+            .map(|line| line.trim_start_matches("//!").trim().to_owned());
+        let code = lines.skip_while(|line| !line.ends_with("no_run")).skip(1);
+        Vec::from_iter(code.take_while(|line| line != "```"))
+    };
+    let example = first_block(read("../README.md"));
+    assert!(example.contains(&"struct Counter(u64);".to_owned()));
+    assert_eq!(first_block(read("src/lib.rs")), example);
+}

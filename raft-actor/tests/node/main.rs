@@ -7,6 +7,7 @@
 
 mod bounds;
 mod changes;
+mod check;
 mod command_limits;
 mod damage;
 mod database;
@@ -17,6 +18,7 @@ mod first;
 mod forming;
 mod handle;
 mod identity;
+mod labels;
 mod leader_task;
 mod leaving;
 mod local_errors;

@@ -209,3 +209,19 @@ fn an_invalid_configuration_is_reported_with_its_node() -> Result<()> {
 fn an_unknown_node_cannot_be_disconnected() {
     TestCluster::new(3).unwrap().disconnect(NodeId(4));
 }
+
+#[test]
+fn each_state_machine_learns_the_id_of_its_node() -> Result<()> {
+    block_on(async {
+        let cluster = TestCluster::new(3)?.start_with_id(|id| {
+            let mut adder = Adder::default();
+            adder.state.sum = id.0;
+            adder
+        });
+        let cluster = cluster.await?;
+        for id in IDS {
+            assert_eq!(sum(cluster.node(id)).await?, id.0);
+        }
+        Ok(())
+    })
+}

@@ -41,6 +41,7 @@ async fn typed_subscriptions_report_unreadable_commands() {
     let queue = raft.of::<QueueMachine>();
     assert_eq!(queue.apply(&"one".to_owned()).await.unwrap(), 1);
     raft.propose(Propose::of(&5).unwrap()).await.unwrap_err();
+    #[allow(deprecated)]
     let mut events = queue.subscribe(Position::Start).await.unwrap();
     let TypedEvent::Command { command, index, .. } = events.recv().await.unwrap() else {
         panic!("no command");

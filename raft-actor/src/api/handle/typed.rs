@@ -16,7 +16,7 @@ use crate::{
 /// ```
 /// # use std::io;
 /// # use raft_actor::{ApplyError, Config, EntryContext, MemoryDisk, NodeId, SnapshotWriter, StateMachine, read_snapshot, write_snapshot};
-/// use raft_actor::{Position, Raft, TypedEvent};
+/// use raft_actor::{Position, Raft};
 ///
 /// #[derive(Default)]
 /// struct Queue(Vec<String>);
@@ -45,10 +45,9 @@ use crate::{
 /// assert_eq!(queue.apply(&"sweep".to_owned()).await?, 1);
 /// assert_eq!(queue.read(|queue| queue.0.len()).await?.value, 1);
 ///
-/// let mut events = queue.subscribe(Position::Start).await?;
-/// if let TypedEvent::Command { command, .. } = events.recv().await? {
-///     assert_eq!(command, "sweep");
-/// }
+/// let mut updates = queue.updates(Position::Start).await?;
+/// let (_, command) = updates.recv_applied().await?;
+/// assert_eq!(command, "sweep");
 /// # anyhow::Ok(())
 /// # }).unwrap();
 /// ```
@@ -125,6 +124,7 @@ impl<M: StateMachine> TypedRaft<M> {
     ///
     /// # Errors
     /// The same errors as [`Raft::subscribe`].
+    #[deprecated(note = "use `updates`: this also delivers refused commands, without saying so")]
     pub async fn subscribe(&self, from: Position) -> Result<TypedEvents<M>, SubscribeError> {
         let events = self.raft.subscribe(from).await?;
         Ok(TypedEvents {

@@ -1,0 +1,295 @@
+//! [`check`]: looks for a list of commands on which a state machine breaks a rule, and shortens it.
+//!
+//! [`case`] generates the lists, [`rules`] tests one, and [`replica`] runs the state machine as a node does.
+//!
+//! Invariant: a list of steps determines everything that the state machine receives, so a seed repeats a failure.
+
+mod case;
+mod replica;
+mod rules;
+
+use std::fmt::{self, Debug};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Rng;
+use crate::StateMachine;
+use crate::machine::{Machine, codec};
+use case::Step;
+use rules::{Subject, Violation};
+
+const SEED_VARIABLE: &str = "RAFT_CHECK_SEED";
+/// The default number of seeds. A database needs files and syncs, so it gets a tenth.
+const DEFAULT_SEEDS: u64 = 200;
+/// This many lists share one wait for the clock.
+const SEEDS_PER_WAIT: u64 = 250;
+/// Many programs read the clock in whole seconds.
+const CLOCK_WAIT: Duration = Duration::from_secs(1);
+
+/// Prepares a test that finds mistakes in a state machine. It needs no runtime. [`Rule`] lists what it tests.
+///
+/// - `new_machine` creates an empty state machine. For a database, pass [`OnDisk::new`](crate::OnDisk::new).
+/// - `random_command` creates a command. Choose keys from a small set, so that the commands affect each other.
+/// - `view` returns the whole state in a form that can be compared. It must not share anything that commands change.
+///
+/// ```
+/// use std::collections::HashMap;
+/// use raft_actor::{ApplyError, EntryContext, SimpleStateMachine, testing};
+///
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Store(HashMap<u8, u64>);
+///
+/// impl SimpleStateMachine for Store {
+///     type Command = (u8, u64);
+///     type Response = Option<u64>;
+///
+///     fn apply(&mut self, _: EntryContext, (key, value): (u8, u64)) -> Result<Option<u64>, ApplyError> {
+///         Ok(self.0.insert(key, value))
+///     }
+/// }
+///
+/// testing::check(Store::default, |rng| (rng.u8(..5), rng.u64(..)), |store| store.0.clone())
+///     .invariant(|store| store.0.len() <= 5)
+///     .run();
+/// ```
+///
+/// The check cannot find a missing sync, or a dependence on the host, on global variables that do not change, or on
+/// times that differ by more than a second.
+pub fn check<'a, M, V>(
+    new_machine: impl Fn() -> M + 'a,
+    random_command: impl Fn(&mut Rng) -> M::Command + 'a,
+    view: impl Fn(&M) -> V + 'a,
+) -> Check<'a, M, V>
+where
+    M: StateMachine<Command: Debug, Response: Debug>,
+    V: PartialEq + Debug,
+{
+    let mut machine = new_machine();
+    let (version, is_database) = (machine.supported_version(), machine.disk_hook().is_some());
+    Check {
+        subject: Subject {
+            new_machine: Box::new(move || Box::new(new_machine())),
+            version,
+            view: Box::new(view),
+            invariants: Vec::new(),
+            old: None,
+        },
+        random_command: Box::new(random_command),
+        seed_count: DEFAULT_SEEDS / if is_database { 10 } else { 1 },
+        seed: None,
+    }
+}
+
+/// A test of a state machine `M` with the view `V`. [`check`] creates it.
+#[must_use = "call `run`"]
+#[non_exhaustive]
+pub struct Check<'a, M: StateMachine, V> {
+    subject: Subject<'a, M, V>,
+    random_command: Box<RandomCommand<'a, M::Command>>,
+    seed_count: u64,
+    seed: Option<u64>,
+}
+
+type RandomCommand<'a, C> = dyn Fn(&mut Rng) -> C + 'a;
+type NewMachine<'a> = dyn Fn() -> Box<dyn Machine> + 'a;
+
+/// The previous release of a state machine.
+struct OldRelease<'a> {
+    new_machine: Box<NewMachine<'a>>,
+    version: u32,
+    /// Returns a command as the old release would propose it, or `None` if it has no such command.
+    convert: fn(&[u8]) -> Option<Bytes>,
+}
+
+/// A rule that a state machine must follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Rule {
+    /// Two replicas that apply the same log compute the same responses and the same state.
+    #[error(
+        "results must not depend on the clock, on random numbers or on the order of a `HashMap`"
+    )]
+    Deterministic,
+    /// No method panics or returns a fatal error.
+    #[error("the state machine must not panic or fail")]
+    NoFailure,
+    /// A refused command leaves the view as it was.
+    #[error("a refused command must not change the state")]
+    RefusalChangesNothing,
+    /// Each [invariant](Check::invariant) holds after every entry.
+    #[error("the invariants must hold")]
+    Invariant,
+    /// A new replica that restores a snapshot continues like the one that took it.
+    #[error("a snapshot must contain the whole state")]
+    SnapshotIsComplete,
+    /// A restored replica has the same next deadline.
+    #[error("timers must survive a snapshot")]
+    SnapshotKeepsTimers,
+    /// A snapshot that is written after further commands does not contain them.
+    #[error("a snapshot must not share its state with the running state machine")]
+    SnapshotIsIsolated,
+    /// A replica that is behind and restores a snapshot keeps nothing of its own state.
+    #[error("a restore must replace the whole state")]
+    RestoreReplacesState,
+    /// The results of a database do not depend on where its transactions end.
+    #[error("a transaction must read its own writes")]
+    TransactionReadsOwnWrites,
+    /// A database that loses a transaction and is opened again continues from the previous one.
+    #[error("a database must keep its whole state and its records in the transaction")]
+    TransactionHasAllChanges,
+    /// Until the switch, a new release computes what the [old one](Check::upgrade_from) does, and each can restore the
+    /// other's snapshots.
+    #[error("until the version switch, a new release must behave like the old one")]
+    CompatibleBeforeSwitch,
+}
+
+/// A broken rule, and how to see it again.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+#[error("{rule}\n{details}\nsteps:\n  {}\nTo repeat this, set {SEED_VARIABLE}={seed}", steps.join("\n  "))]
+pub struct CheckFailure {
+    /// The rule that the state machine has broken.
+    pub rule: Rule,
+    /// What has differed or failed.
+    pub details: String,
+    /// The shortest list that was found: commands, and events such as a snapshot.
+    pub steps: Vec<String>,
+    /// The value for [`Check::seed`].
+    pub seed: u64,
+}
+
+impl<'a, M, V> Check<'a, M, V>
+where
+    M: StateMachine<Command: Debug, Response: Debug>,
+    V: PartialEq + Debug,
+{
+    /// Adds a condition that the state must meet after every entry.
+    pub fn invariant(mut self, holds: impl Fn(&M) -> bool + 'a) -> Self {
+        self.subject.invariants.push(Box::new(holds));
+        self
+    }
+
+    /// Also tests a rolling upgrade from the release that `new_machine` creates. Until the version switch, commands are
+    /// converted to that release's type, and omitted if it cannot decode them.
+    pub fn upgrade_from<O: StateMachine>(mut self, new_machine: impl Fn() -> O + 'a) -> Self {
+        self.subject.old = Some(OldRelease {
+            version: new_machine().supported_version(),
+            new_machine: Box::new(move || Box::new(new_machine())),
+            convert: |bytes| codec::encode(&codec::decode::<O::Command>(bytes).ok()?).ok(),
+        });
+        self
+    }
+
+    /// Sets the number of random seeds, each of which makes a list of up to 60 commands. The default is 200, or 20 for
+    /// a database.
+    pub fn seeds(mut self, count: u64) -> Self {
+        self.seed_count = count.max(1);
+        self
+    }
+
+    /// Tests only this seed. The environment variable `RAFT_CHECK_SEED` does the same.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.seed = Some(seed);
+        self
+    }
+
+    /// Runs the test. This takes at least a second, so that the clock changes.
+    ///
+    /// # Panics
+    /// The state machine breaks a rule, or the test cannot run; see [`try_run`](Self::try_run).
+    #[track_caller]
+    pub fn run(self) {
+        if let Err(failure) = self.try_run() {
+            panic!("{failure}");
+        }
+    }
+
+    /// Like [`run`](Self::run), but returns the failure.
+    ///
+    /// # Errors
+    /// The state machine breaks a rule.
+    ///
+    /// # Panics
+    /// A command cannot be encoded, a temporary folder cannot be created, or `RAFT_CHECK_SEED` is not a number.
+    pub fn try_run(self) -> Result<(), CheckFailure> {
+        let parse = |text: String| {
+            text.parse()
+                .unwrap_or_else(|_| panic!("{SEED_VARIABLE} is not a number: {text}"))
+        };
+        let (first, count) = match self
+            .seed
+            .or_else(|| std::env::var(SEED_VARIABLE).ok().map(parse))
+        {
+            Some(seed) => (seed, 1),
+            None => (u64::from(fastrand::u32(..)), self.seed_count),
+        };
+        for offset in (0..count).step_by(SEEDS_PER_WAIT as usize) {
+            let lists =
+                (offset..count.min(offset + SEEDS_PER_WAIT)).map(|n| self.generate(first + n));
+            if let Some((position, steps, violation)) = self.find_violation(lists, None) {
+                let (steps, Violation { rule, details }) = self.shorten(steps, violation);
+                return Err(CheckFailure {
+                    rule,
+                    details,
+                    steps: self.subject.record(&steps).0.describe::<M::Command>(),
+                    seed: first + offset + position as u64,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn generate(&self, seed: u64) -> Vec<Step> {
+        case::generate(&mut Rng::with_seed(seed), |rng| {
+            let command = (self.random_command)(rng);
+            codec::encode(&command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
+        })
+    }
+
+    /// Returns the first list that breaks a rule, or the rule `wanted` if that is set, and the list's position.
+    fn find_violation(
+        &self,
+        lists: impl Iterator<Item = Vec<Step>>,
+        wanted: Option<Rule>,
+    ) -> Option<(usize, Vec<Step>, Violation)> {
+        let (subject, mut passed, mut recorded_at) = (&self.subject, Vec::new(), Instant::now());
+        let tests_clock = wanted.is_none_or(|rule| rule == Rule::Deterministic);
+        for (position, steps) in lists.enumerate() {
+            let (log, trace) = subject.record(&steps);
+            recorded_at = Instant::now();
+            let result = trace.and_then(|trace| subject.test(&log, &trace, wanted).map(|()| trace));
+            match result {
+                Ok(trace) => passed.push((position, steps, log, trace)),
+                Err(violation) if wanted.is_none_or(|rule| rule == violation.rule) => {
+                    return Some((position, steps, violation));
+                }
+                Err(_) => {}
+            }
+        }
+        if !tests_clock || passed.is_empty() {
+            return None;
+        }
+        std::thread::sleep(CLOCK_WAIT.saturating_sub(recorded_at.elapsed()));
+        let mut passed = passed.into_iter();
+        passed.find_map(|(position, steps, log, trace)| {
+            Some((position, steps, subject.repeat(&log, &trace).err()?))
+        })
+    }
+
+    fn shorten(&self, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
+        while let Some((_, shorter, found)) = self.find_violation(
+            case::shorter_lists(&steps).into_iter(),
+            Some(violation.rule),
+        ) {
+            (steps, violation) = (shorter, found);
+        }
+        (steps, violation)
+    }
+}
+
+impl<M: StateMachine, V> Debug for Check<'_, M, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Check").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,128 @@
+//! One test case: a list of random steps, and the log that it becomes.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use raft_core::{Entry, EntryKind, LogIndex, Term};
+use serde::de::DeserializeOwned;
+
+use super::Rng;
+use crate::SessionId;
+use crate::ledger::{LIBRARY_VERSION, Request, Versions};
+use crate::machine::codec;
+
+const MAX_COMMANDS: usize = 60;
+/// The upper limits from which each wait chooses, in milliseconds of log time.
+const MAX_WAITS_MS: [u64; 4] = [100, 10_000, 3_600_000, 7 * 24 * 3_600_000];
+
+#[derive(Clone)]
+pub(super) enum Step {
+    Command(Bytes),
+    /// The log time advances by this many milliseconds, or only until the next deadline.
+    Wait(u64),
+    /// The replica that later needs the snapshot stops here. Without this step, it applies nothing before.
+    FallBehind,
+    /// Without this step, the snapshot is taken at the end.
+    Snapshot,
+    /// The cluster switches to the new version, if an upgrade is tested.
+    Switch,
+}
+
+pub(super) fn generate(rng: &mut Rng, command: impl Fn(&mut Rng) -> Bytes) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for _ in 0..rng.usize(1..=MAX_COMMANDS) {
+        steps.push(Step::Command(command(rng)));
+        if rng.u8(..4) == 0 {
+            let max_ms = MAX_WAITS_MS[rng.usize(..MAX_WAITS_MS.len())];
+            steps.push(Step::Wait(rng.u64(1..=max_ms)));
+        }
+    }
+    let snapshot = rng.usize(1..=steps.len());
+    steps.insert(snapshot, Step::Snapshot);
+    steps.insert(rng.usize(..=snapshot), Step::FallBehind);
+    steps.insert(rng.usize(..=steps.len()), Step::Switch);
+    steps
+}
+
+/// Returns copies of `steps` from which a range was removed, or all but one step. The shortest come first.
+pub(super) fn shorter_lists(steps: &[Step]) -> Vec<Vec<Step>> {
+    let singles = steps
+        .iter()
+        .filter(|_| steps.len() > 2)
+        .map(|step| vec![step.clone()]);
+    let mut lists: Vec<_> = singles.collect();
+    let is_marker = |step: &&Step| !matches!(step, Step::Command(_) | Step::Wait(_));
+    let mut size = steps.len();
+    while size > 0 {
+        for start in (0..steps.len()).step_by(size) {
+            let (before, rest) = steps.split_at(start);
+            let (range, after) = rest.split_at(size.min(rest.len()));
+            // Most failures need the snapshot, so such steps are removed only one by one.
+            let kept = range.iter().filter(|step| size > 1 && is_marker(step));
+            lists.push(before.iter().chain(kept).chain(after).cloned().collect());
+        }
+        size /= 2;
+    }
+    lists.retain(|list| list.len() < steps.len());
+    lists
+}
+
+/// The entries of a test case. Each position is a number of entries.
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) entries: Vec<Entry>,
+    pub(super) time_ms: u64,
+    pub(super) behind_at: Option<usize>,
+    pub(super) snapshot_at: Option<usize>,
+    pub(super) switch_at: Option<usize>,
+}
+
+impl Log {
+    fn push(&mut self, data: Bytes) {
+        let index = LogIndex(self.entries.len() as u64 + 1);
+        self.entries
+            .push(Entry::new(Term(1), index, EntryKind::Command, data));
+    }
+
+    /// Appends a command. Without one, the entry only carries the time, as a leader's entry for a timer does.
+    pub(super) fn push_request(&mut self, command: Option<Bytes>) {
+        let session = SessionId(0);
+        let request = command.map_or(Request::Close { session }, |command| Request::Plain {
+            command,
+        });
+        let mut data = Vec::new();
+        request.encode_into(self.time_ms, &mut data);
+        self.push(data.into());
+    }
+
+    pub(super) fn push_switch(&mut self, machine: u32) {
+        let library = LIBRARY_VERSION;
+        self.push(Versions { library, machine }.to_switch(self.time_ms));
+    }
+
+    /// Returns a line for each entry except the first, which sets the versions, and for each event.
+    pub(super) fn describe<C: DeserializeOwned + Debug>(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (entry, number) in self.entries.iter().zip(1..) {
+            let line = match Request::decode(&entry.data) {
+                Ok((_, Request::Plain { command })) => match codec::decode::<C>(&command) {
+                    Ok(command) => format!("command {command:?}"),
+                    Err(error) => format!("command {command:?} ({error})"),
+                },
+                Ok((time_ms, _)) => format!("the log time is {time_ms} ms"),
+                Err(_) => "the cluster switches to the new version".to_owned(),
+            };
+            lines.extend((number > 1).then(|| format!("entry {number}: {line}")));
+            let events = [
+                (self.behind_at, "a replica falls behind"),
+                (
+                    self.snapshot_at,
+                    "a snapshot is taken, or a database is reopened",
+                ),
+            ];
+            let events = events.into_iter().filter(|(at, _)| *at == Some(number));
+            lines.extend(events.map(|(_, event)| event.to_owned()));
+        }
+        lines
+    }
+}

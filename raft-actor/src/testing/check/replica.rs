@@ -1,0 +1,151 @@
+//! A node's [`Replica`] without the node, with a temporary folder if it has a database.
+
+use std::path::PathBuf;
+
+use raft_core::{Entry, HardState, LogId, SnapshotMeta, Term};
+use raft_storage::{Batch, MemoryDisk, OpenedStore};
+
+use super::NewMachine;
+use crate::NodeFailure;
+use crate::delivery::{RecoverError, Replica};
+use crate::ledger::{EntryOutcome, MachineResponse};
+use crate::machine::call_catching_panic;
+use crate::snapshots::file::CapturedState;
+use crate::testing::create_temporary_folder;
+
+pub(super) struct TestReplica {
+    /// It is declared first, so that the database is closed before its folder is deleted.
+    pub(super) replica: Replica,
+    folder: Option<Folder>,
+}
+
+struct Folder(PathBuf);
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // A failed deletion only leaves files in the system's temporary folder.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+/// A snapshot that was written to a store in memory.
+pub(super) struct Snapshot(OpenedStore, LogId);
+
+impl Snapshot {
+    pub(super) fn write(state: CapturedState) -> Result<Self, String> {
+        let (store, last) = (open_store(&[])?, state.ledger.last_applied());
+        let meta = SnapshotMeta {
+            last,
+            ..SnapshotMeta::default()
+        };
+        call_catching_panic(|| state.write(store.store.snapshots().as_ref(), &meta))??;
+        Ok(Self(store, last))
+    }
+}
+
+/// Returns a store in memory whose log has `entries`.
+fn open_store(entries: &[Entry]) -> Result<OpenedStore, String> {
+    let mut opened = MemoryDisk::new()
+        .open(None)
+        .map_err(|error| error.to_string())?;
+    let (mut batch, term) = (Batch::new(), Term(1));
+    batch.push(
+        Some(HardState {
+            term,
+            ..HardState::default()
+        }),
+        None,
+        entries.into(),
+    );
+    opened
+        .store
+        .write(&batch)
+        .map_err(|error| error.to_string())?;
+    opened.recovered.last = entries.last().map_or(LogId::ZERO, |entry| entry.id);
+    Ok(opened)
+}
+
+impl TestReplica {
+    pub(super) fn new(new_machine: &NewMachine<'_>) -> Result<Self, String> {
+        Self::open(new_machine, None, &[])
+    }
+
+    /// Starts again with the same folder, as a node with the log `entries` would.
+    pub(super) fn reopen(
+        self,
+        new_machine: &NewMachine<'_>,
+        entries: &[Entry],
+    ) -> Result<Self, String> {
+        drop(self.replica);
+        Self::open(new_machine, self.folder, entries)
+    }
+
+    fn open(
+        new_machine: &NewMachine<'_>,
+        folder: Option<Folder>,
+        entries: &[Entry],
+    ) -> Result<Self, String> {
+        let (replica, store) = (Replica::new(Some(new_machine())), open_store(entries)?);
+        let mut this = Self { replica, folder };
+        let recovered = if this.replica.journal.is_some() {
+            let create = || {
+                Folder(
+                    create_temporary_folder()
+                        .expect("cannot create a temporary folder")
+                        .1,
+                )
+            };
+            let Folder(folder) = this.folder.get_or_insert_with(create);
+            this.replica.recover_database(&store, Some(folder))
+        } else {
+            this.replica.recover(store.store.snapshots().as_ref(), None)
+        };
+        match recovered {
+            Ok(()) => Ok(this),
+            Err(RecoverError::MachineStorage(reason) | RecoverError::Snapshot { reason, .. }) => {
+                Err(reason)
+            }
+        }
+    }
+
+    /// The number of applied entries.
+    pub(super) fn position(&self) -> usize {
+        self.replica.last_applied().index.0 as usize
+    }
+
+    /// Applies entries as one batch, and returns the response to each command. Without `commits`, a database loses the
+    /// transaction.
+    pub(super) fn apply(
+        &mut self,
+        entries: &[Entry],
+        commits: bool,
+    ) -> Result<Vec<Option<MachineResponse>>, String> {
+        let mut responses = Vec::new();
+        let applied = self.replica.apply_batch(false, |replica, batch| {
+            for entry in entries {
+                responses.push(match replica.apply(entry, batch)? {
+                    Some(EntryOutcome::Applied { response, .. }) => Some(response),
+                    _ => None,
+                });
+            }
+            commits
+                .then_some(())
+                .ok_or(NodeFailure::PartStopped("the test"))
+        });
+        match applied {
+            Ok(()) | Err(NodeFailure::PartStopped(_)) => Ok(responses),
+            Err(failure) => Err(failure.to_string()),
+        }
+    }
+
+    pub(super) fn capture(&mut self) -> Result<CapturedState, String> {
+        self.replica
+            .capture_state()
+            .map_err(|failure| failure.to_string())
+    }
+
+    pub(super) fn restore(&mut self, Snapshot(opened, last): &Snapshot) -> Result<(), String> {
+        self.replica
+            .restore(opened.store.snapshots().as_ref(), *last)
+    }
+}

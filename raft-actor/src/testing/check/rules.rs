@@ -1,0 +1,350 @@
+//! Tests one log against all rules. An undisturbed replica records a trace, and other replicas must reproduce it.
+
+use std::fmt::Debug;
+
+use super::case::{Log, Step};
+use super::replica::{Snapshot, TestReplica};
+use super::{NewMachine, OldRelease, Rule};
+use crate::StateMachine;
+use crate::ledger::MachineResponse;
+use crate::machine::{call_catching_panic, codec};
+
+/// How often a log is applied again to see whether the results vary. Two keys of a `HashMap` have the same order half of
+/// the time.
+const REPETITIONS: usize = 16;
+
+/// The state machine under test.
+pub(super) struct Subject<'a, M, V> {
+    pub(super) new_machine: Box<NewMachine<'a>>,
+    pub(super) version: u32,
+    pub(super) view: Box<Getter<'a, M, V>>,
+    pub(super) invariants: Vec<Box<Getter<'a, M, bool>>>,
+    pub(super) old: Option<OldRelease<'a>>,
+}
+
+type Getter<'a, M, T> = dyn Fn(&M) -> T + 'a;
+
+pub(super) struct Violation {
+    pub(super) rule: Rule,
+    pub(super) details: String,
+}
+
+impl Rule {
+    fn broken(self) -> impl Fn(String) -> Violation {
+        move |details| Violation {
+            rule: self,
+            details,
+        }
+    }
+
+    fn ensure(self, holds: bool, details: impl FnOnce() -> String) -> Result<(), Violation> {
+        holds.then_some(()).ok_or_else(|| self.broken()(details()))
+    }
+}
+
+/// What the undisturbed replica has computed for one entry.
+pub(super) struct Observation<V> {
+    response: Option<MachineResponse>,
+    view: V,
+    deadline_ms: Option<u64>,
+}
+
+type Trace<V> = [Observation<V>];
+
+impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
+    /// Turns `steps` into a log, and applies it. After a violation, the log ends with the entry that has caused it.
+    pub(super) fn record(&self, steps: &[Step]) -> (Log, Result<Vec<Observation<V>>, Violation>) {
+        let (mut log, mut trace) = (Log::default(), Vec::new());
+        let recorded = self.record_into(steps, &mut log, &mut trace);
+        (log, recorded.map(|()| trace))
+    }
+
+    fn record_into(
+        &self,
+        steps: &[Step],
+        log: &mut Log,
+        trace: &mut Vec<Observation<V>>,
+    ) -> Result<(), Violation> {
+        let (mut replica, mut old) = (start(&self.new_machine)?, self.old.as_ref());
+        log.push_switch(old.map_or(self.version, |old| old.version));
+        self.observe(&mut replica, log, trace)?;
+        for step in steps {
+            let due_ms = replica.replica.progress().timer_due_ms;
+            match step {
+                Step::Command(command) => {
+                    let Some(command) =
+                        old.map_or(Some(command.clone()), |old| (old.convert)(command))
+                    else {
+                        continue;
+                    };
+                    // Timers get their own entry, so that their changes are not taken for those of a refusal.
+                    if due_ms.is_some_and(|due_ms| due_ms <= log.time_ms) {
+                        log.push_request(None);
+                        self.observe(&mut replica, log, trace)?;
+                    }
+                    log.push_request(Some(command));
+                }
+                Step::Wait(ms) => {
+                    log.time_ms = due_ms
+                        .unwrap_or(u64::MAX)
+                        .clamp(log.time_ms, log.time_ms + ms);
+                    log.push_request(None);
+                }
+                Step::FallBehind => log.behind_at = Some(trace.len()),
+                Step::Snapshot => log.snapshot_at = Some(trace.len()),
+                Step::Switch if old.is_some_and(|old| old.version < self.version) => {
+                    (old, log.switch_at) = (None, Some(trace.len()));
+                    log.push_switch(self.version);
+                }
+                Step::Switch => {}
+            }
+            self.observe(&mut replica, log, trace)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the entry that is not in `trace` yet, if there is one, and tests the rules that need no second replica.
+    fn observe(
+        &self,
+        replica: &mut TestReplica,
+        log: &Log,
+        trace: &mut Vec<Observation<V>>,
+    ) -> Result<(), Violation> {
+        let (new, entry) = (&log.entries[trace.len()..], log.entries.len());
+        if new.is_empty() {
+            return Ok(());
+        }
+        let response = replica
+            .apply(new, true)
+            .map_err(Rule::NoFailure.broken())?
+            .remove(0);
+        let view = inspect(replica, &self.view)?;
+        if let (Some(Err(reason)), Some(Observation { view: before, .. })) =
+            (&response, trace.last())
+        {
+            Rule::RefusalChangesNothing.ensure(view == *before, || {
+                format!("entry {entry} was refused ({reason}), but changed the view from {before:?} to {view:?}")
+            })?;
+        }
+        for (invariant, number) in self.invariants.iter().zip(1..) {
+            let details = || {
+                format!(
+                    "invariant {number} does not hold after entry {entry}; the view is {view:?}"
+                )
+            };
+            Rule::Invariant.ensure(inspect(replica, invariant)?, details)?;
+        }
+        let deadline_ms = replica.replica.progress().timer_due_ms;
+        trace.push(Observation {
+            response,
+            view,
+            deadline_ms,
+        });
+        Ok(())
+    }
+
+    /// Tests the rules that compare replicas. `wanted` is the rule that a longer list has broken.
+    pub(super) fn test(
+        &self,
+        log: &Log,
+        trace: &Trace<V>,
+        wanted: Option<Rule>,
+    ) -> Result<(), Violation> {
+        let result = match wanted {
+            Some(Rule::Deterministic) => Ok(()),
+            _ => self
+                .test_transactions(log, trace)
+                .and_then(|()| self.test_snapshots(log, trace))
+                .and_then(|()| self.test_upgrade(log, trace)),
+        };
+        // Varying results also break the other rules, and are then the real cause.
+        let is_first_failure = result.is_err() && wanted.is_none();
+        if is_first_failure || wanted == Some(Rule::Deterministic) {
+            (0..REPETITIONS).try_for_each(|_| self.repeat(log, trace))?;
+        }
+        result
+    }
+
+    /// Applies the log to a new replica.
+    pub(super) fn repeat(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
+        self.follow(
+            &mut start(&self.new_machine)?,
+            log,
+            trace,
+            Rule::Deterministic,
+        )
+    }
+
+    fn test_snapshots(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
+        let at = log.snapshot_at.unwrap_or(trace.len());
+        let mut source = start(&self.new_machine)?;
+        self.follow(&mut source, log, &trace[..at], Rule::Deterministic)?;
+        let snapshot = take_snapshot(&mut source)?;
+        let captured = source.capture().map_err(Rule::NoFailure.broken())?;
+        self.follow(&mut source, log, trace, Rule::Deterministic)?;
+        let late = Snapshot::write(captured).map_err(Rule::SnapshotIsIsolated.broken())?;
+        for (snapshot, applied, rule) in [
+            (&snapshot, None, Rule::SnapshotIsComplete),
+            (&late, None, Rule::SnapshotIsIsolated),
+            (&snapshot, log.behind_at, Rule::RestoreReplacesState),
+        ] {
+            let mut replica = start(&self.new_machine)?;
+            self.follow(
+                &mut replica,
+                log,
+                &trace[..applied.unwrap_or(0)],
+                Rule::Deterministic,
+            )?;
+            replica.restore(snapshot).map_err(rule.broken())?;
+            self.follow(&mut replica, log, trace, rule)?;
+        }
+        Ok(())
+    }
+
+    fn test_transactions(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
+        let mut replica = start(&self.new_machine)?;
+        if replica.replica.journal.is_none() {
+            return Ok(());
+        }
+        let (committed, lost) = log.entries.split_at(log.snapshot_at.unwrap_or(trace.len()));
+        let rule = Rule::TransactionReadsOwnWrites;
+        let responses = replica.apply(committed, true).map_err(rule.broken())?;
+        for (position, response) in responses.iter().enumerate() {
+            Self::compare_response(response.as_ref(), position, trace, rule)?;
+        }
+        self.compare_state(&replica, trace, rule)?;
+        let rule = Rule::TransactionHasAllChanges;
+        replica.apply(lost, false).map_err(rule.broken())?;
+        let mut replica = replica
+            .reopen(&self.new_machine, &log.entries)
+            .map_err(rule.broken())?;
+        let (found, expected) = (replica.position(), committed.len());
+        rule.ensure(found == expected, || {
+            format!("the records end at entry {found} instead of {expected}")
+        })?;
+        self.follow(&mut replica, log, trace, rule)
+    }
+
+    fn test_upgrade(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
+        let (Some(old), rule) = (&self.old, Rule::CompatibleBeforeSwitch) else {
+            return Ok(());
+        };
+        let switch = log.switch_at.unwrap_or(trace.len());
+        let at = log.snapshot_at.map_or(switch, |at| at.min(switch));
+        let (mut new, mut undisturbed) = (start(&self.new_machine)?, start(&old.new_machine)?);
+        self.follow(&mut new, log, &trace[..at], Rule::Deterministic)?;
+        self.follow(&mut undisturbed, log, &trace[..switch], rule)?;
+        let mut restored = start(&old.new_machine)?;
+        restored
+            .restore(&take_snapshot(&mut new)?)
+            .map_err(rule.broken())?;
+        self.follow(&mut restored, log, &trace[..switch], rule)?;
+        // The old release has no view, so its state is compared after an upgrade.
+        for mut replica in [undisturbed, restored] {
+            let mut upgraded = start(&self.new_machine)?;
+            upgraded
+                .restore(&take_snapshot(&mut replica)?)
+                .map_err(rule.broken())?;
+            self.follow(&mut upgraded, log, trace, rule)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the rest of the entries that `trace` describes. Any difference breaks `rule`.
+    fn follow(
+        &self,
+        replica: &mut TestReplica,
+        log: &Log,
+        trace: &Trace<V>,
+        rule: Rule,
+    ) -> Result<(), Violation> {
+        self.compare_state(replica, trace, rule)?;
+        for position in replica.position()..trace.len() {
+            let responses = replica.apply(&log.entries[position..=position], true);
+            Self::compare_response(
+                responses.map_err(rule.broken())?[0].as_ref(),
+                position,
+                trace,
+                rule,
+            )?;
+            self.compare_state(replica, trace, rule)?;
+        }
+        Ok(())
+    }
+
+    fn compare_response(
+        found: Option<&MachineResponse>,
+        position: usize,
+        trace: &Trace<V>,
+        rule: Rule,
+    ) -> Result<(), Violation> {
+        let expected = trace[position].response.as_ref();
+        rule.ensure(found == expected, || {
+            let describe = |response: Option<&MachineResponse>| match response {
+                Some(Ok(bytes)) => codec::decode::<M::Response>(bytes)
+                    .map_or(format!("{bytes:?}"), |it| format!("{it:?}")),
+                Some(Err(reason)) => format!("a refusal ({reason})"),
+                None => "missing".to_owned(),
+            };
+            let (entry, found, expected) = (position + 1, describe(found), describe(expected));
+            let note = if found == expected {
+                ", encoded differently"
+            } else {
+                ""
+            };
+            format!("the response to entry {entry} is {found} instead of {expected}{note}")
+        })
+    }
+
+    fn compare_state(
+        &self,
+        replica: &TestReplica,
+        trace: &Trace<V>,
+        rule: Rule,
+    ) -> Result<(), Violation> {
+        let entry = replica.position();
+        let Some(Observation {
+            view, deadline_ms, ..
+        }) = trace[..entry].last()
+        else {
+            return Ok(());
+        };
+        let found = replica.replica.progress().timer_due_ms;
+        let timer_rule = if rule == Rule::SnapshotIsComplete {
+            Rule::SnapshotKeepsTimers
+        } else {
+            rule
+        };
+        timer_rule.ensure(found == *deadline_ms, || {
+            format!(
+                "after entry {entry}, the next deadline is {found:?} instead of {deadline_ms:?}"
+            )
+        })?;
+        if replica.replica.machine::<M>().is_none() {
+            return Ok(());
+        }
+        let found = inspect(replica, &self.view)?;
+        rule.ensure(found == *view, || {
+            format!("after entry {entry}, the view is {found:?} instead of {view:?}")
+        })
+    }
+}
+
+fn start(new_machine: &NewMachine<'_>) -> Result<TestReplica, Violation> {
+    TestReplica::new(new_machine).map_err(Rule::NoFailure.broken())
+}
+
+fn take_snapshot(replica: &mut TestReplica) -> Result<Snapshot, Violation> {
+    let captured = replica.capture().map_err(Rule::NoFailure.broken())?;
+    Snapshot::write(captured).map_err(Rule::SnapshotIsComplete.broken())
+}
+
+fn inspect<M: 'static, T>(replica: &TestReplica, get: &Getter<'_, M, T>) -> Result<T, Violation> {
+    let value = call_catching_panic(|| {
+        get(replica
+            .replica
+            .machine()
+            .expect("the replica has this type"))
+    });
+    value.map_err(|why| Rule::NoFailure.broken()(format!("the view or an invariant {why}")))
+}
