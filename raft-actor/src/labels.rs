@@ -17,6 +17,8 @@ use crate::api::actor::forward;
 use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::report::summary::is_valid_url;
+use crate::report::with_host;
+use crate::view::Link as _;
 use crate::{NodeEnded, Raft, RaftActor};
 
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -197,23 +199,26 @@ impl<P: Ports> Group<P> {
     pub(crate) fn labels_of(&self, id: NodeId) -> Option<Labels> {
         match self.view.peers.get(&id) {
             Some(peer) if peer.connected && !peer.reports() => Some(Labels::new()),
-            Some(peer) => peer.record.labels.clone(),
+            Some(peer) => {
+                let mut labels = peer.record.labels.clone()?;
+                if let Some(url) = labels.get_mut(URL) {
+                    *url = with_host(url, &peer.link.address());
+                }
+                Some(labels)
+            }
             None => (id == self.view.id).then(|| self.reporter.labels.clone().unwrap_or_default()),
         }
     }
 
     /// Called when labels, the leader or the members may have changed.
     pub(crate) fn publish_labels(&self) {
-        let peers = self
-            .view
-            .peers
-            .iter()
-            .filter(|(_, peer)| !peer.is_provisional);
+        let (leader, peers) = (self.view.leader(), self.view.peers.iter());
+        let peers = peers.filter(|(id, peer)| !peer.is_provisional || leader == Some(**id));
         let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
         let members: BTreeMap<_, _> = ids
             .filter_map(|id| Some((id, self.labels_of(id)?)))
             .collect();
-        let leader = self.view.leader().filter(|id| members.contains_key(id));
+        let leader = leader.filter(|id| members.contains_key(id));
         let new = ClusterLabels { leader, members };
         let shared = &self.observer.shared.labels;
         shared.send_if_modified(|old| std::mem::replace(old, new) != *old);

@@ -278,6 +278,7 @@ impl<P: Ports> Group<P> {
                 None => self.connect_to(*id, false),
             }
         }
+        self.publish_labels();
         self.send_peers_to_applier();
     }
 

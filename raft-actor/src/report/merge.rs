@@ -216,7 +216,7 @@ fn details((at, summary): &(Instant, Summary), address: &str, now: Instant) -> M
 }
 
 /// Replaces an unspecified host in `url` by the host of `address`.
-fn with_host(url: &str, address: &str) -> String {
+pub(crate) fn with_host(url: &str, address: &str) -> String {
     let Some((host, _)) = address.rsplit_once(':') else {
         return url.to_owned();
     };

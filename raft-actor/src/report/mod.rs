@@ -21,6 +21,7 @@ use std::time::{Duration, SystemTime};
 use actix::prelude::*;
 use raft_core::{LogIndex, NodeId};
 
+pub(crate) use self::merge::with_host;
 use crate::api::actor::forward;
 use crate::{
     FailureTolerance, Health, HistoryEvent, MemberRole, MissingLeader, NodeEnded, NodeResources,

@@ -141,13 +141,11 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Sends this node's status report to a peer. Learners need only the labels of other learners.
+    /// Sends this node's status report and its labels to a peer.
     pub(crate) fn send_report(&mut self, id: NodeId) {
-        let Some(raft) = self.view.raft() else { return };
-        let learns = |id| raft.configuration().learners.contains(id);
         let understands = self.view.peers.get(&id).is_some_and(|peer| peer.reports());
-        let labels = self.reporter.labels.as_ref();
-        if understands && (labels.is_some() || !(learns(&id) && learns(&self.view.id))) {
+        if understands && self.view.raft().is_some() {
+            let labels = self.reporter.labels.as_ref();
             self.send_without_answer(id, self.status_report().encode(labels));
         }
     }

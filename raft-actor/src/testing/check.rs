@@ -55,7 +55,8 @@ const CLOCK_WAIT: Duration = Duration::from_secs(1);
 /// ```
 ///
 /// The check cannot find a missing sync, or a dependence on the host, on global variables that do not change, or on
-/// times that differ by more than a second.
+/// coarser units of the system time than seconds. The log time stops at each deadline, so a timer that fires every
+/// second keeps a list from reaching later ones.
 pub fn check<'a, M, V>(
     new_machine: impl Fn() -> M + 'a,
     random_command: impl Fn(&mut Rng) -> M::Command + 'a,
@@ -254,7 +255,7 @@ where
         wanted: Option<Rule>,
     ) -> Option<(usize, Vec<Step>, Violation)> {
         let (subject, mut passed, mut recorded_at) = (&self.subject, Vec::new(), Instant::now());
-        let tests_clock = wanted.is_none_or(|rule| rule == Rule::Deterministic);
+        let mut found = None;
         for (position, steps) in lists.enumerate() {
             let (log, trace) = subject.record(&steps);
             recorded_at = Instant::now();
@@ -262,24 +263,29 @@ where
             match result {
                 Ok(trace) => passed.push((position, steps, log, trace)),
                 Err(violation) if wanted.is_none_or(|rule| rule == violation.rule) => {
-                    return Some((position, steps, violation));
+                    found = Some((position, steps, violation));
+                    break;
                 }
                 Err(_) => {}
             }
         }
-        if !tests_clock || passed.is_empty() {
-            return None;
+        // Apply the lists that have passed again, after the clock has changed.
+        match (wanted, &found) {
+            (None | Some(Rule::Deterministic), None) if !passed.is_empty() => {
+                std::thread::sleep(CLOCK_WAIT.saturating_sub(recorded_at.elapsed()));
+            }
+            (Some(Rule::Deterministic), Some(_)) => {}
+            _ => return found,
         }
-        std::thread::sleep(CLOCK_WAIT.saturating_sub(recorded_at.elapsed()));
-        let mut passed = passed.into_iter();
-        passed.find_map(|(position, steps, log, trace)| {
+        let repeat = |(position, steps, log, trace): (_, _, _, Vec<_>)| {
             Some((position, steps, subject.repeat(&log, &trace).err()?))
-        })
+        };
+        passed.into_iter().find_map(repeat).or(found)
     }
 
     fn shorten(&self, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
         while let Some((_, shorter, found)) = self.find_violation(
-            case::shorter_lists(&steps).into_iter(),
+            case::shorter_lists(&steps, violation.rule == Rule::Deterministic).into_iter(),
             Some(violation.rule),
         ) {
             (steps, violation) = (shorter, found);

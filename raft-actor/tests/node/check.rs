@@ -97,7 +97,7 @@ impl StateMachine for Store {
             }
             Command::Put(key, value) => {
                 let value = match mistake {
-                    Mistake::StoresNanoseconds => now.as_nanos() as u64 % 97,
+                    Mistake::StoresNanoseconds => now.as_nanos() as u64 % 47,
                     Mistake::DrawsRandomNumber => Rng::new().u64(..2),
                     Mistake::ChangesStateBeforeSwitch => value / 2,
                     _ => value >> self.version,

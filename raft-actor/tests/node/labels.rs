@@ -68,6 +68,11 @@ async fn changes_reach_other_members_and_a_restart_clears_the_labels() {
     wait_for_labels(&observer, |it| it.of(id, "url") == Some("http://one:80")).await;
     cluster.restart(id).await.unwrap();
     wait_for_labels(&observer, |it| it.members[&id].is_empty()).await;
+
+    cluster.kill(id).await.unwrap();
+    cluster.leader().await.unwrap();
+    observer.remove(id).await.unwrap();
+    wait_for_labels(&observer, |it| !it.members.contains_key(&id)).await;
 }
 
 #[tokio::test]

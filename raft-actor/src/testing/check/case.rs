@@ -18,7 +18,7 @@ const MAX_WAITS_MS: [u64; 4] = [100, 10_000, 3_600_000, 7 * 24 * 3_600_000];
 #[derive(Clone)]
 pub(super) enum Step {
     Command(Bytes),
-    /// The log time advances by this many milliseconds, or only until the next deadline.
+    /// The log time advances by this many milliseconds, or only until at most a second after the next deadline.
     Wait(u64),
     /// The replica that later needs the snapshot stops here. Without this step, it applies nothing before.
     FallBehind,
@@ -44,11 +44,12 @@ pub(super) fn generate(rng: &mut Rng, command: impl Fn(&mut Rng) -> Bytes) -> Ve
     steps
 }
 
-/// Returns copies of `steps` from which a range was removed, or all but one step. The shortest come first.
-pub(super) fn shorter_lists(steps: &[Step]) -> Vec<Vec<Step>> {
+/// Returns copies of `steps` from which a range was removed, the shortest first. With `tries_singles`, each step alone
+/// comes before them, which saves waits for the clock.
+pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step>> {
     let singles = steps
         .iter()
-        .filter(|_| steps.len() > 2)
+        .filter(|_| tries_singles)
         .map(|step| vec![step.clone()]);
     let mut lists: Vec<_> = singles.collect();
     let is_marker = |step: &&Step| !matches!(step, Step::Command(_) | Step::Wait(_));

@@ -19,6 +19,14 @@ pub(super) struct TestReplica {
     folder: Option<Folder>,
 }
 
+/// How the transaction of a database ends.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum End {
+    Commit,
+    Sync,
+    Lose,
+}
+
 struct Folder(PathBuf);
 
 impl Drop for Folder {
@@ -113,25 +121,26 @@ impl TestReplica {
         self.replica.last_applied().index.0 as usize
     }
 
-    /// Applies entries as one batch, and returns the response to each command. Without `commits`, a database loses the
-    /// transaction.
+    /// Applies entries as one batch, and returns the response to each command.
     pub(super) fn apply(
         &mut self,
         entries: &[Entry],
-        commits: bool,
+        end: End,
     ) -> Result<Vec<Option<MachineResponse>>, String> {
         let mut responses = Vec::new();
-        let applied = self.replica.apply_batch(false, |replica, batch| {
-            for entry in entries {
-                responses.push(match replica.apply(entry, batch)? {
-                    Some(EntryOutcome::Applied { response, .. }) => Some(response),
-                    _ => None,
-                });
-            }
-            commits
-                .then_some(())
-                .ok_or(NodeFailure::PartStopped("the test"))
-        });
+        let applied = self
+            .replica
+            .apply_batch(end == End::Sync, |replica, batch| {
+                for entry in entries {
+                    responses.push(match replica.apply(entry, batch)? {
+                        Some(EntryOutcome::Applied { response, .. }) => Some(response),
+                        _ => None,
+                    });
+                }
+                (end != End::Lose)
+                    .then_some(())
+                    .ok_or(NodeFailure::PartStopped("the test"))
+            });
         match applied {
             Ok(()) | Err(NodeFailure::PartStopped(_)) => Ok(responses),
             Err(failure) => Err(failure.to_string()),

@@ -1,9 +1,12 @@
 //! Tests one log against all rules. An undisturbed replica records a trace, and other replicas must reproduce it.
 
 use std::fmt::Debug;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use super::case::{Log, Step};
-use super::replica::{Snapshot, TestReplica};
+use super::replica::{End, Snapshot, TestReplica};
 use super::{NewMachine, OldRelease, Rule};
 use crate::StateMachine;
 use crate::ledger::MachineResponse;
@@ -12,6 +15,8 @@ use crate::machine::{call_catching_panic, codec};
 /// How often a log is applied again to see whether the results vary. Two keys of a `HashMap` have the same order half of
 /// the time.
 const REPETITIONS: usize = 16;
+/// A snapshot is written after this time even if commands remain, because they may wait for a lock that it holds.
+const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
 
 /// The state machine under test.
 pub(super) struct Subject<'a, M, V> {
@@ -85,8 +90,10 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                     log.push_request(Some(command));
                 }
                 Step::Wait(ms) => {
+                    let late_ms = if ms % 2 == 0 { 0 } else { ms % 1000 };
                     log.time_ms = due_ms
                         .unwrap_or(u64::MAX)
+                        .saturating_add(late_ms)
                         .clamp(log.time_ms, log.time_ms + ms);
                     log.push_request(None);
                 }
@@ -115,7 +122,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             return Ok(());
         }
         let response = replica
-            .apply(new, true)
+            .apply(new, End::Commit)
             .map_err(Rule::NoFailure.broken())?
             .remove(0);
         let view = inspect(replica, &self.view)?;
@@ -150,17 +157,25 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         trace: &Trace<V>,
         wanted: Option<Rule>,
     ) -> Result<(), Violation> {
-        let result = match wanted {
-            Some(Rule::Deterministic) => Ok(()),
+        let compare = || match wanted {
+            Some(Rule::Deterministic | Rule::RefusalChangesNothing | Rule::Invariant) => Ok(()),
+            Some(Rule::TransactionReadsOwnWrites | Rule::TransactionHasAllChanges) => {
+                self.test_transactions(log, trace)
+            }
+            Some(Rule::CompatibleBeforeSwitch) => self.test_upgrade(log, trace),
             _ => self
                 .test_transactions(log, trace)
                 .and_then(|()| self.test_snapshots(log, trace))
                 .and_then(|()| self.test_upgrade(log, trace)),
         };
+        let result = compare();
         // Varying results also break the other rules, and are then the real cause.
         let is_first_failure = result.is_err() && wanted.is_none();
         if is_first_failure || wanted == Some(Rule::Deterministic) {
             (0..REPETITIONS).try_for_each(|_| self.repeat(log, trace))?;
+        }
+        if is_first_failure && compare().is_ok() {
+            return result.map_err(|violation| Rule::Deterministic.broken()(violation.details));
         }
         result
     }
@@ -181,8 +196,18 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         self.follow(&mut source, log, &trace[..at], Rule::Deterministic)?;
         let snapshot = take_snapshot(&mut source)?;
         let captured = source.capture().map_err(Rule::NoFailure.broken())?;
-        self.follow(&mut source, log, trace, Rule::Deterministic)?;
-        let late = Snapshot::write(captured).map_err(Rule::SnapshotIsIsolated.broken())?;
+        let (applying, applied) = mpsc::channel::<()>();
+        let writer = thread::spawn(move || {
+            let _ = applied.recv_timeout(MAX_WRITE_DELAY);
+            Snapshot::write(captured)
+        });
+        let followed = self.follow(&mut source, log, trace, Rule::Deterministic);
+        drop(applying);
+        let late = writer
+            .join()
+            .unwrap_or_else(|_| Err("the snapshot's writer panicked".to_owned()));
+        followed?;
+        let late = late.map_err(Rule::SnapshotIsIsolated.broken())?;
         for (snapshot, applied, rule) in [
             (&snapshot, None, Rule::SnapshotIsComplete),
             (&late, None, Rule::SnapshotIsIsolated),
@@ -208,13 +233,13 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         }
         let (committed, lost) = log.entries.split_at(log.snapshot_at.unwrap_or(trace.len()));
         let rule = Rule::TransactionReadsOwnWrites;
-        let responses = replica.apply(committed, true).map_err(rule.broken())?;
+        let responses = replica.apply(committed, End::Sync).map_err(rule.broken())?;
         for (position, response) in responses.iter().enumerate() {
             Self::compare_response(response.as_ref(), position, trace, rule)?;
         }
         self.compare_state(&replica, trace, rule)?;
         let rule = Rule::TransactionHasAllChanges;
-        replica.apply(lost, false).map_err(rule.broken())?;
+        replica.apply(lost, End::Lose).map_err(rule.broken())?;
         let mut replica = replica
             .reopen(&self.new_machine, &log.entries)
             .map_err(rule.broken())?;
@@ -260,7 +285,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     ) -> Result<(), Violation> {
         self.compare_state(replica, trace, rule)?;
         for position in replica.position()..trace.len() {
-            let responses = replica.apply(&log.entries[position..=position], true);
+            let responses = replica.apply(&log.entries[position..=position], End::Commit);
             Self::compare_response(
                 responses.map_err(rule.broken())?[0].as_ref(),
                 position,

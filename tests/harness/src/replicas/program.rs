@@ -203,6 +203,8 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         margin_entries: arguments.margin,
     };
     let mut config = config
+        // In an upgrade, released nodes must ignore it.
+        .label("program", "replica")
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)
         .automatic_upgrade(!arguments.no_automatic_upgrade)
