@@ -18,7 +18,9 @@ use crate::{
 // Enums are re-exported instead of aliased, because `use raft_actor::Why::Silent` does not compile with a type alias.
 // The drawback is that a re-export causes no deprecation warning.
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub use crate::SettingSource as Origin;
+#[doc(hidden)]
 pub use crate::{
     LogEntryData as Logged, ReadTimeoutReason as ReadObstacle, SettingValue as Amount,
     UnhealthyReason as Why,

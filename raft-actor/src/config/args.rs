@@ -50,7 +50,7 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
     Ok(())
 }
 
-/// The configuration of a node from the command line, the environment and a file. Add it to the [`clap`] arguments of
+/// The configuration of a node from the command line, the environment and a file. Add it to the `clap` arguments of
 /// your application.
 ///
 /// Each setting has one name in three forms: the flag `--session-timeout`, the environment variable
