@@ -234,7 +234,7 @@ impl Database for RocksDb {
         }
         // Until RocksDB has recovered, a write fails with the cause. A full disk has no room for it in the file LOG.
         let action = "flush or compact in the background";
-        let written = self.db.write_without_wal(WriteBatch::default());
+        let written = self.db.write(WriteBatch::default());
         written.map_err(database_error(&self.path, action))?;
         let log = self.path.join("LOG");
         let cause = format!("{errors} errors; see {}", log.display());
