@@ -27,7 +27,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// Formats node ids as `1, 2, 3`, or as `nobody` if there are none.
+/// Returns the node ids, separated by commas. An empty list gives the text `nobody`.
 pub(crate) fn list<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
     let nodes: Vec<_> = nodes.into_iter().map(NodeId::to_string).collect();
     if nodes.is_empty() {
