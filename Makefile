@@ -85,23 +85,25 @@ test: rocksdb ## run every unit and integration test
 	$(BUILD) $(ALL_PROGRAMS)
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
-# The targets that `verify` runs. CI compiles `verify-programs` during the first ones, so latency tests come last.
-VERIFY := order kill crash damage database cluster upgrade docs-check recipes package platforms semver sim nodes model mutants fuzz instructions api failover catchup hostile http dashboard kubernetes
+# The targets that `verify` runs. CI runs `verify-ahead` during the first ones, so latency tests come last.
+VERIFY := order kill crash damage database cluster upgrade docs-check recipes mutants sim nodes model platforms package instructions fuzz semver api failover catchup hostile http dashboard kubernetes
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
-NEED_LINUX += kubernetes $(if $(PART),,api http) verify-programs bench bench-storage peers
+NEED_LINUX += kubernetes $(if $(PART),,api http) verify-ahead bench bench-storage peers
 SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
 $(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
 
-# Precompiles the programs that `verify` needs in profiles other than that of `make test`.
-.PHONY: verify-programs
-verify-programs: rocksdb
-	scripts/semver --install
-	for package in sim nodes model; do cargo build $(LOCKED) --release --package $$package; done
-	scripts/mutants --install
-	scripts/fuzz --build
-	cargo build $(LOCKED) --release --package parts --bin instructions
+# The work of `verify CHANGED=1` that only needs processor time: it runs the tools that have no timeouts, and compiles
+# the others. Only `semver` needs cargo's lock on the dev profile, so it comes last, when `make test` has compiled.
+.PHONY: verify-ahead
+verify-ahead: rocksdb
+	-scripts/mutants --install
+	-scripts/verify --changed sim nodes model platforms
+	-scripts/package --build
+	-$(BUILD_INSTRUCTIONS)
+	-scripts/fuzz --build
+	-scripts/verify --changed semver
 
 # With CHANGED=1, as in CI, a slow tool is skipped if it has passed with the same code.
 .PHONY: verify
@@ -113,6 +115,7 @@ verify: ## run the short form of every verification tool (after make test)
 lint: setup-lint types lint-python rocksdb ## check format, clippy, JavaScript, Python, API documentation, licences, and that raft-core does no I/O
 	for folder in $(WORKSPACES); do cargo fmt --all --check --manifest-path $$folder/Cargo.toml; done
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
+	scripts/test-verify
 	scripts/portability
 	scripts/purity
 	cargo clippy $(LOCKED) --workspace --all-targets --all-features -- -D warnings
@@ -296,11 +299,14 @@ platforms: ## check the code for macOS, Windows, arm64 and musl, and run it in e
 semver: rocksdb
 	scripts/semver
 
-# The simulation and the model need only raft-core: without RocksDB and actix they build in seconds.
+# The simulation and the model need only raft-core: without RocksDB and actix they build in seconds. CI also needs
+# `nodes`, and builds all three together, so that their dependencies get the same features and are compiled once.
+BUILD_SIMULATION = cargo build $(LOCKED) --release $(addprefix --package ,$(if $(CHANGED),sim nodes model,$@))
+
 .PHONY: sim
 sim: setup
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --release --package sim
+	$(BUILD_SIMULATION)
 ifdef SEED
 	$(TARGET)/release/sim --seed $(SEED)
 else ifdef QUICK
@@ -314,13 +320,13 @@ endif
 # Simulates whole nodes with in-memory storage, so it builds without RocksDB.
 .PHONY: nodes
 nodes: setup
-	cargo build $(LOCKED) --release --package nodes
+	$(BUILD_SIMULATION)
 	$(TARGET)/release/nodes $(if $(SEED),--seed $(SEED),$(if $(QUICK),--quick,--seeds $(or $(SEEDS),10000)))
 
 .PHONY: model
 model: setup
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --release --package model
+	$(BUILD_SIMULATION)
 	$(TARGET)/release/model check $(if $(QUICK),--quick)
 
 .PHONY: explore
@@ -355,12 +361,15 @@ sequences: rocksdb
 bench-micro: rocksdb
 	cargo bench $(LOCKED) --package parts --bench micro -- $(ARGS)
 
-# Builds only one package, to avoid a release build of the workspace. KEEP=1 records the figures as the new limits.
+# This cannot share the build of `nodes`, whose feature `simulation` adds instructions to every commit.
+BUILD_INSTRUCTIONS = cargo build $(LOCKED) --release --package parts --bin instructions
+
+# KEEP=1 records the figures as the new limits.
 .PHONY: instructions
 instructions: rocksdb
 	@scripts/setup bench$(if $(QUICK), || true)
 	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --release --package parts --bin instructions
+	$(BUILD_INSTRUCTIONS)
 	$(TARGET)/release/instructions $(if $(QUICK),--quick) $(if $(KEEP),--keep)
 
 .PHONY: bench-storage
