@@ -14,12 +14,15 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter};
+use raft_actor::{
+    ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter, damaged_database,
+};
 use rocksdb::checkpoint::{Checkpoint, TransactionDBCheckpoint};
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
-    DEFAULT_COLUMN_FAMILY_NAME, Direction, IteratorMode, Options, SingleThreaded,
-    SnapshotWithThreadMode, TransactionDB, TransactionDBOptions, TransactionOptions, WriteOptions,
+    DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, IteratorMode, Options, ReadOptions,
+    SingleThreaded, SnapshotWithThreadMode, TransactionDB, TransactionDBOptions,
+    TransactionOptions, WriteOptions,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -200,8 +203,31 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         let copy = tempfile::tempdir_in(self.folder.join(COPIES))?;
         TransactionDBCheckpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
         Ok(Box::new(move |to| {
-            write_files(&copy.path().join(DATABASE), to)
+            let folder = copy.path().join(DATABASE);
+            verify(&folder, &A::options()).map_err(|error| match error.kind() {
+                ErrorKind::Corruption => damaged_database(error),
+                _ => io::Error::other(error),
+            })?;
+            write_files(&folder, to)
         }))
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        let folder = self.folder.join(DATABASE);
+        let missing = || -> io::Result<Vec<String>> {
+            let mut names = needed_files(&self.db, &folder)?;
+            names.retain(|name| folder.join(name).try_exists().is_ok_and(|exists| !exists));
+            Ok(names)
+        };
+        // A compaction can delete a file just after it was listed, but it is then no longer in the next list.
+        let (first, second) = (missing()?, missing()?);
+        match first.iter().find(|name| second.contains(name)) {
+            Some(name) => Err(damaged_database(format!(
+                "{} was deleted",
+                folder.join(name).display()
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
@@ -291,6 +317,50 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     Ok(open(
         &tracking.get_options_from_string("track_and_verify_wals=true")?,
     )?)
+}
+
+/// Returns the names of the files without which the database would not open, or would lack the application's data.
+fn needed_files(db: &Database, folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = vec!["CURRENT".to_owned()];
+    names.extend(fs::read_to_string(folder.join("CURRENT")).map(|name| name.trim().to_owned()));
+    // There is always a write-ahead log, but RocksDB does not reveal its number.
+    let is_wal = |file: fs::DirEntry| file.path().extension().is_some_and(|end| end == "log");
+    if fs::read_dir(folder).is_ok_and(|files| !files.flatten().any(is_wal)) {
+        names.push("*.log".to_owned());
+    }
+    // The line of each table file begins with its number and a colon.
+    let tables = db
+        .property_value("rocksdb.sstables")
+        .map_err(io::Error::other)?;
+    let tables = tables.unwrap_or_default();
+    let numbers =
+        (tables.lines()).filter_map(|line| line.trim().split_once(':')?.0.parse::<u64>().ok());
+    names.extend(numbers.map(|number| format!("{number:06}.sst")));
+    Ok(names)
+}
+
+/// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.
+fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
+    let families = [
+        (DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
+        (RECORDS, Options::default()),
+    ];
+    let db = rocksdb::DB::open_cf_with_opts_for_read_only(options, folder, families, false)?;
+    for family in [DEFAULT_COLUMN_FAMILY_NAME, RECORDS]
+        .iter()
+        .filter_map(|name| db.cf_handle(name))
+    {
+        let mut read = ReadOptions::default();
+        read.fill_cache(false);
+        read.set_total_order_seek(true);
+        let mut rows = db.raw_iterator_cf_opt(&family, read);
+        rows.seek_to_first();
+        while rows.valid() {
+            rows.next();
+        }
+        rows.status()?;
+    }
+    Ok(())
 }
 
 fn write_files(folder: &Path, to: &mut dyn Write) -> io::Result<()> {

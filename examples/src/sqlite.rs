@@ -12,7 +12,9 @@ use std::io::{self, Read, Write};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter};
+use raft_actor::{
+    ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter, damaged_database,
+};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, Transaction};
 use serde::Serialize;
@@ -183,6 +185,15 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         Ok(Box::new(move |to| write_copy(pinned, &copies, to)))
     }
 
+    fn check_files(&self) -> io::Result<()> {
+        for file in ["db", "db-wal"].map(|name| self.folder.join(name)) {
+            if !file.try_exists()? {
+                return Err(damaged_database(format!("{} was deleted", file.display())));
+            }
+        }
+        Ok(())
+    }
+
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         match io::copy(from, &mut File::create_new(empty.join(DATABASE))?)? {
             0 => Err("the file is empty".into()),
@@ -237,8 +248,16 @@ fn write_copy(pinned: Connection, copies: &Path, to: &mut dyn Write) -> io::Resu
     // Dropping the folder deletes it, also after an error.
     let folder = tempfile::tempdir_in(copies)?;
     let file = folder.path().join(DATABASE);
-    drop(copy_to(&pinned, &file).map_err(io::Error::other)?);
+    let copy = copy_to(&pinned, &file).map_err(io::Error::other)?;
     drop(pinned);
+    match copy.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
+        Ok(result) if result == "ok" => drop(copy),
+        Ok(problem) => return Err(damaged_database(problem)),
+        Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) => {
+            return Err(damaged_database(error));
+        }
+        Err(error) => return Err(io::Error::other(error)),
+    }
     io::copy(&mut File::open(file)?, to)?;
     Ok(())
 }

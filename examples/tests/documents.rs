@@ -195,6 +195,60 @@ fn snapshots_and_queries_are_pinned_and_leave_no_copies() {
     assert_eq!(restored.records(0).unwrap().len(), 1);
 }
 
+fn files_with_extension(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(folder.join("db")).unwrap();
+    let mut files = Vec::from_iter(files.map(|file| file.unwrap().path()));
+    files.retain(|file| file.extension().is_some_and(|end| end == extension));
+    files.sort();
+    files
+}
+
+#[test]
+fn a_snapshot_finds_a_damaged_byte_in_each_table_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut machine = Machine::open(folder.path()).unwrap();
+    append(&mut machine, 1, &[1; 100]);
+    let write = || machine.snapshot().unwrap()(&mut Vec::new());
+    write().unwrap();
+    let tables = files_with_extension(folder.path(), "sst");
+    assert_eq!(tables.len(), 2);
+    for table in tables {
+        let intact = fs::read(&table).unwrap();
+        let mut damaged = intact.clone();
+        damaged[10] ^= 1;
+        fs::write(&table, damaged).unwrap();
+        let error = write().unwrap_err().to_string();
+        assert!(error.starts_with("the database is damaged"), "{error}");
+        fs::write(&table, intact).unwrap();
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn deleted_files_are_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut machine = Machine::open(folder.path()).unwrap();
+    machine.check_files().unwrap();
+    append(&mut machine, 1, &[1]);
+    machine.check_files().unwrap();
+    machine.database().flush().unwrap();
+    let db = folder.path().join("db");
+    let manifest = fs::read_to_string(db.join("CURRENT")).unwrap();
+    let mut files = vec![db.join("CURRENT"), db.join(manifest.trim())];
+    files.extend(files_with_extension(folder.path(), "sst"));
+    files.extend(files_with_extension(folder.path(), "log"));
+    for file in files {
+        machine.check_files().unwrap();
+        let moved = folder.path().join("moved");
+        fs::rename(&file, &moved).unwrap();
+        let error = machine
+            .check_files()
+            .expect_err(&file.display().to_string());
+        assert!(error.to_string().ends_with("was deleted"), "{error}");
+        fs::rename(&moved, &file).unwrap();
+    }
+}
+
 #[test]
 fn restore_refuses_paths_and_incomplete_snapshots() {
     let restore = |name: &str, size: u64, rest: &[u8]| {

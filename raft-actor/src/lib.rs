@@ -118,7 +118,7 @@ pub use error::{ProposeError, ReadError, StartError};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
-pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record};
+pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,

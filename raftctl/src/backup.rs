@@ -52,7 +52,7 @@ pub(crate) fn print_summary(
         ),
     };
     out.line(format!(
-        "{} contains {snapshot}{entries}. All of it was checked",
+        "{} contains {snapshot}{entries}. Its checksums are correct",
         to.display()
     ))?;
     out.line(purpose)?;

@@ -447,7 +447,7 @@ fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
         .runtime
         .block_on(client.propose(json!("acknowledged")))
         .unwrap();
-    cluster.until(&["backup", &file], 0, "All of it was checked");
+    cluster.until(&["backup", &file], 0, "Its checksums are correct");
     let good = fs::read(&file).unwrap();
     cluster.until(&["backup", &file], 2, "already exists");
     assert_eq!(told(&["backup", &file, &restored]).0, 0);

@@ -4,9 +4,15 @@
 //! entries unnecessary, and the log is compacted beyond them. Every reader and a slow background check [find](watch)
 //! the damage.
 //!
+//! The next commit may depend on a follower that needs the damaged bytes, so that follower never waits for a commit.
+//! It receives the current snapshot if that is intact and covers the damage, and otherwise a new full snapshot. If the
+//! snapshot is damaged and no later entry is committed, Raft accepts no new one. The node then writes the same state
+//! to a *substitute* file, which it only sends.
+//!
+//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only reports its damage.
+//!
 //! Invariants:
-//! - Only applied entries are removed, by an ordinary compaction. Raft never learns of the damage, so the node votes by
-//!   its whole log.
+//! - Only applied entries are removed, by an ordinary compaction. So the node votes by its whole log.
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
 pub(crate) mod watch;
@@ -14,7 +20,7 @@ pub(crate) mod watch;
 use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
-use raft_core::{LogId, LogIndex, RequestId};
+use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId, Term};
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::HealthWarning;
@@ -29,6 +35,8 @@ pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without a new snapshot, the node no longer claims that it is healing.
 const STALL_TIME: Duration = Duration::from_secs(10);
+/// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
+const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 /// Before each pass, the check rests for as long as this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
 
@@ -51,6 +59,11 @@ pub(crate) fn is_damage(error: &StorageError) -> bool {
             .any(|text| error.to_string().contains(text))
 }
 
+/// Returns the id under which the substitute for the snapshot at `index` is stored. No entry has the term 0.
+pub(crate) fn substitute_id(index: LogIndex) -> LogId {
+    LogId::new(Term(0), index)
+}
+
 /// Where damage was found.
 pub(crate) enum DamagedPart {
     /// The log must be compacted through this index.
@@ -64,6 +77,10 @@ pub(crate) struct Healing {
     has_machine: bool,
     log_through: Option<LogIndex>,
     snapshot: Option<LogIndex>,
+    /// The substitute for the damaged snapshot, once it is written.
+    pub(crate) substitute: Option<LogId>,
+    /// Until this time, a follower is assumed to wait for a new snapshot.
+    follower_waits_until: Option<Instant>,
     found_at: Option<Instant>,
     /// How many passes of the check have ended since damage was last found. The second one has read everything again.
     clean_passes: u32,
@@ -85,7 +102,7 @@ impl Healing {
         }
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
+    fn is_damaged(&self) -> bool {
         self.log_through.is_some() || self.snapshot.is_some()
     }
 
@@ -96,9 +113,31 @@ impl Healing {
 
     /// If a new snapshot would repair damage, returns the index that it must cover. Later entries may only be committed
     /// with a follower that needs a damaged one, so that follower does not wait for more than the `applied` entries.
-    pub(crate) fn snapshot_target(&self, applied: LogIndex) -> Option<LogIndex> {
+    pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
         let target = self.compaction_target().max(self.snapshot)?;
-        Some(self.retry_at.map_or(target, |_| target.min(applied)))
+        Some(match self.is_follower_waiting(now) {
+            true => target.min(applied),
+            false => target,
+        })
+    }
+
+    pub(crate) fn is_follower_waiting(&self, now: Instant) -> bool {
+        self.is_damaged() && self.follower_waits_until > Some(now)
+    }
+
+    /// Whether the snapshot at `index` is damaged, and has no substitute yet.
+    pub(crate) fn needs_substitute(&self, index: LogIndex) -> bool {
+        self.snapshot == Some(index) && self.substitute != Some(substitute_id(index))
+    }
+
+    /// Returns the file to send for the snapshot that ends at `last`, or `None` if the follower has to wait for one.
+    pub(crate) fn file_to_send(&mut self, last: LogId, now: Instant) -> Option<LogId> {
+        if self.needs_substitute(last.index) {
+            self.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
+            return None;
+        }
+        let substitute = self.substitute.filter(|it| it.index == last.index);
+        Some(substitute.unwrap_or(last))
     }
 
     /// Forgets the damage that a durable snapshot has made unreachable.
@@ -124,6 +163,11 @@ impl Healing {
 }
 
 impl<P: Ports> Group<P> {
+    /// Whether the log, the snapshot or the database is known to be damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.healing.is_damaged() || self.snapshots.is_database_damaged()
+    }
+
     pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
         let Some(raft) = self.view.life.running() else {
             return;
@@ -135,6 +179,9 @@ impl<P: Ports> Group<P> {
             }
             DamagedPart::Snapshot(last) if raft.snapshot().is_some_and(|it| it.last == last) => {
                 (&mut healing.snapshot, last.index)
+            }
+            DamagedPart::Snapshot(last) if healing.substitute == Some(last) => {
+                return healing.substitute = None;
             }
             _ => return,
         };
@@ -161,22 +208,9 @@ impl<P: Ports> Group<P> {
         // A new leader may have replaced the damaged entries with fewer ones.
         healing.log_through = healing.log_through.min(Some(raft.last().index));
         if healing.retry_at.take_if(|at| *at <= now).is_some() {
-            let leads = self.view.leads();
-            for (request, read) in healing
-                .failed_reads
-                .drain(..)
-                .filter(|(id, _)| leads || id.is_none())
-            {
-                self.ports.start(Task::ReadLog(request, read));
-            }
-            if healing.log_through.is_some()
-                && healing.next_handover_at <= Some(now)
-                && self.hand_over("damaged entries")
-            {
-                self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
-            }
+            self.retry_failed_reads();
         }
-        let warning = self.healing.is_damaged().then(|| self.damage_warning());
+        let warning = self.is_damaged().then(|| self.damage_warning());
         if std::mem::replace(&mut self.healing.warning, warning) != warning {
             self.observer
                 .metrics
@@ -194,13 +228,43 @@ impl<P: Ports> Group<P> {
         }
     }
 
+    /// Repeats the reads that Raft waits for. If a follower needs damaged entries, lets another node lead, or else
+    /// serves the follower with a snapshot.
+    fn retry_failed_reads(&mut self) {
+        let now = self.view.now.instant;
+        let hands_over = self.healing.log_through.is_some()
+            && self.healing.next_handover_at <= Some(now)
+            && self.hand_over("damaged entries");
+        if hands_over {
+            self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
+        }
+        let needs_snapshot = !hands_over && self.healing.compaction_target().is_some();
+        for (request, read) in std::mem::take(&mut self.healing.failed_reads) {
+            match request {
+                Some(_) if !self.view.leads() => continue,
+                Some(_) if needs_snapshot && self.snapshots.is_older_than(read.from) => {
+                    self.healing.follower_waits_until = Some(now + FOLLOWER_WAIT_TIME);
+                }
+                Some(request) if needs_snapshot => {
+                    let result = Err(ReadFailure::Compacted);
+                    self.step(Input::EntriesRead { request, result });
+                    continue;
+                }
+                _ => {}
+            }
+            self.ports.start(Task::ReadLog(request, read));
+        }
+    }
+
     fn damage_warning(&self) -> HealthWarning {
         let (view, healing) = (&self.view, &self.healing);
         let (now, applied) = (view.now.instant, self.ports.applied().index);
         // A new snapshot needs an entry after the current one, which only a majority can commit.
         let is_applied =
             healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
-        let can_heal = (healing.has_machine || healing.log_through.is_none())
+        let is_in_database = self.snapshots.is_database_damaged();
+        let can_heal = !is_in_database
+            && (healing.has_machine || healing.log_through.is_none())
             && (is_applied
                 || healing.found_at.is_some_and(|at| now < at + STALL_TIME)
                 || self.snapshots.has_pending_write())
@@ -216,6 +280,7 @@ impl<P: Ports> Group<P> {
         HealthWarning::Damaged {
             can_heal,
             can_be_replaced,
+            is_in_database,
         }
     }
 

@@ -5,13 +5,14 @@
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
 mod journal;
+mod rebuild;
 mod replay;
 
 use std::any::Any;
 
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
-use raft_storage::Snapshots;
+use raft_storage::{OpenedStore, Snapshots};
 
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
@@ -76,15 +77,13 @@ impl Replica {
     }
 
     /// Restores the state from the state machine's own storage if that is at least as new as the snapshot. Otherwise
-    /// restores the snapshot.
+    /// restores the snapshot, or applies the log if the snapshot is damaged and the log begins at entry 1.
     ///
     /// # Errors
     /// The snapshot or the state machine's own storage is damaged, or belongs to another application.
-    pub(crate) fn recover(
-        &mut self,
-        snapshots: &dyn Snapshots,
-        snapshot: Option<LogId>,
-    ) -> Result<(), RecoverError> {
+    pub(crate) fn recover(&mut self, store: &OpenedStore) -> Result<(), RecoverError> {
+        let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
+        let mut is_initial = true;
         if let Some(machine) = &mut self.machine
             && machine.is_persistent()
         {
@@ -93,6 +92,7 @@ impl Replica {
             let persisted =
                 persisted.map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
             if let Some(persisted) = persisted {
+                is_initial = false;
                 let ledger = Ledger::decode(&persisted)
                     .map_err(|error| RecoverError::MachineStorage(error.to_string()))?;
                 if snapshot.is_none_or(|last| ledger.last_applied() >= last) {
@@ -106,8 +106,11 @@ impl Replica {
             }
         }
         match snapshot {
+            Some(last) if is_initial && rebuild::can_replace_damaged_snapshot(store, last) => {
+                self.rebuild(store, last)
+            }
             Some(last) => self
-                .restore(snapshots, last)
+                .restore(store.store.snapshots().as_ref(), last)
                 .map_err(|reason| RecoverError::Snapshot { last, reason }),
             None => self.notify_version().map_err(RecoverError::MachineStorage),
         }

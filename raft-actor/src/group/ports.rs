@@ -114,6 +114,8 @@ pub(crate) enum Task {
         cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
+        /// The id of the file, which differs from the snapshot's for a [substitute](crate::damage).
+        file: LogId,
         message: InstallSnapshot,
     },
     /// Runs one step of the background check for damage.

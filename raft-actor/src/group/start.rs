@@ -92,10 +92,9 @@ pub(crate) fn recover_replica(
     config: &Config,
 ) -> Result<Replica, StartError> {
     let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
-    let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
     let result = match replica.journal {
         Some(_) => replica.recover_database(opened, config.data_folder()),
-        None => replica.recover(opened.store.snapshots().as_ref(), snapshot),
+        None => replica.recover(opened),
     };
     result.map_err(|error| match error {
         RecoverError::MachineStorage(why) => StartError::OwnDisk(why),

@@ -4,7 +4,7 @@ pub(crate) mod hook;
 
 use std::io::{self, Read};
 use std::ops::Deref;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use raft_storage::StateFolders;
 use serde::Serialize;
@@ -18,6 +18,17 @@ use super::{ApplyError, EntryContext, SnapshotWriter};
 /// **It must not depend on the command.** With `?` on a constraint violation, the same command stops every node, and
 /// again after each restart. Return such an error as an [`ApplyError`].
 pub type Fatal = Box<dyn std::error::Error + Send + Sync>;
+
+/// The text by which the node recognises an error of [`damaged_database`], however that error is wrapped.
+pub(crate) const DAMAGED_DATABASE: &str = "the database is damaged or has lost files";
+
+/// Returns the error with which a [snapshot](DiskStateMachine::snapshot) or
+/// [`check_files`](DiskStateMachine::check_files) reports that the database is damaged. The node keeps running, and
+/// shows [`HealthWarning::Damaged`](crate::HealthWarning::Damaged) until a later attempt succeeds.
+pub fn damaged_database(cause: impl std::fmt::Display) -> io::Error {
+    let text = format!("{DAMAGED_DATABASE}: {cause}");
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
 
 /// A state machine whose state is in a transactional database, such as SQLite, RocksDB or redb. Start a node with
 /// [`OnDisk`].
@@ -66,8 +77,19 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// thread, so this method must pin the current state before it returns, for example with a read transaction.
     ///
     /// # Errors
-    /// An error from either fails only this snapshot, and the node tries again later.
+    /// An error from either fails only this snapshot, and the node tries again later. Let the function verify the
+    /// database's checksums and return [`damaged_database`] if they are wrong, so that damage reaches no other node
+    /// and no backup.
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal>;
+
+    /// Checks quickly that the database's files still exist. Writes to a deleted file succeed, but are lost at the next
+    /// start. The node calls this before each checkpoint and snapshot. By itself, it notices only that all files are gone.
+    ///
+    /// # Errors
+    /// Return [`damaged_database`] if a file is missing. After any error, the node keeps its log, and tries again later.
+    fn check_files(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Creates a database in the folder `empty` from what a [snapshot](Self::snapshot) has written, and closes it.
     /// `version` is the state's [version](Self::supported_version). The node then syncs the files, renames the folder,
@@ -125,6 +147,8 @@ pub struct OnDisk<D> {
     open: Box<OpenFn<D>>,
     folders: Option<StateFolders>,
     database: Option<D>,
+    /// The folder of the open database, unless the database had no files when it was opened.
+    folder_with_files: Option<PathBuf>,
     /// The version of the state that is restored next.
     version: u32,
 }
@@ -148,6 +172,7 @@ impl<D: DiskStateMachine> OnDisk<D> {
             open: Box::new(open),
             folders: None,
             database: None,
+            folder_with_files: None,
             version: 0,
         }
     }
@@ -171,6 +196,7 @@ impl<D: DiskStateMachine> OnDisk<D> {
 
     fn open_in(&mut self, folder: &Path) -> Result<(), Fatal> {
         self.database = Some((self.open)(folder)?);
+        self.folder_with_files = has_files(folder)?.then(|| folder.to_owned());
         Ok(StateFolders::sync_names(folder)?)
     }
 
@@ -178,6 +204,7 @@ impl<D: DiskStateMachine> OnDisk<D> {
     fn begin_snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         folders.remove_old();
+        hook::DiskHook::check_files(self)?;
         if let (used, Some(free)) = folders.used_and_free_bytes()
             && free < 2 * used
         {
@@ -188,6 +215,21 @@ impl<D: DiskStateMachine> OnDisk<D> {
         }
         self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
     }
+}
+
+/// Whether there is a file in `folder` or below it.
+fn has_files(folder: &Path) -> io::Result<bool> {
+    let entries = match folder.read_dir() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?,
+    };
+    for entry in entries {
+        let path = entry?.path();
+        if !path.is_dir() || has_files(&path)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl<D: DiskStateMachine> Default for OnDisk<D> {

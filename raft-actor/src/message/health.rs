@@ -195,8 +195,9 @@ pub enum HealthWarning {
         /// The number of consecutive attempts that have failed.
         attempts: u32,
     },
-    /// This node's log or snapshot is damaged. The node keeps voting, but would refuse its folder at the next start.
-    #[error("{}", describe_damage(*.can_heal, *.can_be_replaced))]
+    /// This node's log, snapshot or database is damaged. The node keeps voting, but may refuse its folder at the next
+    /// start.
+    #[error("{}", describe_damage(*.can_heal, *.can_be_replaced, *.is_in_database))]
     #[non_exhaustive]
     Damaged {
         /// Whether the node is repairing the damage with a new snapshot. For a damaged entry, it needs a state machine
@@ -204,11 +205,22 @@ pub enum HealthWarning {
         can_heal: bool,
         /// Whether a majority of the voters is healthy and undamaged without this node.
         can_be_replaced: bool,
+        /// Whether the database of the [`DiskStateMachine`](crate::DiskStateMachine) is damaged or has lost files.
+        is_in_database: bool,
     },
 }
 
-fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
+fn describe_damage(can_heal: bool, can_be_replaced: bool, is_in_database: bool) -> &'static str {
     match (can_heal, can_be_replaced) {
+        (_, true) if is_in_database => {
+            "this node's database is damaged or has lost files; the node's log output has the details. A majority is \
+             healthy without this node, so replace it now"
+        }
+        (_, false) if is_in_database => {
+            "this node's database is damaged or has lost files, and no majority is healthy without it. Keep the node \
+             running and start any voters that are down: after a restart, it can rebuild the database only from a full \
+             snapshot or a log that begins at entry 1"
+        }
         (true, _) => {
             "this node is repairing damage in its data folder: do not restart it until it has finished"
         }

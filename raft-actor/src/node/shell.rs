@@ -151,8 +151,9 @@ impl Ports for Shell {
                 cluster,
                 to,
                 address,
+                file,
                 message,
-            } => self.send_snapshot(cluster, to, address, message),
+            } => self.send_snapshot(cluster, to, address, file, message),
             Task::RemoveSnapshot(last) => {
                 let snapshots = Arc::clone(&self.snapshots);
                 actix_rt::task::spawn_blocking(move || {
@@ -249,10 +250,11 @@ impl Shell {
         cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
+        file: raft_core::LogId,
         message: InstallSnapshot,
     ) {
         let last = message.snapshot.last;
-        match (self.snapshots.open(last), address) {
+        match (self.snapshots.open(file), address) {
             (Ok(source), Some(address)) => {
                 tracing::info!(peer = %to, %last, bytes = source.info().bytes, "sending a snapshot to node {to}");
                 let outgoing = OutgoingSnapshot { source, cluster };

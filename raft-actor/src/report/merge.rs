@@ -164,7 +164,7 @@ impl<P: Ports> Group<P> {
                 unhealthy: view.unhealthy,
                 is_damaged: match self.view.peers.get(&id) {
                     Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
-                    None => id == status.id && self.healing.is_damaged(),
+                    None => id == status.id && self.is_damaged(),
                 },
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,

@@ -137,7 +137,7 @@ impl<P: Ports> Group<P> {
             library: self.encoding_version().filter(|_| view.leads()),
             last: view.raft().map(Raft::last),
             best: Some(view.serving.own_best.index),
-            is_damaged: self.healing.is_damaged(),
+            is_damaged: self.is_damaged(),
         }
     }
 

@@ -116,7 +116,9 @@ impl Node {
                 meta,
                 took: Duration::from_millis(1),
             },
-            Task::SendSnapshot { to, message, .. } => match self.transfer(to, message) {
+            Task::SendSnapshot {
+                to, file, message, ..
+            } => match self.transfer(to, file, message) {
                 Ok(transfer) => {
                     return self.group.ports.queues.output(Output::Snapshot(transfer));
                 }
@@ -154,8 +156,13 @@ impl Node {
         self.group.ports.queues.push_event(event);
     }
 
-    fn transfer(&self, to: NodeId, message: InstallSnapshot) -> Result<Transfer, StorageError> {
-        let source = self.snapshots.open(message.snapshot.last)?;
+    fn transfer(
+        &self,
+        to: NodeId,
+        file: raft_core::LogId,
+        message: InstallSnapshot,
+    ) -> Result<Transfer, StorageError> {
+        let source = self.snapshots.open(file)?;
         let count = source.info().chunks();
         let chunks = (0..count).map(|number| source.read_chunk(number));
         let chunks = chunks.collect::<Result<_, _>>()?;

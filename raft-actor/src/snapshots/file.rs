@@ -25,6 +25,7 @@ use raft_storage::{
     CHUNK_BYTES, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
 };
 
+use crate::damage::substitute_id;
 use crate::ledger::Ledger;
 use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
@@ -239,7 +240,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
     };
     let (bytes, content, cluster) = ledger(&mut reading).map_err(|error| error.to_string())?;
     let ledger = Ledger::decode(&bytes).map_err(|error| error.to_string())?;
-    if ledger.last_applied() != last {
+    if ledger.last_applied() != last && substitute_id(ledger.last_applied().index) != last {
         let applied = ledger.last_applied();
         return Err(format!("its bookkeeping ends at another entry, {applied}"));
     }
@@ -252,6 +253,15 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         ledger,
         machine_reader: (content == 1).then(|| reading.without_cached_chunk()),
     })
+}
+
+/// Reads the whole snapshot whose last entry is `last`, and returns the damage in it, if there is any.
+pub(crate) fn find_damage(snapshots: &dyn Snapshots, last: LogId) -> Option<StorageError> {
+    let read = snapshots.open(last).and_then(|source| {
+        (0..source.info().chunks()).try_for_each(|number| source.read_chunk(number).map(drop))
+    });
+    read.err()
+        .filter(|error| matches!(error, StorageError::Damaged { .. }))
 }
 
 /// Returns the size in bytes of the snapshot whose last entry is `last`, or 0 if it cannot be opened.

@@ -23,8 +23,10 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 use raft_storage::SnapshotInfo;
 
+use crate::damage::substitute_id;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery};
+use crate::machine::disk::DAMAGED_DATABASE;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::snapshots::checkpoints::Checkpoints;
@@ -90,6 +92,8 @@ pub(crate) struct SnapshotSchedule {
     kind: SnapshotKind,
     /// For each kind, the earliest time of the next attempt, and the number of consecutive attempts that have failed.
     retries: [(Option<Instant>, u32); 2],
+    /// For each kind, whether an attempt has found the database damaged since the last successful one.
+    found_damage: [bool; 2],
     /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
@@ -133,6 +137,7 @@ impl SnapshotSchedule {
             stage: SnapshotStage::Idle,
             kind: SnapshotKind::Full,
             retries: Default::default(),
+            found_damage: [false; 2],
             waiting_callers: Vec::new(),
             pending_writes: VecDeque::new(),
         }
@@ -171,6 +176,10 @@ impl SnapshotSchedule {
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
         self.snapshot_index < index
+    }
+
+    pub(crate) fn is_database_damaged(&self) -> bool {
+        self.found_damage.contains(&true)
     }
 
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
@@ -250,12 +259,16 @@ impl<P: Ports> Group<P> {
         if self.view.life.running().is_none() {
             return;
         }
-        let (kind, is_paused) = match self.snapshots.is_on_disk {
-            true => (SnapshotKind::Checkpoint, self.serve_snapshot_requests()),
-            false => (SnapshotKind::Full, false),
-        };
+        let is_paused = self.snapshots.is_on_disk && self.serve_snapshot_requests();
         let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
         let (schedule, now) = (&self.snapshots, self.view.now.instant);
+        // A checkpoint needs a further commit, which may depend on the follower that waits.
+        let is_awaited =
+            self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
+        let kind = match schedule.is_on_disk && !is_awaited {
+            true => SnapshotKind::Checkpoint,
+            false => SnapshotKind::Full,
+        };
         if progress.is_waiting_for_upgrade || !schedule.may_try(kind, now) {
             return;
         }
@@ -263,14 +276,18 @@ impl<P: Ports> Group<P> {
         let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
         let target = self
             .healing
-            .snapshot_target(progress.index)
+            .snapshot_target(progress.index, now)
             .or(is_unused.then_some(LogIndex::ZERO));
         let is_due = match target {
+            Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
             None => !is_paused && schedule.is_due(progress.index, bytes, now),
         };
         match (&schedule.stage, schedule.kind) {
             (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
+            (SnapshotStage::Capturing, SnapshotKind::Checkpoint) if is_due && is_awaited => {
+                self.capture_state(kind);
+            }
             // A snapshot must be newer than the current one, and a checkpoint needs a further batch for its sync.
             (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
                 if target.is_some() =>
@@ -318,7 +335,14 @@ impl<P: Ports> Group<P> {
         {
             return; // This checkpoint was given up.
         }
-        let Some(meta) = raft.snapshot_at(captured.last_index()) else {
+        let index = captured.last_index();
+        let substitute = (raft.snapshot().cloned())
+            .filter(|_| captured.kind == SnapshotKind::Full && self.healing.needs_substitute(index))
+            .map(|mut meta| {
+                meta.last = substitute_id(index);
+                meta
+            });
+        let Some(meta) = raft.snapshot_at(index).or(substitute) else {
             // Either a snapshot from another node covers more entries, or Raft cannot provide the metadata for the
             // captured index yet.
             self.snapshots.retries[captured.kind as usize].0 =
@@ -343,6 +367,10 @@ impl<P: Ports> Group<P> {
             Ok(info) => info.bytes,
             Err(why) => {
                 self.observer.snapshot(SnapshotEvent::CreationFailed);
+                let found_damage = &mut self.snapshots.found_damage[self.snapshots.kind as usize];
+                if why.contains(DAMAGED_DATABASE) && !std::mem::replace(found_damage, true) {
+                    self.observer.metrics.node.damage_found.increment(1);
+                }
                 self.snapshots.on_write_failed(why, now);
                 if !self.snapshots.checkpoints.waiting_peers.is_empty() {
                     self.hand_over("a snapshot");
@@ -351,6 +379,15 @@ impl<P: Ports> Group<P> {
             }
         };
         let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
+        self.snapshots.found_damage[kind as usize] = false;
+        if last == substitute_id(last.index) {
+            tracing::info!(
+                bytes,
+                "wrote a substitute for the damaged snapshot in {took:?}"
+            );
+            self.healing.substitute = Some(last);
+            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+        }
         self.observer.on_snapshot_taken(took);
         if let Some(retention) = &mut self.snapshots.retention {
             retention.on_snapshot_taken(took, now);

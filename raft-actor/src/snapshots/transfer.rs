@@ -14,6 +14,8 @@ impl<P: Ports> Group<P> {
         if self.delays_transfer(to, message.snapshot.last) {
             return;
         }
+        let now = self.view.now.instant;
+        let file = self.healing.file_to_send(message.snapshot.last, now);
         // An older release of the library cannot read a snapshot that was taken after the cluster switched to a newer
         // version.
         let is_too_old = self.is_peer_too_old(to);
@@ -25,7 +27,8 @@ impl<P: Ports> Group<P> {
         self.ports.start(Task::SendSnapshot {
             cluster: self.view.cluster,
             to,
-            address,
+            address: address.filter(|_| file.is_some()),
+            file: file.unwrap_or(message.snapshot.last),
             message,
         });
     }

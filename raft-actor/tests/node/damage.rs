@@ -211,6 +211,131 @@ async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behin
     .await;
 }
 
+/// What is damaged on a leader whose majority depends on a follower that is far behind.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Needed {
+    Entry,
+    EntryInSnapshot,
+    Snapshot,
+    SnapshotOfLastEntry,
+}
+
+async fn start_account(config: Config, is_on_disk: bool) -> Raft {
+    let started = match is_on_disk {
+        true => Raft::start_with(config, OnDisk::<FileDb>::new()).await,
+        false => Raft::start_with(config, Account::default()).await,
+    };
+    started.unwrap()
+}
+
+async fn commits_again_with_the_follower_that_is_behind(needed: Needed, is_on_disk: bool) {
+    let cluster = TestCluster::new(3).unwrap();
+    let is_in_log = matches!(needed, Needed::Entry | Needed::EntryInSnapshot);
+    let policy = SnapshotPolicy {
+        margin_entries: if is_in_log { 1000 } else { 0 },
+        ..SnapshotPolicy::default()
+    };
+    let start =
+        async |id| start_account(config(&cluster, id, None).snapshots(policy), is_on_disk).await;
+    let nodes = join_all([1, 2, 3].map(&start)).await;
+    lead(&nodes[0]).await;
+    nodes[2].shutdown().await.unwrap();
+    let missed = nodes[0].read_index().await.unwrap().next();
+    nodes[0].apply::<Account>(&Add(7)).await.unwrap();
+    nodes[0].propose(MARKED).await.unwrap_err();
+    if is_in_log {
+        push_out_of_memory(&nodes[0]).await;
+    } else {
+        wait_until("a compaction", async || {
+            nodes[0].apply::<Account>(&Add(0)).await.unwrap();
+            nodes[0].take_snapshot().await.unwrap();
+            nodes[0].status().await.unwrap().log_start > missed
+        })
+        .await;
+    }
+    nodes[0].apply::<Account>(&Add(0)).await.unwrap();
+    nodes[1].shutdown().await.unwrap();
+    if matches!(
+        needed,
+        Needed::EntryInSnapshot | Needed::SnapshotOfLastEntry
+    ) {
+        nodes[0].take_snapshot().await.unwrap();
+    }
+    match is_in_log {
+        true => damage_entry(&cluster.data_dir(NODE_1)),
+        false => drop(damage_snapshot(&cluster.data_dir(NODE_1))),
+    }
+    let late = start(3).await;
+    wait_until(
+        &format!("a commit after damage in {needed:?}"),
+        async || {
+            let sum = late.apply::<Account>(&Add(0)).await;
+            sum.is_ok_and(|sum| sum == 7)
+        },
+    )
+    .await;
+    wait_until("the repair", async || {
+        nodes[0].health_warnings().await.unwrap().is_empty()
+    })
+    .await;
+    // The substitute is deleted together with the damaged snapshot.
+    wait_until("one snapshot file", async || {
+        files(&cluster.data_dir(NODE_1), "snapshots").count() == 1
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_database_heals_its_log_without_a_commit() {
+    commits_again_with_the_follower_that_is_behind(Needed::Entry, true).await;
+}
+
+#[tokio::test]
+async fn a_database_heals_its_snapshot_without_a_commit() {
+    commits_again_with_the_follower_that_is_behind(Needed::Snapshot, true).await;
+}
+
+#[tokio::test]
+async fn a_follower_gets_the_snapshot_that_covers_a_damaged_entry() {
+    for is_on_disk in [false, true] {
+        commits_again_with_the_follower_that_is_behind(Needed::EntryInSnapshot, is_on_disk).await;
+    }
+}
+
+#[tokio::test]
+async fn a_follower_gets_a_substitute_for_a_damaged_snapshot_of_the_last_entry() {
+    for is_on_disk in [false, true] {
+        commits_again_with_the_follower_that_is_behind(Needed::SnapshotOfLastEntry, is_on_disk)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_a_damaged_snapshot_starts_from_its_whole_log() {
+    // The header, the content and the trailer of the file.
+    let places: [fn(usize) -> usize; 3] = [|_| 20, |len| len - 25, |len| len - 1];
+    for (place, is_on_disk) in places.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let cluster = TestCluster::new(1).unwrap();
+        let start = async |rate| start_account(config(&cluster, 1, rate), is_on_disk).await;
+        let raft = start(None).await;
+        raft.apply::<Account>(&Add(7)).await.unwrap();
+        raft.take_snapshot().await.unwrap();
+        raft.apply::<Account>(&Add(2)).await.unwrap();
+        raft.shutdown().await.unwrap();
+        let path = files(&cluster.data_dir(NODE_1), "snapshots").max().unwrap();
+        flip_bit(&path, place(fs::metadata(&path).unwrap().len() as usize));
+
+        let raft = start(Some(1 << 30)).await;
+        assert_eq!(raft.apply::<Account>(&Add(1)).await.unwrap(), 10);
+        wait_until_repaired(&raft).await;
+        raft.shutdown().await.unwrap();
+        assert_eq!(
+            start(None).await.apply::<Account>(&Add(1)).await.unwrap(),
+            11
+        );
+    }
+}
+
 #[tokio::test]
 async fn a_node_that_cannot_commit_a_later_entry_does_not_claim_to_heal_its_snapshot() {
     let cluster = TestCluster::new(2).unwrap();

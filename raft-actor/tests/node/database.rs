@@ -281,6 +281,111 @@ async fn a_wrong_database_is_rebuilt_or_refused() {
 }
 
 #[tokio::test]
+async fn a_lost_database_is_rebuilt_if_the_log_behind_the_checkpoint_is_whole() {
+    let cluster = TestCluster::new(1).unwrap();
+    let dir = cluster.data_dir(NODE_1);
+    let start = async |probe: &Probe| {
+        let policy = SnapshotPolicy {
+            every_entries: 20,
+            ..SnapshotPolicy::default()
+        };
+        let config = cluster.config(NODE_1).snapshots(policy);
+        Raft::start_with(config, probe.machine::<0>()).await
+    };
+    let (raft, mut expected) = (start(&Probe::default()).await.unwrap(), 0);
+    wait_until("a checkpoint", async || {
+        expected = raft.apply::<Disk>(&Add(1)).await.unwrap();
+        has_checkpoint(&dir)
+    })
+    .await;
+    raft.shutdown().await.unwrap();
+    fs::remove_dir_all(dir.join("state")).unwrap();
+
+    let failing = Probe::default();
+    failing.calls().fails_in = "commit";
+    let error = start(&failing).await.unwrap_err();
+    assert!(error.to_string().contains("no space left"), "{error}");
+    for applied in [expected as usize, 0] {
+        let probe = Probe::default();
+        let raft = start(&probe).await.unwrap();
+        assert_eq!(
+            (sum(&raft).await, probe.calls().commands),
+            (expected, applied)
+        );
+        raft.shutdown().await.unwrap();
+    }
+}
+
+async fn wait_for_database_damage(raft: &Raft, mut meanwhile: impl AsyncFnMut()) {
+    wait_until("a warning", async || {
+        meanwhile().await;
+        let warnings = raft.health_warnings().await.unwrap();
+        warnings.iter().any(|it| {
+            matches!(
+                it,
+                HealthWarning::Damaged {
+                    is_in_database: true,
+                    can_heal: false,
+                    ..
+                }
+            )
+        })
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_whose_database_has_lost_files_keeps_its_log() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = start(&cluster, 1, &probe).await;
+    probe.calls().damaged_in = "check_files";
+    wait_for_database_damage(&raft, async || add_ones(&raft, 1).await).await;
+    raft.take_snapshot().await.unwrap_err();
+    let expected = sum(&raft).await;
+    raft.shutdown().await.unwrap();
+    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+
+    let raft = start(&cluster, 1, &Probe::default()).await;
+    assert_eq!(sum(&raft).await, expected);
+}
+
+#[tokio::test]
+async fn the_library_notices_by_itself_that_all_files_are_gone() {
+    let cluster = TestCluster::new(1).unwrap();
+    let start = async || {
+        Raft::start_with(cluster.config(NODE_1), Disk::new())
+            .await
+            .unwrap()
+    };
+    let raft = start().await;
+    add_ones(&raft, 1).await;
+    raft.shutdown().await.unwrap();
+    let raft = start().await;
+    add_ones(&raft, 1).await;
+    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+    let error = raft.take_snapshot().await.unwrap_err();
+    assert!(error.to_string().contains("were deleted"), "{error}");
+}
+
+#[tokio::test]
+async fn damage_that_a_snapshot_finds_is_reported_to_all_nodes() {
+    let (cluster, probes) = (TestCluster::new(3).unwrap(), Default::default());
+    let nodes = start_three(&cluster, &probes).await;
+    add_ones(&nodes[0], 1).await;
+    probes[0].calls().damaged_in = "snapshot";
+    nodes[0].take_snapshot().await.unwrap_err();
+    wait_for_database_damage(&nodes[0], async || ()).await;
+    let reports = async |expected: [bool; 3]| {
+        let members = nodes[1].report().await.unwrap().members;
+        members.iter().map(|it| it.is_damaged).eq(expected)
+    };
+    wait_until("the report", async || reports([true, false, false]).await).await;
+    probes[0].calls().damaged_in = "";
+    nodes[0].take_snapshot().await.unwrap();
+    wait_until("the report", async || reports([false; 3]).await).await;
+}
+
+#[tokio::test]
 async fn a_spawned_task_can_read_a_result_with_a_boxed_error() {
     let cluster = TestCluster::new(1).unwrap();
     let raft = start(&cluster, 1, &Probe::default()).await.of::<Disk>();

@@ -336,6 +336,11 @@ impl Raft {
             self.replicate_to(to);
             return Ok(());
         }
+        let is_in_snapshot = (self.snapshot.as_ref()).is_some_and(|it| next <= it.last.index);
+        if is_in_snapshot && result == Err(ReadFailure::Compacted) {
+            self.send_snapshot(to);
+            return Ok(());
+        }
         let mut entries = result.map_err(|failure| Violation::Log(failure.to_string()))?;
         entries.truncate(self.config.append_entries_max);
         let mut expected = next;

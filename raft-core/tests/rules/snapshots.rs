@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_core::membership::Configuration;
 use raft_core::{
     Config, DurableMessage, Effect, Entry, EntryKind, Input, InstallSnapshot, LogId, NodeId,
-    OpenMessage, PeerState, Persist, Raft, Recovered, SnapshotMeta, Term,
+    OpenMessage, PeerState, Persist, Raft, ReadFailure, Recovered, SnapshotMeta, Term,
 };
 
 use crate::support::node::{Node, config, disk, entry, heartbeat, log_id};
@@ -191,6 +191,32 @@ fn a_compacted_gap_requires_a_snapshot() {
         sends_snapshot(&answer_heartbeat(&mut node, 2, &effects))
     });
     assert!(sends);
+}
+
+/// The caller reports a damaged entry as compacted. Only a snapshot that covers the entry can take its place.
+#[test]
+fn the_snapshot_replaces_an_unreadable_entry_that_it_covers() {
+    let (compacted, failed) = (ReadFailure::Compacted, ReadFailure::Failed("disk".into()));
+    for (last, failure, sends) in [
+        (2, &compacted, true),
+        (4, &compacted, true),
+        (1, &compacted, false),
+        (4, &failed, false),
+    ] {
+        let mut config = config(3);
+        (config.tail_bytes_max, config.compaction_margin_entries) = (0, 10);
+        let mut node = Node::leader(config, 1, &[1, 1, 1, 1]);
+        commit_log(&mut node, &[3]);
+        take_snapshot(&mut node, last);
+        let asked = node.receive_rejection(2, 4, log_id(1, 1));
+        let [Effect::Read { request, .. }] = asked[..] else {
+            panic!("{asked:?}");
+        };
+        let result = Err(failure.clone());
+        let effects = node.step(Input::EntriesRead { request, result });
+        assert_eq!(sends_snapshot(&effects), sends, "{effects:?}");
+        assert_eq!(matches!(effects[..], [Effect::Halt(_)]), !sends);
+    }
 }
 
 /// The log is compacted during a read from disk, so it no longer contains the entry that precedes the entries read.

@@ -97,6 +97,7 @@ impl<P: ApplierPorts> Applier<P> {
             checkpoint.filter(|it| it.last_index() < replica.last_applied().index)
         {
             self.is_checkpoint_wanted = false;
+            let checkpoint = replica.check_files(checkpoint);
             self.ports
                 .send_to_node(FromDelivery::CapturedState(Box::new(checkpoint)));
         }

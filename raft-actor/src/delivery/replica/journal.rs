@@ -15,9 +15,10 @@ use serde_bytes::ByteBuf;
 
 use super::Replica;
 use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
+use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{Machine, call_catching_panic, codec};
-use crate::snapshots::file::SnapshotKind;
-use crate::{ApplyError, Fatal, NodeFailure, Record};
+use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
+use crate::{ApplyError, Fatal, NodeFailure, Record, SnapshotCheck, SnapshotWriter};
 
 /// The first byte of a record. A [`BatchRecord`] follows, as MessagePack.
 const RECORD_FORMAT: u8 = 1;
@@ -195,6 +196,18 @@ impl Replica {
             Ok(applied)
         });
         committed.map_err(|message| NodeFailure::StateMachine { index, message })?
+    }
+
+    /// Makes the writing of `checkpoint` fail if the database has lost files, because the log must then keep its entries.
+    pub(crate) fn check_files(&mut self, mut checkpoint: CapturedState) -> CapturedState {
+        if let Err(why) = self.with_database(|_, disk| Ok(disk.check_files()?)) {
+            let fail: SnapshotWriter = Box::new(|_| Err(std::io::Error::other(why)));
+            checkpoint.machine = Some(CapturedMachine {
+                writer: DropOnLargeStack(Some(fail)),
+                check: SnapshotCheck::none(),
+            });
+        }
+        checkpoint
     }
 
     fn empty_record(&self) -> BatchRecord {

@@ -13,6 +13,7 @@ use raft_core::LogIndex;
 use raft_storage::{LogReader, OpenedStore};
 
 use super::journal::{Batch, BatchRecord, read_records};
+use super::rebuild::{can_replace_damaged_snapshot, has_whole_log};
 use super::{RecoverError, Replica, Stall};
 use crate::Fatal;
 use crate::ledger::{EntryOutcome, Ledger};
@@ -20,7 +21,7 @@ use crate::machine::disk::hook::DiskHook;
 use crate::snapshots::file::{self, SnapshotKind};
 
 /// The maximum number of bytes to read from the log at a time.
-const MAX_READ_BYTES: usize = 1 << 20;
+pub(super) const MAX_READ_BYTES: usize = 1 << 20;
 
 impl Replica {
     /// Continues with the database if its records reach the snapshot. Otherwise rebuilds it, if that is possible.
@@ -36,8 +37,16 @@ impl Replica {
         let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
         let mut kind = SnapshotKind::Full;
         if let Some(last) = snapshot {
-            let opened = file::open(snapshots.as_ref(), last);
-            let opened = opened.map_err(|reason| RecoverError::Snapshot { last, reason })?;
+            let opened = match file::open(snapshots.as_ref(), last) {
+                Ok(opened) => opened,
+                // The records do not reach back to entry 1, so the ledger can only be rebuilt with the database.
+                Err(_) if can_replace_damaged_snapshot(store, last) => {
+                    let opened = self.with_database(|_, disk| disk.open(data_dir));
+                    opened.map_err(RecoverError::MachineStorage)?;
+                    return self.rebuild(store, last);
+                }
+                Err(reason) => return Err(RecoverError::Snapshot { last, reason }),
+            };
             (self.ledger, self.snapshot_cluster_id) = (opened.ledger, opened.cluster);
             kind = opened.kind;
         }
@@ -51,11 +60,11 @@ impl Replica {
         }
         let refuse = |why: String| {
             let remedy = match kind {
-                SnapshotKind::Checkpoint => {
+                SnapshotKind::Checkpoint if !has_whole_log(store) => {
                     "replace the node: once `raftctl status` shows a healthy majority without it, move its data \
                      folder away and let it join again. Without such a majority, restore a backup"
                 }
-                SnapshotKind::Full => {
+                _ => {
                     "move `state` out of the data folder, and the node rebuilds the database from its snapshot and \
                      log, or from other nodes. Keep the old one until you have checked the result"
                 }
@@ -67,11 +76,26 @@ impl Replica {
             ))
         };
         let (log, log_end) = (store.store.reader(), store.recovered.last.index);
+        let digest = self.ledger.digest();
         let is_complete = self.with_database(|replica, disk| {
             Ok(disk.open(data_dir)? && replica.replay(disk, log.as_ref(), log_end)?)
         });
         match (is_complete.map_err(refuse)?, snapshot) {
             (true, _) => Ok(()),
+            (false, Some(last))
+                if kind == SnapshotKind::Checkpoint && has_whole_log(store)
+                    || can_replace_damaged_snapshot(store, last) =>
+            {
+                tracing::warn!(%last, "the database is missing or does not reach the snapshot");
+                self.rebuild(store, last)?;
+                match self.ledger.digest() == digest {
+                    true => Ok(()),
+                    false => Err(RecoverError::MachineStorage(format!(
+                        "the database was rebuilt from the log, but the commands up to entry {last} gave other \
+                         responses than before. Check that this is the right program, and that it is deterministic"
+                    ))),
+                }
+            }
             (false, Some(last)) if kind == SnapshotKind::Checkpoint => Err(refuse(format!(
                 "the database is missing, outdated or from another node, and only it had the state up to entry {last}"
             ))),
@@ -82,12 +106,13 @@ impl Replica {
             }
             (false, None) => {
                 self.ledger = Ledger::new();
-                let cleared = self.with_database(|replica, disk| {
-                    disk.clear().and_then(|()| replica.read_deadline(disk))
-                });
-                cleared.map_err(RecoverError::MachineStorage)
+                self.clear_database().map_err(RecoverError::MachineStorage)
             }
         }
+    }
+
+    pub(super) fn clear_database(&mut self) -> Result<(), String> {
+        self.with_database(|replica, disk| disk.clear().and_then(|()| replica.read_deadline(disk)))
     }
 
     /// Advances the ledger to the last record. Returns `false` if records are missing.

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use raft_storage::StateFolders;
 
-use super::{DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record};
+use super::{DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, damaged_database, has_files};
 use crate::machine::{
     ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
 };
@@ -33,6 +33,10 @@ pub trait DiskHook {
     fn clear(&mut self) -> Result<(), Fatal>;
     /// Closes the database, so that another node can open it.
     fn close(&mut self);
+    /// See [`DiskStateMachine::check_files`].
+    fn check_files(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// See [`DiskStateMachine::records`].
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
     /// See [`DiskStateMachine::begin`].
@@ -105,6 +109,18 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
 
     fn close(&mut self) {
         self.database = None;
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        if let Some(folder) = &self.folder_with_files
+            && !has_files(folder)?
+        {
+            let folder = folder.display();
+            return Err(damaged_database(format!(
+                "all files in {folder} were deleted"
+            )));
+        }
+        self.database.as_ref().map_or(Ok(()), D::check_files)
     }
 
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {

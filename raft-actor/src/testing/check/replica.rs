@@ -106,7 +106,7 @@ impl TestReplica {
             let Folder(folder) = this.folder.get_or_insert_with(create);
             this.replica.recover_database(&store, Some(folder))
         } else {
-            this.replica.recover(store.store.snapshots().as_ref(), None)
+            this.replica.recover(&store)
         };
         match recovered {
             Ok(()) => Ok(this),

@@ -49,6 +49,8 @@ pub(crate) struct Calls {
     pub(crate) snapshots: usize,
     pub(crate) last_record_bytes: usize,
     pub(crate) fails_in: &'static str,
+    /// The method that finds damage.
+    pub(crate) damaged_in: &'static str,
 }
 
 #[derive(Clone, Default)]
@@ -72,6 +74,9 @@ impl Probe {
     }
 
     fn enter(&self, method: &str) -> Result<(), Fatal> {
+        if self.calls().damaged_in == method {
+            return Err(raft_actor::damaged_database("a wrong checksum").into());
+        }
         match self.calls().fails_in == method {
             true => Err(format!("no space left in {method}").into()),
             false => Ok(()),
@@ -148,6 +153,12 @@ impl<const VERSION: u32> DiskStateMachine for FileDb<VERSION> {
         self.probe.enter("snapshot")?;
         self.probe.calls().snapshots += 1;
         Ok(write_snapshot(self.account.clone()))
+    }
+
+    fn check_files(&self) -> std::io::Result<()> {
+        self.probe
+            .enter("check_files")
+            .map_err(std::io::Error::other)
     }
 
     fn restore(empty: &Path, _: u32, from: &mut dyn Read) -> Result<(), Fatal> {

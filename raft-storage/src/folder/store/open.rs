@@ -247,17 +247,29 @@ pub(crate) fn open_checked(
         let owner = found.check_owner(folder, db, record)?;
         found.check_no_data_lost(folder, record, owner)?;
         if let Some(pointer) = &found.records.pointer {
-            check_snapshot(folder, pointer)?;
+            check_snapshot(folder, pointer, purpose)?;
         }
         Ok((found, owner))
     })?;
     Ok((db, found, owner))
 }
 
-/// Checks that the snapshot before the start of the log exists and has a valid header and trailer.
-fn check_snapshot(folder: &Folder, pointer: &SnapshotPointer) -> Result<(), OpenError> {
-    let Err(error) = folder.snapshot(pointer.file_id()) else {
-        return Ok(());
+/// Checks that the snapshot before the start of the log exists and has a valid header and trailer. A node can
+/// start with a damaged snapshot if its log still begins at entry 1.
+fn check_snapshot(
+    folder: &Folder,
+    pointer: &SnapshotPointer,
+    purpose: OpenMode,
+) -> Result<(), OpenError> {
+    let is_optional =
+        purpose == OpenMode::WriteExisting && pointer.log_start.index == LogIndex::ZERO;
+    let error = match folder.snapshot(pointer.file_id()) {
+        Ok(_) => return Ok(()),
+        Err(StorageError::Damaged {
+            damage: Damage::Checksum | Damage::Length | Damage::Unfinished,
+            ..
+        }) if is_optional => return Ok(()),
+        Err(error) => error,
     };
     let file = folder.snapshot_path(pointer.meta.last);
     if !exists(&file).map_err(StorageError::io("access", &file))? || file.is_dir() {
