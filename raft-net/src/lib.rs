@@ -75,8 +75,9 @@ pub use deprecated::{
     Dialled, Ending, Held, Known, Local, Shown, Stop, VISIT_ANSWER_LEN_MAX, VISIT_LEN_MAX, Visit,
     VisitError, Visited, visit,
 };
+#[cfg(feature = "slow-names")]
 #[doc(hidden)]
-pub use dial::names::set_slow_name;
+pub use dial::slow_names::set_slow_name;
 pub use dial::{AddressProblem, LookupError, look_up};
 pub use event::{DialError, DisconnectReason, Inbound, PeerEvent, PeerHello};
 pub use frame::{

@@ -11,6 +11,8 @@
 mod address;
 pub(crate) mod names;
 mod race;
+#[cfg(feature = "slow-names")]
+pub(crate) mod slow_names;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -252,20 +252,12 @@ impl Resolver {
     }
 }
 
-/// The names from [`set_slow_name`].
-static SLOW_NAMES: Mutex<BTreeMap<String, (SocketAddr, Duration)>> = Mutex::new(BTreeMap::new());
-
-/// For tests of this library: makes each lookup of `name` (`host:port`) in this process return `address` after `delay`.
-pub fn set_slow_name(name: &str, address: SocketAddr, delay: Duration) {
-    lock(&SLOW_NAMES).insert(name.to_owned(), (address, delay));
-}
-
 fn look_up_in_system(name: &str) -> io::Result<Vec<SocketAddr>> {
-    let Some((address, delay)) = lock(&SLOW_NAMES).get(name).copied() else {
-        return Ok(name.to_socket_addrs()?.collect());
-    };
-    thread::sleep(delay);
-    Ok(vec![address])
+    #[cfg(feature = "slow-names")]
+    if let Some(address) = super::slow_names::look_up(name) {
+        return Ok(vec![address]);
+    }
+    Ok(name.to_socket_addrs()?.collect())
 }
 
 #[cfg(test)]
