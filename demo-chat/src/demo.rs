@@ -11,7 +11,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use actix::Addr;
@@ -43,6 +43,8 @@ pub(crate) struct Demo {
     is_fresh: bool,
     /// The children that were not killed. They can have ended by themselves.
     children: Mutex<BTreeMap<NodeId, Child>>,
+    /// Node 1, once it has started.
+    raft: OnceLock<Addr<RaftActor>>,
 }
 
 impl Demo {
@@ -54,6 +56,7 @@ impl Demo {
             ports: [port, port + 1, port + 2],
             is_fresh,
             children: Mutex::default(),
+            raft: OnceLock::new(),
         })
     }
 
@@ -93,7 +96,7 @@ impl Demo {
             }
         }
         for id in CHILDREN {
-            self.control(Control::Restart, id)
+            self.control_process(Control::Restart, id)
                 .map_err(|problem| problem.detail)?;
         }
         Ok(())
@@ -102,15 +105,47 @@ impl Demo {
     /// Kills the children, and waits until their ports are free.
     pub(crate) fn stop(&self) {
         for id in CHILDREN {
-            let _ = self.control(Control::Kill, id);
+            let _ = self.control_process(Control::Kill, id);
         }
     }
 
-    /// Kills or starts a child, unless it already is in that state. This blocks until a killed process has ended.
-    pub(crate) fn control(&self, control: Control, id: NodeId) -> Result<(), Box<Problem>> {
+    /// Connects the demo to node 1, which has started, and keeps the leadership away from that node.
+    pub(crate) fn attach(&self, raft: &Addr<RaftActor>) {
+        actix::spawn(avoid_leading(
+            self.raft.get_or_init(|| raft.clone()).clone(),
+        ));
+    }
+
+    /// Kills or restarts a child for the user. A removed node is not restarted, because the cluster would refuse it.
+    pub(crate) async fn control(
+        self: Arc<Self>,
+        control: Control,
+        id: NodeId,
+    ) -> Result<(), Box<Problem>> {
         if !CHILDREN.contains(&id) {
             return Err(not_a_child().into());
         }
+        if control == Control::Restart && self.is_removed(id).await {
+            let detail = format!(
+                "node {id} was removed from the cluster, and cannot join again with its old data"
+            );
+            return Err(Problem::new(Code::NotAMember, detail).into());
+        }
+        let task = tokio::task::spawn_blocking(move || self.control_process(control, id));
+        task.await
+            .map_err(|error| Problem::new(Code::Internal, error))?
+    }
+
+    async fn is_removed(&self, id: NodeId) -> bool {
+        let Some(raft) = self.raft.get() else {
+            return false;
+        };
+        let status = raft.send(GetStatus).await;
+        status.is_ok_and(|status| status.configuration.has_departed(id))
+    }
+
+    /// Kills or starts a child, unless it already is in that state. This blocks until a killed process has ended.
+    fn control_process(&self, control: Control, id: NodeId) -> Result<(), Box<Problem>> {
         let mut children = self.children();
         let result = match control {
             Control::Kill => children.remove(&id).map_or(Ok(()), |mut child| {
@@ -160,13 +195,8 @@ impl Demo {
             let demo = Arc::clone(self);
             move |Path(id): Path<String>| async move {
                 let id = id.parse().map_err(|_| not_a_child())?;
-                let task = tokio::task::spawn_blocking(move || {
-                    demo.control(control, NodeId(id)).map(|()| demo.list())
-                });
-                let result = task
-                    .await
-                    .map_err(|error| Problem::new(Code::Internal, error))?;
-                result.map_err(|problem| *problem)
+                let result = Arc::clone(&demo).control(control, NodeId(id)).await;
+                result.map(|()| demo.list()).map_err(|problem| *problem)
             }
         };
         let one = routing::delete(handler(Control::Kill)).put(handler(Control::Restart));
@@ -189,7 +219,7 @@ fn not_a_child() -> Problem {
 }
 
 /// Keeps the leadership away from node 1, until that node ends.
-pub(crate) async fn avoid_leading(raft: Addr<RaftActor>) {
+async fn avoid_leading(raft: Addr<RaftActor>) {
     let mut has_priorities = false;
     while let Ok(status) = raft.send(GetStatus).await {
         if status.role == Role::Leader {

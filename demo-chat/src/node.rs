@@ -184,15 +184,15 @@ impl Node {
                     _ = signals.recv() => return Err(Exit::clean()),
                 };
                 let ended: Future0<_> = Box::pin(raft.clone().send(WaitForEnd));
+                if let Some(demo) = &demo {
+                    demo.attach(&raft);
+                }
                 if let Some(server) = &server {
                     // This fails only if the node has already ended. `next` then reports the cause.
                     match server.attach(&raft, api(demo.as_ref())).await {
                         Ok(()) => tracing::info!("serving {}", server.url()),
                         Err(error) => tracing::warn!("{error}"),
                     }
-                }
-                if demo.is_some() {
-                    actix::spawn(demo::avoid_leading(raft.clone()));
                 }
                 (Link::Replica(raft), server, demo, Some(ended))
             }
@@ -310,7 +310,7 @@ impl Node {
     }
 
     /// Kills or restarts another node of the demo.
-    pub(crate) fn control(&self, control: Control, id: NodeId) -> Said {
+    pub(crate) async fn control(&self, control: Control, id: NodeId) -> Said {
         let (what, done) = match control {
             Control::Kill => (
                 format!("/kill {id}"),
@@ -318,7 +318,10 @@ impl Node {
             ),
             Control::Restart => (format!("/restart {id}"), "its process runs".into()),
         };
-        let result = self.demo.as_ref().map(|demo| demo.control(control, id));
+        let result = match &self.demo {
+            Some(demo) => Some(Arc::clone(demo).control(control, id).await),
+            None => None,
+        };
         Said::Line(match result {
             Some(Ok(())) => format!("done {what}: {done}"),
             Some(Err(problem)) => format!("failed {what}: {problem}"),

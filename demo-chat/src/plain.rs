@@ -158,7 +158,7 @@ async fn converse(node: &mut Node, name: String, stderr: &Stderr) -> Exit {
                             talk.say(format!("failed {wish}: too many commands are waiting, try again later\n"));
                         }
                         Entry::Wish(wish) => wishes.push(node.ask(wish)),
-                        Entry::Control(control, id) => talk.say(line_of(node.control(control, id))),
+                        Entry::Control(control, id) => talk.say(line_of(node.control(control, id).await)),
                         Entry::Help => talk.say(format!("demo-chat: {}\n", command::HELP)),
                         Entry::Unknown(line) => {
                             let line = chat::one_line(&line.chars().take(80).collect::<String>());

@@ -173,7 +173,10 @@ async fn converse(node: &mut Node, mut screen: Screen, mut app: App) -> Exit {
                         Some(Action::Ask(_)) => {
                             app.borrow_mut().notice = Some("too many commands are waiting: try again later".into());
                         }
-                        Some(Action::Control(control, id)) => app.borrow_mut().told(node.control(control, id)),
+                        Some(Action::Control(control, id)) => {
+                            let answer = node.control(control, id).await;
+                            app.borrow_mut().told(answer);
+                        }
                         Some(Action::Redraw) => lost_terminal = screen.clear().err(),
                         None => {}
                     }

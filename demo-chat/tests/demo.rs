@@ -63,7 +63,16 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
             .stdin(Stdio::null());
         command
     };
-    let node_1 = Process(demo(http).stderr(Stdio::null()).spawn().unwrap());
+    std::fs::create_dir_all(&data).unwrap();
+    let log = format!("{data}/node1.log");
+    let stderr = std::fs::File::create(&log).unwrap();
+    let node_1 = Process(
+        demo(http)
+            .stdin(Stdio::piped())
+            .stderr(stderr)
+            .spawn()
+            .unwrap(),
+    );
     let get = |line: &str| request(http, line).unwrap_or_default();
     wait_until("node 2 or 3 leads, and has a priority", || {
         let report = get("GET /v1/cluster");
@@ -107,6 +116,31 @@ fn the_demo_kills_and_restarts_its_nodes_and_they_end_with_node_1() {
             });
         }
     }
+
+    wait_until("node 3 is removed", || {
+        get("DELETE /v1/members/3");
+        get("GET /v1/cluster")["members"].as_array().map(Vec::len) == Some(2)
+    });
+    get("DELETE /v1/demo/nodes/3");
+    let refusal = get("PUT /v1/demo/nodes/3");
+    assert_eq!(refusal["code"], "not_a_member", "{refusal}");
+    writeln!(node_1.0.stdin.as_ref().unwrap(), "/restart 3").unwrap();
+    let answer = || {
+        let log = std::fs::read_to_string(&log).unwrap();
+        let mut lines = log.split_inclusive('\n');
+        let line = lines.find(|line| line.contains(" /restart 3: ") && line.ends_with('\n'));
+        line.map(str::to_owned)
+    };
+    wait_until("the terminal answers", || answer().is_some());
+    let answer = answer().unwrap();
+    assert!(
+        answer.starts_with("failed") && answer.contains("node 3 was removed from the cluster"),
+        "{answer}"
+    );
+    assert_eq!(
+        get("GET /v1/demo/nodes")["nodes"][1],
+        json!({"id": "3", "running": false, "error": null})
+    );
 
     drop(node_1);
     wait_until("nodes 2 and 3 have ended", || {
