@@ -22,6 +22,7 @@ releases=(
   65004768d4c93ab694a367f8d12de747041379fc
   fcc1f028b7bb5c42b72fb5dfac79c76cbc290816
   bd4b8758ffb8efaadae13c7d0365d9c38fa2671a
+  b72b79817d3646bba2f369098261e4c403c61758
 )
 
 say() { printf '%s: %s\n' "$name" "$*" >&2; }

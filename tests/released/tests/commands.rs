@@ -16,6 +16,7 @@ fn lines() -> impl Iterator<Item = &'static str> {
         include_str!("../commands.txt"),
         include_str!("../fcc1f02/commands.txt"),
         include_str!("../bd4b8758/commands.txt"),
+        include_str!("../b72b7981/commands.txt"),
     ];
     BTreeSet::from_iter(files.into_iter().flat_map(str::lines)).into_iter()
 }
@@ -50,8 +51,14 @@ fn every_variable_is_read() {
     let without = refused(None);
     assert!(without.contains("/dev/null"), "{without}");
     for variable in lines().filter(|line| !line.contains(' ')) {
-        // Two variables do not change the error: `RAFT_DATA` is the folder itself, and `RAFT_LISTEN` is checked later.
-        if !["RAFT_DATA", "RAFT_LISTEN"].contains(&variable) {
+        // These variables do not change the error: the folder itself, a valid name, and two that are checked later.
+        let unnoticed = [
+            "RAFT_DATA",
+            "RAFT_CLUSTER_NAME",
+            "RAFT_LISTEN",
+            "RAFT_FIRST_STATE",
+        ];
+        if !unnoticed.contains(&variable) {
             assert_ne!(refused(Some(variable)), without, "{variable}");
         }
     }

@@ -1,8 +1,8 @@
 //! Checks that the current programs can open data folders that the released programs wrote.
 //!
 //! First, `raftctl` must print what the released one printed. Then nodes start on the folders, and must have all
-//! acknowledged data and accept more. The folders of commit fcc1f02 use library version 1, and those of commit
-//! bd4b8758 version 2.
+//! acknowledged data and accept more. The folders of commit fcc1f02 use library version 1, and those of later
+//! commits version 2.
 
 use std::fs;
 use std::path::Path;
@@ -73,7 +73,7 @@ fn assert_contains(now: &[Value], then: &[Value]) {
 }
 
 /// Compares raftctl's output with the recording, before any node has run on the folders.
-fn check_before_start(folder: &Path, nodes: u64) {
+pub(crate) fn check_before_start(folder: &Path, nodes: u64) {
     for id in 1..=nodes {
         let node = format!("node{id}");
         for (name, arguments) in [
@@ -180,6 +180,7 @@ fn opens_folders_after_membership_changes() {
     check_membership_folders(&unpack("fcc1f02/folders/members"));
     check_membership_folders(&unpack("bd4b8758/folders/members"));
     check_membership_folders(&unpack("bd4b8758/folders/members-segments"));
+    check_membership_folders(&unpack("b72b7981/folders/members"));
 }
 
 fn check_membership_folders(folder: &TempDir) {
@@ -217,6 +218,7 @@ fn opens_folder_of_a_killed_node() {
     check_killed_folder(&unpack("fcc1f02/folders/killed"));
     check_killed_folder(&unpack("bd4b8758/folders/killed"));
     check_killed_folder(&unpack("bd4b8758/folders/killed-segments"));
+    check_killed_folder(&unpack("b72b7981/folders/killed-segments"));
 }
 
 fn check_killed_folder(folder: &TempDir) {
@@ -237,7 +239,11 @@ fn check_killed_folder(folder: &TempDir) {
 
 #[test]
 fn restores_a_backup_file() {
-    let folder = unpack("bd4b8758/folders/backup");
+    check_backup(&unpack("bd4b8758/folders/backup"));
+    check_backup(&unpack("b72b7981/folders/backup"));
+}
+
+fn check_backup(folder: &TempDir) {
     let folder = folder.path();
     raftctl_json(folder, &["backup", "backup", "node1"]);
     raftctl_json(folder, &["recover", "node1", "--voters=1", "--yes"]);
@@ -257,6 +263,7 @@ fn opens_folders_with_a_snapshot_and_sessions() {
     check_snapshot_folders(&unpack("fcc1f02/folders/snapshot"));
     check_snapshot_folders(&unpack("bd4b8758/folders/snapshot"));
     check_snapshot_folders(&unpack("bd4b8758/folders/snapshot-segments"));
+    check_snapshot_folders(&unpack("b72b7981/folders/snapshot"));
 }
 
 fn check_snapshot_folders(folder: &TempDir) {

@@ -6,6 +6,7 @@
 //! - [`programs`] runs the released examples, and the current `kv` with the released command lines
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
 //! - [`folders`] opens data folders that the released programs wrote; `tests/released/record` made them
+//! - [`databases`] does the same for folders with a database and a checkpoint
 //!
 //! Do not adapt these tests when the library changes: they represent user applications, which do not change.
 
@@ -16,6 +17,7 @@
 
 mod api;
 mod commands;
+mod databases;
 mod folders;
 mod pages;
 mod programs;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use crate::{WAIT, program, run};
 
 /// Returns a hard link called `name` to the binary that contains all released examples. The name selects the example.
-fn example(name: &str) -> PathBuf {
+pub(crate) fn example(name: &str) -> PathBuf {
     let tests = std::env::current_exe().unwrap();
     let all = tests.ancestors().nth(2).unwrap().join("examples/released");
     assert!(all.exists(), "cargo build --workspace --example released");
@@ -87,6 +87,10 @@ fn programs_that_check_their_own_result() {
         ("counter-bd4b8758", " increments, and the counter is "),
         ("tail-bd4b8758", "20 orders, 20 mails"),
         ("store-bd4b8758", "committed entry "),
+        ("dinner-b72b7981", "all nodes agree on "),
+        ("counter-b72b7981", " increments, and the counter is "),
+        ("tail-b72b7981", "20 orders, 20 mails"),
+        ("store-b72b7981", "committed entry "),
     ] {
         let lines = lines(name);
         assert!(lines.last().unwrap().contains(last), "{lines:#?}");
@@ -94,7 +98,7 @@ fn programs_that_check_their_own_result() {
 }
 
 /// A running program. It is killed on drop.
-struct Running {
+pub(crate) struct Running {
     process: Child,
     lines: Receiver<String>,
 }
@@ -107,7 +111,7 @@ impl Drop for Running {
 }
 
 impl Running {
-    fn start(command: &mut Command) -> Self {
+    pub(crate) fn start(command: &mut Command) -> Self {
         let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
         let (line, lines) = channel();
@@ -118,7 +122,7 @@ impl Running {
         Self { process, lines }
     }
 
-    fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         self.lines.recv_timeout(WAIT).unwrap()
     }
 }
@@ -129,13 +133,19 @@ fn first() {
     run_first("first-6500476");
     run_first("first-fcc1f02");
     run_first("first-bd4b8758");
+    run_first("first-b72b7981");
 }
 
 #[test]
 fn locks() {
+    run_locks("locks-bd4b8758");
+    run_locks("locks-b72b7981");
+}
+
+fn run_locks(name: &str) {
     let folder = tempfile::tempdir().unwrap();
     let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
-    let mut command = Command::new(example("locks-bd4b8758"));
+    let mut command = Command::new(example(name));
     command.args([&at, "--data=data", "--cluster-start=lead"]);
     let locks = Running::start(command.current_dir(&folder).stdin(Stdio::piped()));
     let mut input = locks.process.stdin.as_ref().unwrap();
@@ -194,6 +204,7 @@ fn kv() {
     run_kv(&example("kv-6500476"), KV_6500476);
     run_kv(&example("kv-fcc1f02"), KV_FCC1F02);
     run_kv(&example("kv-bd4b8758"), KV_FCC1F02);
+    run_kv(&example("kv-b72b7981"), KV_FCC1F02);
 }
 
 #[test]
@@ -242,12 +253,16 @@ fn run_kv(program: &Path, arguments: KvArguments) {
 }
 
 /// Sends an HTTP request, and returns the status and body of the response.
-fn http_request(http: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+pub(crate) fn http_request(http: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(http).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     let length = body.len();
+    let headers = match path.starts_with("/v1/") {
+        true => "host: localhost\r\ncontent-type: application/json",
+        false => "host: kv",
+    };
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: kv\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
+        "{method} {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
     );
     stream.write_all((head + body).as_bytes()).unwrap();
     let mut answer = String::new();

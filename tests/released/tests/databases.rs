@@ -1,0 +1,74 @@
+//! Opens the folders of the released `bank` (SQLite) and `documents` (RocksDB), with the released source of each program
+//! and with the current one. Both nodes were killed. Their logs start after a checkpoint, so only their databases
+//! contain the effects of the first commands.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::folders::{check_before_start, unpack};
+use crate::programs::{Running, example, http_request};
+use crate::{program, run};
+
+/// The command that restarts the recorded node in `folder`.
+fn node(program: &Path, folder: &Path) -> Command {
+    let at = format!("--at=127.0.0.1:{}", processes::free_ports(1).unwrap()[0]);
+    let mut command = Command::new(program);
+    command.args([&at, "--data=node1", "--cluster-start=lead"]);
+    command.current_dir(folder).env("RUST_LOG", "error");
+    command
+}
+
+/// The folder has deposits of 1 to 50 for ann, and a transfer of 30 from ann to bob.
+#[test]
+fn bank_opens_its_folder() {
+    for program in [example("bank-b72b7981"), program("bank")] {
+        let folder = unpack("b72b7981/folders/bank");
+        check_before_start(folder.path(), 1);
+        let input = folder.path().join("input");
+        fs::write(&input, "balance ann\ntransfer ann bob 5\nreport\n").unwrap();
+        let mut bank = node(&program, folder.path());
+        let (code, output, error) = run(bank.stdin(File::open(input).unwrap()));
+        assert_eq!(code, Some(0), "{program:?}: {error}");
+        assert_eq!(
+            output.lines().skip(1).collect::<Vec<_>>(),
+            [
+                "ann has 1245",
+                "bob has 35",
+                "accounts: 2, total: 1275, transfers: 52"
+            ],
+            "{program:?}"
+        );
+    }
+}
+
+/// The folder has the documents "1" to "50". Each was written once, and contains its number.
+#[test]
+fn documents_opens_its_folder() {
+    for program in [example("documents-b72b7981"), program("documents")] {
+        let folder = unpack("b72b7981/folders/documents-segments");
+        check_before_start(folder.path(), 1);
+        let documents = Running::start(node(&program, folder.path()).arg("--http=127.0.0.1:0"));
+        let line = documents.line();
+        let http = line.strip_prefix("serving http://").unwrap();
+        let post = |path: &str, body: Value| {
+            let http = http.strip_suffix("/v1/").unwrap();
+            let (status, answer) = http_request(http, "POST", path, &body.to_string());
+            assert_eq!(status, 200, "{program:?}: {answer}");
+            serde_json::from_str::<Value>(&answer).unwrap()
+        };
+        for number in 1..=50 {
+            let answer = post("/v1/queries", json!({"Get": {"id": number.to_string()}}));
+            assert_eq!(
+                answer["value"]["document"],
+                json!({"number": number}),
+                "{answer}"
+            );
+            assert_eq!(answer["value"]["revision"], 1, "{answer}");
+        }
+        let answer = post("/v1/commands", json!({"Put": {"id": "1", "document": {}}}));
+        assert_eq!(answer["response"], 2, "{answer}");
+    }
+}
