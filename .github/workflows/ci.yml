@@ -16,22 +16,50 @@ jobs:
   linux:
     runs-on: ubuntu-latest
     timeout-minutes: 120
+    env:
+      TOOLS: |
+        ~/.cache/raft-actor/*
+        !~/.cache/raft-actor/ci-*
+        !~/.cache/raft-actor/rocksdb-*
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The compatibility checks build the released commits.
           fetch-depth: 0
       - run: rustup update stable
-      # Keep RocksDB, the tools and the released programs. The target folder is too large for GitHub's cache.
-      - uses: actions/cache@v4
+      # RocksDB is saved as soon as it is compiled. The name of its folder changes with its version and the compiler.
+      - id: restored-rocksdb
+        uses: actions/cache/restore@v5
         with:
-          path: |
-            ~/.cache/raft-actor/*
-            !~/.cache/raft-actor/ci-*
-          key: linux-${{ hashFiles('Cargo.lock', 'scripts/*') }}
-          restore-keys: linux-
+          path: ~/.cache/raft-actor/rocksdb-*
+          key: rocksdb
+          restore-keys: rocksdb-
+      - id: rocksdb
+        run: |
+          make rocksdb
+          eval "$(make -s archive-env)"
+          echo "key=${ROCKSDB_LIB_DIR##*/}" >>"$GITHUB_OUTPUT"
+      - if: steps.rocksdb.outputs.key != steps.restored-rocksdb.outputs.cache-matched-key
+        uses: actions/cache/save@v5
+        with:
+          path: ~/.cache/raft-actor/rocksdb-*
+          key: ${{ steps.rocksdb.outputs.key }}
+      # The tools and the released programs. The target folder is too large for GitHub's cache.
+      - id: restored-tools
+        uses: actions/cache/restore@v5
+        with:
+          path: ${{ env.TOOLS }}
+          key: tools-${{ hashFiles('Cargo.lock', 'scripts/*') }}-success
+          restore-keys: tools-
       # Without root, CI lists the checks that it skips because they need mounts or network namespaces.
-      - run: .ci/run
+      - id: ci
+        run: .ci/run
+      # A failed run may lack some tools, so it has its own key, and the next successful run saves them again.
+      - if: ${{ !cancelled() && steps.ci.outcome != 'skipped' && steps.restored-tools.outputs.cache-hit != 'true' }}
+        uses: actions/cache/save@v5
+        with:
+          path: ${{ env.TOOLS }}
+          key: tools-${{ hashFiles('Cargo.lock', 'scripts/*') }}-${{ steps.ci.outcome }}
 
   without-rocksdb:
     strategy:
@@ -44,7 +72,7 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: rustup update stable
       - run: >-
           scripts/tests --locked --no-fail-fast --no-default-features
