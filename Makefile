@@ -213,7 +213,7 @@ cluster: programs
 # The released programs are built once from the git history, in the dev profile. CI upgrades only from the newest.
 .PHONY: upgrade
 upgrade: programs
-	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02) bd4b8758); do \
+	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758) b72b7981); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 

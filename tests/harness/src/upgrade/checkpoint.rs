@@ -1,4 +1,4 @@
-//! The released programs do not know checkpoints. They must refuse a folder whose snapshot is one, without changing it.
+//! The third release does not know checkpoints. It must refuse a folder whose snapshot is one, without changing it.
 //! Otherwise a node would start without its state, and a backup would lack the state.
 
 use std::time::Duration;

@@ -35,7 +35,7 @@ pub(super) fn convert_folder(run: &Setup, dir: &Path, to: StoreKind) -> Result<(
 }
 
 fn expect_old_version_refuses(run: &Setup, dir: &Path) -> Result<()> {
-    if run.release == Release::Third {
+    if run.release >= Release::Third {
         return Ok(());
     }
     let before = file_checksums(dir)?;

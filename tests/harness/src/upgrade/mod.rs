@@ -1,7 +1,8 @@
 //! Clusters that are upgraded from a released version to this one, node by node and under load, and back again.
 //!
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
-//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave.
+//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. With
+//!   the fourth release, this is repeated with the state in SQLite and in RocksDB.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
 //! - [`converted`]: that folder is converted to segments, and back.
 //! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
@@ -26,13 +27,13 @@ use anyhow::{Result, ensure};
 
 use crate::programs;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
-use crate::replicas::program::EXIT_NOT_STARTED;
+use crate::replicas::program::{Database, EXIT_NOT_STARTED};
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::{self, Report, RunOptions};
 
 /// An earlier release from which the upgrade is tested, identified by its commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Release {
     /// This release does not support version switches, and refuses a folder that contains one.
     #[value(name = "6500476")]
@@ -43,6 +44,9 @@ pub(crate) enum Release {
     /// This release has both stores and the current library version, so there is no switch.
     #[value(name = "bd4b8758")]
     Third,
+    /// This release can also keep the state in a database.
+    #[value(name = "b72b7981")]
+    Fourth,
 }
 
 impl Release {
@@ -51,8 +55,13 @@ impl Release {
         match self {
             Self::First => 0,
             Self::Second => 1,
-            Self::Third => 2,
+            Self::Third | Self::Fourth => 2,
         }
+    }
+
+    /// Whether this release has the current library version, so that an upgrade involves no switch.
+    fn has_current_library_version(self) -> bool {
+        self.library_version() == 2
     }
 }
 
@@ -132,6 +141,7 @@ pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Res
         Release::First => "upgrade",
         Release::Second => "upgrade_fcc1f02",
         Release::Third => "upgrade_bd4b8758",
+        Release::Fourth => "upgrade_b72b7981",
     };
     report::run(name, options, |report| {
         run_upgrade_scenarios(report, released, release)
@@ -159,11 +169,16 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
     thread::scope(|scope| {
         let folder = scope.spawn(|| folder::test_folder_upgrade(&run));
         chat::test_chat_upgrade(&run, report)?;
-        state::test_state_machine_upgrade(&run, report)?;
+        state::test_state_machine_upgrade(&run, report, None)?;
         match release {
             Release::First => left_behind::test_rollback_before_switch(&run)?,
             Release::Second => rolled_back::test_rollback_after_switch(&run)?,
             Release::Third => checkpoint::test_checkpoint_is_refused(&run)?,
+            Release::Fourth => {
+                for database in [Database::Sqlite, Database::Rocksdb] {
+                    state::test_state_machine_upgrade(&run, report, Some(database))?;
+                }
+            }
         }
         folder
             .join()

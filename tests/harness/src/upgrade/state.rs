@@ -11,23 +11,40 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Release, Setup, Version, expect_old_version_refuses, switch};
+use super::{Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::{Command, Response};
 use crate::replicas::marks::{Timeline, with_exactly_once_load};
+use crate::replicas::program::Database;
 use crate::replicas::protocol::Request;
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
 /// Arguments for frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
 const FREQUENT_SNAPSHOT_ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
+/// The same for a database, whose log keeps 100 times the margin, and is not compacted soon after a full snapshot.
+const FREQUENT_CHECKPOINT_ARGS: [&str; 3] = [
+    "--every-entries=200",
+    "--margin=1",
+    "--snapshot-pause-ms=1000",
+];
 /// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
 
-pub(super) fn test_state_machine_upgrade(settings: &Setup, report: &mut Report) -> Result<()> {
-    let members = Replicas::new(&settings.dir.join("state"), &FREQUENT_SNAPSHOT_ARGS)?;
+/// Runs the upgrade with the state in `database`, or in memory.
+pub(super) fn test_state_machine_upgrade(
+    settings: &Setup,
+    report: &mut Report,
+    database: Option<Database>,
+) -> Result<()> {
+    let name = database.map_or("state", Database::name);
+    let args = match database {
+        None => FREQUENT_SNAPSHOT_ARGS.to_vec(),
+        Some(_) => [&FREQUENT_CHECKPOINT_ARGS[..], &["--database", name]].concat(),
+    };
+    let members = Replicas::new(&settings.dir.join(name), &args)?;
     let slots = start_three_voters(settings, &members, Version::Released)?;
     let session = Session::open(&members.clients(), WAIT_TIMEOUT)?;
     let mut random = Random::new(settings.seed);
@@ -48,17 +65,22 @@ pub(super) fn test_state_machine_upgrade(settings: &Setup, report: &mut Report) 
         for to in &targets[..settings.full_or_quick(3, 2)] {
             joined += state.change_all_versions(*to, random)?;
         }
-        if !settings.is_quick && settings.release != Release::Third {
+        if !settings.is_quick && !settings.release.has_current_library_version() {
             state.switch_version()?;
         }
         Ok(())
     })?;
-    report.print_progress(&format!("state: {joined} joined and left, {stats}"));
+    report.print_progress(&format!("{name}: {joined} joined and left, {stats}"));
     let figures = &mut report.metrics;
-    figures.add_exactly("state_lost", stats.lost_count, "count", 0);
-    figures.add_exactly("state_twice", stats.twice, "count", 0);
-    figures.add_at_least("state_marks", stats.proposed_count, "count", 500);
-    figures.add_at_least("joined", joined, "count", settings.full_or_quick(12, 2));
+    figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
+    figures.add_exactly(&format!("{name}_twice"), stats.twice, "count", 0);
+    figures.add_at_least(&format!("{name}_marks"), stats.proposed_count, "count", 500);
+    figures.add_at_least(
+        &format!("{name}_joined"),
+        joined,
+        "count",
+        settings.full_or_quick(12, 2),
+    );
     Ok(())
 }
 
