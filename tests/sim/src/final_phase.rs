@@ -3,7 +3,8 @@
 //! Invariants, by name:
 //! - `convergence`: within 20 election timeouts of the slowest clock, plus the time needed to catch up, all running
 //!   members follow one leader and have delivered a new entry.
-//! - `no-idle-election`: for 100 election timeouts, the leadership then moves only to a higher priority.
+//! - `no-idle-election`: for 100 election timeouts, the leadership then stays unchanged. Only after a change of the
+//!   members may it move, and only to a higher priority.
 //! - `progress`: an entry is committed at least every 20 election timeouts, even if links from or to a minority of the
 //!   nodes stay disconnected.
 //! - `clients-are-answered`: no client is still waiting at the end.
@@ -219,6 +220,7 @@ impl World {
             world.running_members().iter().map(of).collect::<Vec<_>>()
         };
         let before = terms(self);
+        let old_configuration = self.history.configuration_at(LogIndex::MAX).clone();
         self.trace_line(format_args!("=== RESTS: {before:?}"));
         self.run_until(self.now + 100 * u64::from(self.params.election_tick_range.0) * TICK)?;
         let after = terms(self);
@@ -229,7 +231,7 @@ impl World {
             matches!(priorities, [Some(old), Some(new)] if old < new)
         });
         ensure!(
-            before == after || is_preferred,
+            before == after || (is_preferred && *configuration != old_configuration),
             "no-idle-election",
             "terms and leaders changed from {before:?} to {after:?}"
         );
