@@ -4,7 +4,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::pin::Pin;
 
-use raft_actor::{Delivered, LogIndex, Propose, StateMachine, Term};
+use raft_actor::{Delivered, LogIndex, Propose, StateMachine, Term, TypedRaft};
 use raft_http::axum::body::Bytes;
 use raft_http::wire::Json;
 use raft_http::{Api, Codec, Server};
@@ -69,7 +69,7 @@ impl<M: StateMachine> Codec for StrictCodec<M> {
         let understood = serde_json::to_value(&command).map_err(describe)?;
         match unknown_field(&json.parse().map_err(describe)?, &understood) {
             Some(name) => Err(format!("unknown field `{name}`")),
-            None => Propose::of(&command).map_err(|error| error.to_string()),
+            None => TypedRaft::<M>::proposal(&command).map_err(|error| error.to_string()),
         }
     }
 

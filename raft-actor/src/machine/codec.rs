@@ -22,12 +22,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::compare::have_same_somes;
 use self::decode::NestedSomeMode;
 use self::encode::Nils;
 use self::source::Source;
 use super::stack::{self, Depth, MAX_LEGACY_NESTING, MAX_NESTING};
 use crate::{CodecError, Propose};
 
+mod compare;
 mod decode;
 mod encode;
 mod retry;
@@ -140,9 +142,12 @@ pub(crate) fn proposal<C: Serialize + DeserializeOwned>(
     }
     let round_trip =
         |bytes| Encoded::encode_counting_nils(&decode::<C>(bytes).ok()?, MAX_NESTING).ok();
-    let decoded = round_trip(&first);
+    let is_unchanged = |(decoded, found): (Encoded, Nils)| {
+        let mut both = decoded.nested.iter().zip(&nested);
+        found == nils && both.all(|(decoded, original)| have_same_somes(decoded, original))
+    };
     // If all fields add their outer `Some` themselves, the plain encoding is correct in every version.
-    if decoded.is_some_and(|(encoded, found)| found == nils && encoded.nested == nested) {
+    if round_trip(&first).is_some_and(is_unchanged) {
         return Ok(Propose::new(first));
     }
     // Compare only how many nils (`None`s and units) the values contain, not their bytes, because the order of a

@@ -1,6 +1,7 @@
 //! What a server knows about the application: its commands, its queries and its own routes.
 
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use axum::Router;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raft_actor::{
     Committed, Consistency, Delivered, Fatal, Propose, Raft, Read, ReadError, ReadValue,
-    StateMachine,
+    StateMachine, TypedRaft,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,6 +23,9 @@ use crate::wire::{Applied, Base64, Code, Json, Problem};
 
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its
 /// own, and pass it to [`Api::with_codec`].
+///
+/// A panic affects no other command of a batch. In `encode`, it has the status 500. In `decode_response`, it counts as
+/// `None`.
 pub trait Codec: Send + Sync + 'static {
     /// Converts the JSON of a request to a proposal.
     ///
@@ -58,25 +62,21 @@ impl Codec for TextCodec {
     }
 }
 
-/// Converts JSON to a command of the type `C`, which raft-actor encodes. Responses have the type `R`.
-struct TypedCodec<C, R>(PhantomData<fn(C, R)>);
+/// Converts JSON to a command of the state machine `M`, and encodes it as `Raft::apply` does.
+struct TypedCodec<M>(PhantomData<fn(M)>);
 
-impl<C, R> Codec for TypedCodec<C, R>
-where
-    C: Serialize + DeserializeOwned + 'static,
-    R: Serialize + DeserializeOwned + 'static,
-{
+impl<M: StateMachine> Codec for TypedCodec<M> {
     fn encode(&self, command: &Json) -> Result<Propose, String> {
-        let command: C = command.parse().map_err(|error| error.to_string())?;
-        Propose::of(&command).map_err(|error| error.to_string())
+        let command = command.parse().map_err(|error| error.to_string())?;
+        TypedRaft::<M>::proposal(&command).map_err(|error| error.to_string())
     }
 
     fn decode_command(&self, command: &Bytes) -> Option<Json> {
-        message_pack_to_json::<C>(command)
+        message_pack_to_json::<M::Command>(command)
     }
 
     fn decode_response(&self, response: &Bytes) -> Option<Json> {
-        message_pack_to_json::<R>(response)
+        message_pack_to_json::<M::Response>(response)
     }
 }
 
@@ -171,7 +171,7 @@ impl Api {
     /// refused before it reaches the log.
     #[must_use]
     pub fn of<M: StateMachine>() -> Self {
-        Self::with_codec(TypedCodec::<M::Command, M::Response>(PhantomData))
+        Self::with_codec(TypedCodec::<M>(PhantomData))
     }
 
     /// Converts commands and responses with `codec`.
@@ -320,7 +320,14 @@ impl Api {
     pub(super) fn encode(&self, command: &Json) -> Result<Propose, Problem> {
         let invalid =
             |why| Problem::new(Code::Invalid, format_args!("the command is invalid: {why}"));
-        self.codec.encode(command).map_err(invalid)
+        let panicked = |_| {
+            Problem::new(
+                Code::Internal,
+                "the program panicked while it encoded the command",
+            )
+        };
+        let encoded = catch_unwind(AssertUnwindSafe(|| self.codec.encode(command)));
+        encoded.map_err(panicked)?.map_err(invalid)
     }
 
     /// Returns a command of the log as JSON or else as bytes. The JSON has no line breaks, which would end an event.
@@ -342,9 +349,8 @@ impl Api {
         }: Committed,
     ) -> Applied {
         let has_response = !response.is_empty();
-        let json = has_response
-            .then(|| self.codec.decode_response(&response))
-            .flatten();
+        let decode = AssertUnwindSafe(|| self.codec.decode_response(&response));
+        let json = has_response.then(|| catch_unwind(decode).ok()?).flatten();
         Applied {
             index: index.0,
             term: term.0,

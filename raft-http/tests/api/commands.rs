@@ -548,3 +548,40 @@ async fn the_description_suits_generated_clients() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_command_can_clear_many_fields() {
+    use std::collections::HashMap;
+
+    use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+    use serde::{Deserialize, Deserializer, Serialize};
+
+    fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u8>>, D::Error> {
+        Option::deserialize(from).map(Some)
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Field(#[serde(deserialize_with = "present")] Option<Option<u8>>);
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Change {
+        Patch { fields: HashMap<String, Field> },
+    }
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct CountCleared;
+    impl SimpleStateMachine for CountCleared {
+        type Command = Change;
+        type Response = usize;
+
+        fn apply(&mut self, _: EntryContext, change: Change) -> Result<usize, ApplyError> {
+            let Change::Patch { fields } = change;
+            Ok(fields.values().filter(|it| it.0 == Some(None)).count())
+        }
+    }
+    let nodes = TestCluster::new(1).unwrap();
+    let nodes = nodes.start_with(CountCleared::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<CountCleared>, |config| config).await;
+    let fields = Value::from_iter((0..200).map(|number| (format!("field {number}"), Value::Null)));
+    let patch = json!({"type": "Patch", "fields": fields});
+    let applied = cluster.http(1).post("/v1/commands", patch).await.ok();
+    assert_eq!(applied["response"], 200);
+}

@@ -6,9 +6,10 @@ use std::marker::PhantomData;
 use raft_core::{LogIndex, Term};
 
 use super::{CommandError, Event, Events, Position, Raft};
+use crate::machine::codec;
 use crate::{
-    CodecError, Delivered, ReadError, ReadValue, SnapshotReader, StateMachine, SubscribeError,
-    SubscriptionEnd,
+    CodecError, Delivered, Propose, ReadError, ReadValue, SnapshotReader, StateMachine,
+    SubscribeError, SubscriptionEnd,
 };
 
 /// A [`Raft`] handle whose methods use the types of the state machine `M`. [`Raft::of`] returns it.
@@ -83,6 +84,16 @@ impl<M: StateMachine> TypedRaft<M> {
     /// The same errors as [`Raft::apply`].
     pub async fn apply(&self, command: &M::Command) -> Result<M::Response, CommandError> {
         self.raft.apply::<M>(command).await
+    }
+
+    /// Creates the proposal that [`apply`](Self::apply) would send, for example for a batch. Unlike [`Propose::of`],
+    /// this checks that the command's [options](StateMachine#fields-that-can-be-cleared) are decoded unchanged, and
+    /// chooses the encoding that is faster to decode.
+    ///
+    /// # Errors
+    /// [`CodecError::Encode`] if the command cannot be encoded, or would be decoded as a different command.
+    pub fn proposal(command: &M::Command) -> Result<Propose, CodecError> {
+        codec::proposal(command)
     }
 
     /// Reads the state machine. The state includes every command that any node had acknowledged before the call; see

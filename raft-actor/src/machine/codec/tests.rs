@@ -376,6 +376,16 @@ fn a_command_that_does_not_round_trip_is_refused() {
     assert!(proposal(&map).is_ok());
 }
 
+#[test]
+fn the_order_of_a_map_does_not_decide_the_encoding() {
+    let field = |key| (key, AlwaysSome(Some(None::<u8>)));
+    let cleared: HashMap<_, _> = (0..50_u8).map(field).collect();
+    assert!(proposal(&cleared).unwrap().nested_encoding.is_none());
+    // The plain encoding keeps the number of `Some`s here, but moves one to another field.
+    let moved = (AlwaysSome(None::<Option<u8>>), Some(None::<u8>));
+    assert!(proposal(&(cleared, moved)).is_err());
+}
+
 #[derive(Default, Serialize, Deserialize)]
 enum DeeplyNested {
     #[default]
