@@ -40,9 +40,12 @@
 mod client;
 #[cfg(feature = "server")]
 mod server;
+mod text_file;
 pub mod wire;
 
 #[cfg(feature = "client")]
 pub use client::*;
 #[cfg(feature = "server")]
 pub use server::*;
+#[doc(hidden)]
+pub use text_file::read_text_file;

@@ -582,6 +582,14 @@ fn raftctl_authenticates_without_printing_its_token() {
         0,
         "Done",
     );
+    // Windows programs save text in these forms.
+    let text = format!("\u{feff}{TOKEN} \r\n");
+    let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for content in [text.into_bytes(), utf_16] {
+        fs::write(&token, content).unwrap();
+        let args = ["upgrade", "--cacert", &ca, "--token-file", &token];
+        until(url, &args, 0, "");
+    }
 
     let variables = format!("export RAFTCTL_NODE={url} RAFTCTL_CACERT={ca} RAFTCTL_TOKEN={TOKEN}");
     let with_password = format!("https://me:{TOKEN}@{}", server.addresses()[0]);

@@ -41,7 +41,7 @@ impl ClientConfig {
         }
     }
 
-    /// Sends `token` with each request. White space around it, such as the line break of a file, is ignored.
+    /// Sends `token` with each request. A byte order mark and white space around it, as in a file, are ignored.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());

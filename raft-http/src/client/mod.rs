@@ -188,7 +188,7 @@ impl std::fmt::Debug for Client {
 }
 
 fn authorization(token: &str) -> Result<HeaderValue, ClientError> {
-    let token = token.trim();
+    let token = token.trim_start_matches('\u{feff}').trim();
     let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
     let value = HeaderValue::try_from(format!("Bearer {token}"))
         .ok()

@@ -14,7 +14,6 @@ use std::time::Duration;
 use axum::extract::{ConnectInfo, Query, Request};
 use http::header::{AUTHORIZATION, HOST, ORIGIN, RETRY_AFTER};
 use http::uri::Authority;
-use subtle::ConstantTimeEq as _;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
 use super::ServeError;
@@ -309,8 +308,7 @@ impl Access {
             .tokens
             .iter()
             .chain(in_file.as_deref().unwrap_or_default());
-        let tokens =
-            tokens.filter(|token| token.secret.as_bytes().ct_eq(given.token.as_bytes()).into());
+        let tokens = tokens.filter(|token| token.matches(&given.token));
         // Proxies log URLs, so a token that can change anything must not be sent in one.
         let tokens = tokens.filter(|token| !given.is_token_in_url || token.rights == [Right::Read]);
         let certificate = given

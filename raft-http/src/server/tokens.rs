@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
+use subtle::ConstantTimeEq as _;
 use tokio::time::timeout;
 
 use super::{Right, ServeError, events};
@@ -26,6 +27,21 @@ pub(super) struct Token {
     pub(super) name: Arc<str>,
     pub(super) secret: String,
     pub(super) rights: Vec<Right>,
+}
+
+impl Token {
+    /// Compares in constant time. Quotes around either token are ignored: shells and files of variables differ in
+    /// whether they remove them.
+    pub(super) fn matches(&self, given: &str) -> bool {
+        unquote(&self.secret).ct_eq(unquote(given)).into()
+    }
+}
+
+fn unquote(token: &str) -> &[u8] {
+    match token.as_bytes() {
+        [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => inner,
+        whole => whole,
+    }
 }
 
 pub(super) fn check(tokens: &[Token]) -> Result<(), ServeError> {
@@ -114,12 +130,10 @@ impl TokenFile {
 
     fn read(&self) -> Result<Arc<[Token]>, ServeError> {
         let failed = |why: String| ServeError::file(&self.path, why);
-        let text =
-            std::fs::read_to_string(&self.path).map_err(|error| failed(error.to_string()))?;
+        let text = crate::read_text_file(&self.path).map_err(|error| failed(error.to_string()))?;
         let lines = text
-            .trim_start_matches('\u{feff}')
             .lines()
-            .map(str::trim)
+            .map(|line| line.trim_start_matches('\u{feff}').trim())
             .zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
         let invalid = |number| {

@@ -335,6 +335,36 @@ async fn tokens_are_read_from_a_file() {
 }
 
 #[tokio::test]
+async fn the_file_of_tokens_can_have_quotes_and_any_unicode_encoding() {
+    let cluster = Served::plain(1).await;
+    let (file, secret) = (tempfile::NamedTempFile::new().unwrap(), token("read"));
+    let text = format!("\u{feff}zoë: read {secret} \r\n");
+    for content in [
+        format!("read \"{secret}\"\n").into_bytes(),
+        format!("read '{secret}'").into_bytes(),
+        format!("\u{feff}# two files\n{text}").into_bytes(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        std::fs::write(&file, content).unwrap();
+        let config = HttpConfig::new("127.0.0.1:0").access(Access::new().token_file(file.path()));
+        let server = raft_http::serve(config, cluster.raft(1), raft_http::Api::new());
+        let server = server.await.unwrap();
+        // Earlier releases expected the quotes, so clients may still send them.
+        for (given, status) in [
+            (secret.clone(), 200),
+            (format!("\"{secret}\""), 200),
+            (format!("\"{secret}"), 401),
+            ("\"\"".to_owned(), 401),
+        ] {
+            let http = Http::new(server.addresses()[0]);
+            let http = http.with("authorization", &format!("Bearer {given}"));
+            assert_eq!(http.get("/v1/node").await.status, status, "{given}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_allowed_origins_can_use_the_api_from_a_browser() {
     const APP: &str = "https://app.example.test";
     let access = Access::new().allow_origin("https://App.example.test:443/");

@@ -56,7 +56,7 @@ impl NodeArgs {
         }
         // The error does not name the file, because someone may have given the token in its place.
         let token = file(&self.token_file, "RAFTCTL_TOKEN_FILE")
-            .map(std::fs::read_to_string)
+            .map(raft_http::read_text_file)
             .transpose();
         let token = token
             .map_err(|error| Failure::usage(format_args!("cannot read the token file: {error}")))?;
