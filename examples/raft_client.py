@@ -19,6 +19,8 @@ from urllib.parse import quote, urlsplit
 
 # No session expires sooner after its last command.
 _MIN_SESSION_SECONDS = 10
+# No server accepts a larger body.
+_MAX_BODY_BYTES = 6 << 20
 
 
 class RaftError(Exception):
@@ -96,6 +98,7 @@ class Client:
             raise ValueError("nodes must be a list of URLs that begin with http:// or https://")
         self._headers = {"Content-Type": "application/json", "Connection": "close"}
         if token is not None:
+            token = token.lstrip("\ufeff")  # A file can begin with a byte order mark.
             if len(token.split()) != 1 or not token.isascii():
                 raise ValueError("the token must be one word of ASCII characters, without its rights")
             self._headers["Authorization"] = f"Bearer {token.strip()}"
@@ -199,6 +202,8 @@ class Client:
 
     def _request(self, method: str, path: str, data: bytes | None, headers: dict[str, str]) -> _Reply:
         """Repeats a request until its answer is a success or a permanent error, or the timeout has passed."""
+        if data is not None and len(data) > _MAX_BODY_BYTES:
+            return _Reply({"detail": f"the body has more than {_MAX_BODY_BYTES} bytes"}, "too_large", False)
         deadline = time.monotonic() + self._timeout
         node, failures, was_sent, detail = self._current, 0, False, "no attempt was made"
         while (remaining := deadline - time.monotonic()) > 0:
@@ -212,7 +217,9 @@ class Client:
                 with closing(connection):
                     connection.connect()
                     sent_before, was_sent = was_sent, True
-                    connection.request(method, url.path + path, data, {**self._headers, **headers})
+                    # A server can refuse a request and close the connection before it has read the whole body.
+                    with suppress(ConnectionError, ssl.SSLEOFError):
+                        connection.request(method, url.path + path, data, {**self._headers, **headers})
                     response = connection.getresponse()
                     content = response.read()  # `json` decodes these bytes as UTF-8.
                 if response.status < 300:

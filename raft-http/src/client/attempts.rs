@@ -179,6 +179,7 @@ impl Attempts {
         &mut self,
         request: &Request,
     ) -> Result<T, ClientError> {
+        ClientError::check_body_size(request.body.as_ref().map_or(0, Bytes::len))?;
         let (connection, response) = self.open(request, false).await?;
         self.parse(connection, response).await
     }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use http::StatusCode;
 
-use crate::wire::{Code, Effect, Problem};
+use crate::wire::{Code, Effect, MAX_BODY_BYTES, Problem};
 
 /// Why a call of a [`Client`](super::Client) failed, and whether it had an [effect](Self::effect).
 ///
@@ -32,7 +32,7 @@ impl ClientError {
         self.is_temporary
     }
 
-    /// Returns the error that a node has sent, if one has.
+    /// Returns the error that a node has sent, if one has. For a body above 6 MiB, the client creates the error.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         self.problem.as_deref()
@@ -60,6 +60,17 @@ impl ClientError {
             effect,
             ..Self::permanent(message)
         }
+    }
+
+    /// Fails if every server would refuse a body of this size. A server closes the connection soon after its refusal,
+    /// so a client that is still sending could miss the refusal and try again.
+    pub(super) fn check_body_size(bytes: usize) -> Result<(), Self> {
+        if bytes <= MAX_BODY_BYTES {
+            return Ok(());
+        }
+        let detail = format!("the body would have more than {MAX_BODY_BYTES} bytes");
+        let problem = Problem::new(Code::TooLarge, detail);
+        Err(Self::from_problem("the request was not sent", problem))
     }
 
     pub(super) fn from_problem(url: &str, problem: Problem) -> Self {

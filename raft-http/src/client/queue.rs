@@ -134,13 +134,16 @@ impl Queue {
 }
 
 pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
+    let proposal = Proposal::new(command);
+    // Merely encoding such a command would delay the other calls.
+    ClientError::check_body_size(proposal.size())?;
     let (mut attempts, (reply, mut outcome)) = (Attempts::new(client), oneshot::channel());
     let waiting = {
         let mut queue = lock(&client.shared.queue);
         let key = queue.next_key;
         queue.next_key += 1;
         let call = Call {
-            proposal: Proposal::new(command),
+            proposal,
             reserved: None,
             is_in_flight: false,
             may_renew: true,
@@ -267,6 +270,10 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
             (proposal.may_be_applied, proposal.is_number_new) = (true, false);
             (call.forgotten, call.max_commands) = (outcome.err(), *fitting.get_or_insert(position));
         } else {
+            // Servers of earlier releases always refuse a batch beyond their limits of pending proposals.
+            if code == Some(Code::Busy) {
+                call.max_commands = keys.len().div_ceil(2);
+            }
             proposal.settle(&session, outcome, started.elapsed());
             has_failed |= proposal.is_open();
             if proposal.needs_new_session() && take(&mut call.may_renew) {

@@ -331,6 +331,7 @@ impl Client {
     ///
     /// Concurrent calls, also of clones, are merged into batches. Each has its own outcome and timeout. They are applied
     /// in the order in which they were first polled, except that later ones can pass a command that has to be repeated.
+    /// A call's timeout also runs while it waits for earlier batches, and for the slowest command of its own batch.
     ///
     /// # Errors
     /// The command is invalid or was refused, or the timeout has passed. If the [effect](ClientError::effect) is

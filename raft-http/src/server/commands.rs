@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::Request;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
 use http::header::CONNECTION;
-use raft_actor::{Cancellation, Committed, Consistency, OpenSession, Propose, ProposeError};
+use raft_actor::{Cancellation, Committed, Consistency, OpenSession, Propose, ProposeError, Raft};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
 use super::node::{Cluster, Node};
-use super::request::{Body, Id, Nothing, Query, header, invalid};
+use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
 use super::response::{Reply, closes_connection};
 use super::routes::Routes;
 use crate::wire::{
@@ -23,7 +23,10 @@ use crate::wire::{
 
 const MAX_BATCH_COMMANDS: usize = 1024;
 /// The limit for the responses of one batch together. A small batch can ask for the same large response many times.
+/// The first response is always sent, so a client can get any response by repeating its command.
 const MAX_BATCH_RESPONSE_BYTES: usize = 8 << 20;
+/// Responses up to this size do not count towards [`MAX_BATCH_RESPONSE_BYTES`], so large ones cannot displace them.
+const SMALL_RESPONSE_BYTES: usize = 4 << 10;
 
 pub(super) fn write_routes() -> Routes {
     Routes::new()
@@ -152,7 +155,10 @@ async fn propose_batch(
     let mut proposals = Vec::with_capacity(commands.len());
     let mut accept = |item: &BatchCommand| {
         let command = match (&item.command, &item.command_base64) {
-            (Some(json), None) => node.api.encode(json)?,
+            (Some(json), None) => {
+                check_nesting(json.as_str())?;
+                node.api.encode(json)?
+            }
             (None, Some(bytes)) => Propose::new(bytes.0.clone()),
             _ => return Err(invalid("give either `command` or `command_base64`")),
         };
@@ -167,15 +173,17 @@ async fn propose_batch(
         .collect();
 
     let mut response_bytes = 0;
-    let outcomes = node.raft.propose_batch(proposals).await.into_iter();
-    let mut outcomes = outcomes.map(|outcome| {
+    let outcomes = propose_in_parts(&node.raft, &proposals).await.into_iter();
+    let mut outcomes = outcomes.enumerate().map(|(position, outcome)| {
         let committed = outcome?;
-        let (index, term) = (committed.index, committed.term);
-        response_bytes += committed.response.len();
-        match response_bytes <= MAX_BATCH_RESPONSE_BYTES {
-            true => Ok(committed),
-            false => Err(ProposeError::ResponseForgotten { index, term }),
+        let (index, term, bytes) = (committed.index, committed.term, committed.response.len());
+        if bytes > SMALL_RESPONSE_BYTES {
+            if position > 0 && response_bytes + bytes > MAX_BATCH_RESPONSE_BYTES {
+                return Err(ProposeError::ResponseForgotten { index, term });
+            }
+            response_bytes += bytes;
         }
+        Ok(committed)
     });
     let results = accepted.into_iter().filter_map(|(accepted, id)| {
         let outcome = match accepted {
@@ -197,6 +205,37 @@ async fn propose_batch(
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
 }
 
+/// Proposes a batch, in consecutive parts if the node has no room for all of it: a batch beyond the limits of pending
+/// proposals would never be accepted. The remaining commands fail as busy if the node has no room for a single command,
+/// or after `propose_timeout`.
+async fn propose_in_parts(
+    raft: &Raft,
+    proposals: &[Propose],
+) -> Vec<Result<Committed, ProposeError>> {
+    let is_busy = |outcome: &Result<_, _>| matches!(outcome, Err(ProposeError::Busy));
+    let (mut outcomes, mut size) = (Vec::new(), proposals.len());
+    let started = Instant::now();
+    while outcomes.len() < proposals.len() && started.elapsed() < raft.propose_timeout() {
+        let part = match &proposals[outcomes.len()..][..size] {
+            // In a batch, a command beyond the limit of pending bytes would be busy instead of too large.
+            [single] => vec![raft.propose(single.clone()).await],
+            part => raft.propose_batch(part.to_vec()).await,
+        };
+        if size > 1 && part.iter().all(is_busy) {
+            size /= 2;
+            continue;
+        }
+        let is_full = part.iter().any(is_busy);
+        outcomes.extend(part);
+        if is_full {
+            break;
+        }
+        size = (size + 1).min(proposals.len() - outcomes.len());
+    }
+    outcomes.resize(proposals.len(), Err(ProposeError::Busy));
+    outcomes
+}
+
 fn parse_batch(body: &Body) -> Result<Batch, Problem> {
     #[derive(Deserialize)]
     struct Length {
@@ -215,11 +254,13 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
             "a batch has `proposal` and `done_below` in its body, not in headers",
         ));
     }
+    // The limit of nesting applies to each command. serde_json skips their text without recursion.
+    let text = body.text()?;
     // A large body is counted first, because millions of empty commands would take 30 times its memory.
     if body.bytes.len() > 256 << 10 {
-        check_length(body.json::<Length>()?.commands.len())?;
+        check_length(parse::<Length>(text)?.commands.len())?;
     }
-    let batch: Batch = body.json()?;
+    let batch: Batch = parse(text)?;
     check_length(batch.commands.len())?;
     // A number that is right for one session would make the cluster forget outcomes that another one still needs.
     let ids = batch.commands.iter().filter_map(|it| it.proposal.as_ref());

@@ -154,6 +154,7 @@ impl Connections {
                     .header_read_timeout(self.keep_alive)
                     .half_close(true)
                     .max_buf_size(BUFFER_BYTES)
+                    .max_header_size(BUFFER_BYTES)
                     .keep_alive(!peer.is_over_limit)
                     .serve_connection(TokioIo::new(&mut stream), service)
             );

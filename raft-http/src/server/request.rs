@@ -16,10 +16,8 @@ use tokio::time::timeout;
 use super::budget::Counted;
 use super::node::Shared;
 use super::response::JSON;
-use crate::wire::{Code, Problem};
+use crate::wire::{Code, MAX_BODY_BYTES, Problem};
 
-/// The limit of a body. It allows the largest possible command, 4 MiB, in base64.
-const MAX_BODY_BYTES: usize = 6 << 20;
 /// How long a client may take to send a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit for arrays and objects inside each other.
@@ -173,6 +171,11 @@ pub(super) async fn receive(
 impl Body {
     /// Parses the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        parse(check_nesting(self.text()?)?)
+    }
+
+    /// Returns the text of a body that claims to be JSON.
+    pub(super) fn text(&self) -> Result<&str, Problem> {
         if !self.is_json {
             return Err(Problem::new(
                 Code::UnsupportedMediaType,
@@ -182,15 +185,23 @@ impl Body {
         let text = str::from_utf8(&self.bytes)
             .map_err(|error| invalid(format_args!("the body is invalid: {error}")))?;
         // Some Windows programs begin UTF-8 with a byte order mark.
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        if is_too_deep(text) {
-            return Err(invalid(format_args!(
-                "the JSON is nested more than {MAX_NESTING} levels deep"
-            )));
-        }
-        serde_json::from_str(text)
-            .map_err(|error| invalid(format_args!("the body is invalid: {error}")))
+        Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
     }
+}
+
+/// Parses the text of a body, without [`check_nesting`].
+pub(super) fn parse<T: DeserializeOwned>(json: &str) -> Result<T, Problem> {
+    serde_json::from_str(json)
+        .map_err(|error| invalid(format_args!("the body is invalid: {error}")))
+}
+
+pub(super) fn check_nesting(json: &str) -> Result<&str, Problem> {
+    if is_too_deep(json) {
+        return Err(invalid(format_args!(
+            "the JSON is nested more than {MAX_NESTING} levels deep"
+        )));
+    }
+    Ok(json)
 }
 
 /// serde_json does not limit the nesting of JSON that it keeps as text.

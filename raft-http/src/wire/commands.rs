@@ -6,6 +6,8 @@ use super::{Base64, Json, Problem};
 pub const PROPOSAL_HEADER: &str = "raft-proposal";
 /// The request header with the lowest sequence number of the session whose outcome the client still needs.
 pub const DONE_BELOW_HEADER: &str = "raft-done-below";
+/// The limit of a request's body. It allows the largest possible command, 4 MiB, in base64.
+pub const MAX_BODY_BYTES: usize = 6 << 20;
 
 wire_types! {
     /// A command that was committed and applied.

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::limits::{MIB, Padding};
 use crate::support::{Add, Counters, Http, PATIENCE, Served, counters_api, within};
 
 fn add(by: u64) -> Value {
@@ -496,7 +497,7 @@ async fn the_client_authenticates_without_revealing_its_token() {
     .await;
     let config = patient([cluster.http(1).address]).ca(file("server.ca"));
     let client = |config| Client::with_config(config).unwrap();
-    let index = client(config.clone().token("secret-of-a-writer\n"))
+    let index = client(config.clone().token("\u{feff}secret-of-a-writer\r\n"))
         .propose(json!(1))
         .await
         .unwrap()
@@ -673,14 +674,22 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
 #[tokio::test]
 async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
     let cluster = Served::counters(1).await;
-    let client = connect([cluster.http(1).address]);
+    let node = cluster.http(1);
+    // Proxies and older servers can refuse a whole request because of one command.
+    let url = proxy(async move |request| {
+        match String::from_utf8_lossy(&request.body).contains("unwanted") {
+            true => raft_http::wire::Problem::new(Code::Invalid, "unwanted").into_response(),
+            false => request.forward(&node).await,
+        }
+    });
+    let client = connect([url.await]);
     let deep = (0..110).fold(json!(1), |inner, _| json!([inner]));
     let bad: [(Command, _); 5] = [
         (add(0).into(), Code::Refused),
         (json!("nonsense").into(), Code::Invalid),
         (deep.into(), Code::Invalid),
-        (vec![0; 4 << 20].into(), Code::TooLarge),
-        (vec![0; 5 << 20].into(), Code::TooLarge),
+        (json!("unwanted").into(), Code::Invalid),
+        (vec![0; MIB + 1].into(), Code::TooLarge),
     ];
     let calls = bad.map(|(command, code)| {
         let calls = [command, add(1).into()].map(|it| start(client.propose(it)));
@@ -690,6 +699,142 @@ async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
         assert_eq!(failure(bad.await), (Some(code), Effect::None));
         assert_eq!(total(good.await), expected);
     }
+}
+
+#[tokio::test]
+async fn batches_beyond_the_limits_of_pending_proposals_are_applied_in_order() {
+    let cluster = Served::counters_with(1, |config| {
+        config
+            .max_command_bytes(10_000)
+            .max_pending_proposals(100, 10_000)
+    })
+    .await;
+    let client = connect([cluster.http(1).address]);
+    let results = join_all((0..300).map(|_| start(client.propose(add(1))))).await;
+    assert!(results.into_iter().map(total).eq(1..=300));
+    let results = client.propose_batch(vec![add(1); 300]).await;
+    assert!(results.into_iter().map(total).eq(301..=600));
+
+    let long = json!({"key": "k".repeat(6000), "by": 1});
+    let too_long = json!({"key": "k".repeat(20_000), "by": 1});
+    let commands = [&long, &too_long, &long, &long].map(|it| json!({"command": it}));
+    let batch = json!({"commands": commands});
+    let results = &cluster.http(1).post("/v1/batches", batch).await.ok()["results"];
+    assert_eq!(results[1]["error"]["code"], "too_large");
+    assert_eq!(
+        [0, 2, 3].map(|at| &results[at]["result"]["response"]),
+        [1, 2, 3]
+    );
+}
+
+#[tokio::test]
+async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_as_busy() {
+    let cluster = Served::counters(1).await;
+    let node = cluster.http(1);
+    let url = proxy(async move |request| {
+        let count = request.json()["commands"].as_array().map_or(0, Vec::len);
+        if count <= 100 {
+            return request.forward(&node).await;
+        }
+        let busy = json!({"error": raft_http::wire::Problem::new(Code::Busy, "busy")});
+        json!({"results": vec![busy; count]})
+            .to_string()
+            .into_response()
+    });
+    let client = connect([url.await]);
+    let results = join_all((0..300).map(|_| start(client.propose(add(1))))).await;
+    assert!(results.into_iter().map(total).eq(1..=300));
+}
+
+#[tokio::test]
+async fn a_body_that_no_server_accepts_is_not_sent() {
+    let cluster = Served::counters(1).await;
+    let node = cluster.http(1);
+    // The proxy breaks the connection, as a server does if the rest of a refused body takes too long.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = connect([listener.local_addr().unwrap()]);
+    let router = Router::new().fallback(async move |method, uri: http::Uri, body: Body| {
+        let path = uri.to_string();
+        match axum::body::to_bytes(body, MIB).await {
+            Ok(body) => Received { method, path, body }.forward(&node).await,
+            Err(_) => broken(),
+        }
+    });
+    tokio::spawn(axum::serve(listener, router).into_future());
+
+    let too_large = (Some(Code::TooLarge), Effect::None);
+    let (large, small) = tokio::join!(client.propose(vec![0; 20 * MIB]), client.propose(add(1)));
+    assert_eq!((failure(large), total(small)), (too_large, 1));
+    for result in client.propose_batch(vec![vec![0; MIB]; 5]).await {
+        assert_eq!(failure(result), too_large);
+    }
+    assert_eq!(failure(client.query(&"x".repeat(6 * MIB)).await), too_large);
+}
+
+#[tokio::test]
+async fn large_responses_do_not_displace_small_ones_and_arrive_whatever_their_size() {
+    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
+    let nodes = nodes.start_with(Padding::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, Api::of::<Padding>, |config| config).await;
+    let client = connect([cluster.http(1).address]);
+    let length = |result: Result<raft_http::wire::Applied, ClientError>| {
+        let length = result.map(|applied| applied.response.as_str().len() - 2);
+        length.map_err(|error| error.code().unwrap())
+    };
+    // With its header of 5 bytes, the fourth response reaches the limit exactly.
+    let lengths = [7 * MIB - 5, 2 * MIB, 10, MIB - 5, MIB, 10];
+    let results = client.propose_batch(lengths.map(|it| json!(it))).await;
+    let mut expected = lengths.map(Ok);
+    [expected[1], expected[4]] = [Err(Code::ResponseForgotten); 2];
+    assert_eq!(Vec::from_iter(results.into_iter().map(length)), expected);
+
+    let lengths = [10, 9 * MIB, 10];
+    let results = join_all(lengths.map(|it| start(client.propose(json!(it))))).await;
+    let results = Vec::from_iter(results.into_iter().map(length));
+    assert_eq!(results, lengths.map(Ok));
+}
+
+#[tokio::test]
+async fn each_command_of_a_batch_has_its_own_limit_of_nesting() {
+    let cluster = Served::plain(1).await;
+    let client = connect([cluster.http(1).address]);
+    let nested = |depth| {
+        let text = "[".repeat(depth) + &"]".repeat(depth);
+        serde_json::from_str::<raft_http::wire::Json>(&text).unwrap()
+    };
+    let results = client.propose_batch([100, 101, 500_000, 1].map(nested));
+    let codes = results.await.into_iter().map(|it| it.err()?.code());
+    let invalid = Some(Code::Invalid);
+    assert_eq!(Vec::from_iter(codes), [None, invalid, invalid, None]);
+}
+
+#[tokio::test]
+async fn a_panic_of_the_codec_affects_only_its_command() {
+    use raft_http::wire::Json;
+
+    struct Fragile;
+    impl raft_http::Codec for Fragile {
+        fn encode(&self, length: &Json) -> Result<raft_actor::Propose, String> {
+            Ok(raft_actor::Propose::of(&length.parse::<usize>().unwrap()).unwrap())
+        }
+
+        fn decode_command(&self, _: &Bytes) -> Option<Json> {
+            None
+        }
+
+        fn decode_response(&self, response: &Bytes) -> Option<Json> {
+            Json::new(&response[1]).ok()
+        }
+    }
+    let nodes = raft_actor::testing::TestCluster::new(1).unwrap();
+    let nodes = nodes.start_with(Padding::default).await.unwrap();
+    let cluster = Served::serve(nodes, 1, || Api::with_codec(Fragile), |config| config).await;
+    let client = connect([cluster.http(1).address]);
+    let calls = [json!("text"), json!(0), json!(1)].map(|it| start(client.propose(it)));
+    let [not_encoded, not_decoded, good] = join_all(calls).await.try_into().unwrap();
+    assert_eq!(failure(not_encoded).0, Some(Code::Internal));
+    assert_eq!(not_decoded.unwrap().response_base64.unwrap().0[..], [0xa0]);
+    assert_eq!(total(good), u64::from(b'x'));
 }
 
 #[tokio::test]

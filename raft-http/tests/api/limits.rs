@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::support::{Http, PATIENCE, Served, eventually, within};
 
-const MIB: usize = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
 
 /// Sends the start of a command with these further headers.
 async fn begin_command(http: &Http, headers: &str, body: &[u8]) -> TcpStream {
@@ -47,8 +47,18 @@ async fn requests_that_are_too_large_or_too_deep_are_refused() {
     let chunk = [&b"100000\r\n"[..], &vec![0; MIB], b"\r\n"].concat();
     let chunked = begin_command(&http, "transfer-encoding: chunked", &chunk.repeat(7)).await;
     assert_eq!(status_line(chunked).await, "HTTP/1.1 413");
-    let long_header = begin_command(&http, &format!("a: {}", "a".repeat(200_000)), b"").await;
-    assert_eq!(status_line(long_header).await, "HTTP/1.1 431");
+    for (length, status) in [(32_000, 200), (33_000, 431), (200_000, 431)] {
+        let mut stream = TcpStream::connect(&http.address).await.unwrap();
+        let head = format!("GET /livez HTTP/1.1\r\na: {}\r\n\r\n", "a".repeat(length));
+        // Whether the limit of the buffer applies depends on where the reads end.
+        let (first, rest) = head.split_at(20_000);
+        stream.write_all(first.as_bytes()).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let _ = stream.write_all(rest.as_bytes()).await;
+        assert_eq!(status_line(stream).await, format!("HTTP/1.1 {status}"));
+    }
+    let many_headers = begin_command(&http, &["a: b"; 100].join("\r\n"), b"").await;
+    assert_eq!(status_line(many_headers).await, "HTTP/1.1 431");
 
     let json = http.with("content-type", "application/json");
     let nested = |depth| format!("{}\"[{{\\\"[\"{}", "[".repeat(depth), "]".repeat(depth));
@@ -96,7 +106,7 @@ async fn unfinished_large_requests_do_not_block_small_ones() {
 
 /// Responds to each command with the number of bytes that it names.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Padding;
+pub(crate) struct Padding;
 
 impl SimpleStateMachine for Padding {
     type Command = usize;

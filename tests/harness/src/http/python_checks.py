@@ -79,7 +79,7 @@ class Proxy(BaseHTTPRequestHandler):
 class Checks(unittest.TestCase):
     def setUp(self) -> None:
         Proxy.sessions, Proxy.step, Proxy.lose_answer = [], 1, None
-        self.direct = Client([NODE], token=TOKEN + "\n", tls=TLS, timeout=60, attempt_timeout=60)
+        self.direct = Client([NODE], token=f"\ufeff{TOKEN}\r\n", tls=TLS, timeout=60, attempt_timeout=60)
         self.start = self.direct.query("key").position
         self.client = Client([PROXY], timeout=60, attempt_timeout=60)
 
@@ -182,6 +182,16 @@ class Checks(unittest.TestCase):
             self.assert_fails(partial(client.propose, put("never")), code, "none")
             self.assert_fails(partial(next, client.follow()), code, "none")
         self.assert_log()
+
+    def test_a_large_body_that_is_refused_is_not_sent_again(self) -> None:
+        self.client.propose(put("first"))
+        self.assert_fails(lambda: self.client.propose(put("x" * (20 << 20))), "too_large", "none")
+        self.assert_fails(lambda: self.client.query("x" * (6 << 20)), "too_large", "none")
+        self.assertEqual(len(Proxy.sessions), 1)
+        # This proxy answers and closes the connection while the client is still sending.
+        with patch.object(Proxy, "do_POST", lambda proxy: proxy.send_error(413)):
+            self.assert_fails(lambda: self.client.query("x" * (5 << 20)), "proxy", "none")
+        self.assert_log("first")
 
     def test_the_example_of_the_manual_runs(self) -> None:
         manual = (Path(__file__).parents[4] / "docs/http.md").read_text(encoding="utf-8")
