@@ -18,10 +18,12 @@ mod cert;
 mod command;
 mod convert;
 mod entries;
+mod interrupt;
 mod log;
 mod member_arg;
 mod members;
 mod out;
+mod platform;
 mod recover;
 mod remote;
 mod repair;
@@ -35,6 +37,7 @@ use raft_net::TlsNameError;
 use raft_storage::offline::OfflineError;
 
 use crate::args::{Args, BackupArgs, CertCommand, Command, LogCommand, SnapshotCommand};
+use crate::interrupt::with_cleanup;
 use crate::out::{Exit, Out};
 use crate::remote::{Failure, NodeArgs, Task};
 
@@ -96,15 +99,17 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Snapshot {
             command: Some(command),
         } => match command {
-            SnapshotCommand::Export(args) => snapshot::export(&args, out),
+            SnapshotCommand::Export(args) => {
+                with_cleanup(&args.to, || snapshot::export(&args, out))
+            }
             SnapshotCommand::Import(args) => snapshot::import(&args, out),
         },
         Command::Backup(BackupArgs {
             path, to: Some(to), ..
-        }) => backup::backup(&path, &to, out),
-        Command::Repair(args) => repair::repair(&args, out),
-        Command::Restore(args) => restore::restore(&args, out),
-        Command::Convert(args) => convert::convert(&args, out),
+        }) => with_cleanup(&to, || backup::backup(&path, &to, out)),
+        Command::Repair(args) => with_cleanup(&args.to, || repair::repair(&args, out)),
+        Command::Restore(args) => with_cleanup(&args.dir, || restore::restore(&args, out)),
+        Command::Convert(args) => with_cleanup(&args.to, || convert::convert(&args, out)),
         Command::Cert(CertCommand::Ca(args)) => cert::ca(&args, out),
         Command::Cert(CertCommand::Node(args)) => cert::node(&args, out),
         Command::Recover(args) => recover::recover(&args, out),

@@ -11,9 +11,11 @@ use std::{
     fs::{self, Permissions},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
+    time::Duration,
 };
 
 use common::{run, told};
+use processes::{Capture, Process, Signal, command, wait_for};
 use raft_core::{
     ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
     SnapshotWrite, Term, membership::Configuration,
@@ -610,6 +612,51 @@ fn a_backup_says_what_it_is_for() {
         assert_eq!(code, 0, "{text}");
         assert!(text.contains("is a backup: never start a node"), "{text}");
         assert!(!text.contains("can start"), "{text}");
+    }
+}
+
+#[test]
+fn missing_parents_are_created_but_not_in_a_data_folder() {
+    let (dir, temp) = (member(), tempfile::tempdir().unwrap());
+    compact(dir.path(), id(3, 100));
+    let from = path(dir.path());
+    let mut commands = vec![
+        vec!["backup", from],
+        vec!["restore", from],
+        vec!["snapshot", "export", from, "--to"],
+    ];
+    commands.extend(cfg!(feature = "rocksdb").then(|| vec!["convert", "--yes", from]));
+    for command in commands {
+        let run = |to: &Path| told(&[&command[..], &[path(to)]].concat());
+        let (_, _, error) = run(&dir.path().join("new/to"));
+        assert!(error.contains("inside"), "{error}");
+        let up = Path::new("new/../..").join(dir.path().file_name().unwrap());
+        assert_eq!(run(&temp.path().join(up).join("to")).0, 1);
+        assert!(!dir.path().join("new").exists() && !dir.path().join("to").exists());
+        let to = temp.path().join(command[0]).join("new/to");
+        let (code, _, error) = run(&to);
+        assert!(code == 0 && to.exists(), "{command:?}: {error}");
+    }
+}
+
+#[test]
+fn a_signal_leaves_no_unfinished_copy() {
+    for signal in [Signal::INT, Signal::TERM] {
+        let temp = tempfile::tempdir().unwrap();
+        // Opening this pipe blocks, so the command never ends by itself.
+        let (pipe, to) = (temp.path().join("pipe"), temp.path().join("restored"));
+        assert!(command("mkfifo").arg(&pipe).status().unwrap().success());
+        let mut restore = command(env!("CARGO_BIN_EXE_raftctl"));
+        restore.arg("restore").args([pipe, to]);
+        let restore = Process::start("raftctl", restore, Capture::in_memory().ok()).unwrap();
+        let (count, limit) = (
+            || fs::read_dir(temp.path()).unwrap().count(),
+            Duration::from_secs(60),
+        );
+        wait_for(limit, || (count() == 2).then_some(())).unwrap();
+        restore.signal(signal);
+        assert_eq!((restore.wait(limit).unwrap().code(), count()), (Some(1), 1));
+        assert!(restore.read_log().contains("interrupted"));
     }
 }
 

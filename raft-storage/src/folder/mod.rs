@@ -294,6 +294,13 @@ fn create_durably(dir: &Path) -> Result<(), StorageError> {
     sync_folder(parent(dir).unwrap_or(Path::new("/")))
 }
 
+/// Creates the missing folders above `path`, durably.
+#[doc(hidden)]
+pub fn create_parents(path: &Path) -> Result<(), StorageError> {
+    let missing = parent(path).filter(|above| !above.is_dir());
+    missing.map_or(Ok(()), create_durably)
+}
+
 /// Syncs the parent of an existing folder, because the process that created the folder may have been killed before it
 /// did so.
 ///

@@ -25,14 +25,14 @@ use super::{
     OfflineError, Recovery,
     backup_file::{is_backup_file, unpack},
     consistent::{FolderWithSnapshot, read_folder_with_snapshot},
-    export::{ExportFormat, write},
+    export::{ExportFormat, temporary_path, write},
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
     database::{self, Change, Database, OpenMode, segments::FrameId},
     folder::{
-        DATABASE, Folder, create_private_folder,
-        files::{list_folder, private_file_options},
+        DATABASE, Folder, create_parents, create_private_folder,
+        files::{list_folder, private_file_options, remove_file},
         mark::{self, INCOMPLETE_REPAIR, Mark, MarkRecord},
         parent,
         state::STATE_FOLDER,
@@ -184,7 +184,10 @@ pub(super) fn check_backup_target(dir: &Path, to: &Path) -> Result<(), OfflineEr
 
 /// Fails if the new file or folder `to` would be inside `dir` or another data folder, whose files it could replace.
 pub(super) fn check_outside_data_folders(dir: &Path, to: &Path) -> Result<(), OfflineError> {
-    let above = parent(to).unwrap_or(Path::new("/"));
+    // Missing folders are created later. A `..` after one of them could lead anywhere, so it is an error.
+    let above = std::iter::successors(parent(to), |folder| parent(folder))
+        .find(|folder| folder.exists() || folder.file_name().is_none())
+        .unwrap_or(Path::new("/"));
     let above = fs::canonicalize(above).map_err(StorageError::io("find", above))?;
     let dir = fs::canonicalize(dir).ok();
     let is_data_folder = |folder: &Path| {
@@ -254,6 +257,18 @@ pub(super) fn create_snapshot_file(
     sync_folder(&folder)
 }
 
+/// Deletes what an operation has written so far for the file or folder `target`. The operation may still be running in
+/// this process, and then fails.
+#[doc(hidden)]
+pub fn remove_unfinished(target: &Path) -> Result<(), StorageError> {
+    remove_file(&temporary_path(target))?;
+    match target.is_file() {
+        true => Ok(()),
+        // No process has the id 0.
+        false => TemporaryFolder::remove_all(target, 0),
+    }
+}
+
 fn is_unfinished_copy(file: &DirEntry) -> bool {
     let name = file.file_name();
     name.to_string_lossy().starts_with(UNFINISHED_COPY)
@@ -275,13 +290,18 @@ impl TemporaryFolder {
 
     /// Removes the temporary folders that killed processes have left in `target` and next to it.
     pub(super) fn remove_leftovers(target: &Path) -> Result<(), StorageError> {
+        Self::remove_all(target, std::process::id())
+    }
+
+    /// Removes each temporary folder for `target`, after renaming it to the name that `process` would use.
+    fn remove_all(target: &Path, process: u32) -> Result<(), StorageError> {
         // The parent of a mount point may not be readable.
         let siblings = list_folder(parent(target).unwrap_or(target)).unwrap_or_default();
         for (files, prefix) in [
             (siblings, &*Self::sibling_prefix(target)),
             (list_folder(target)?, UNFINISHED_COPY),
         ] {
-            let own_name = format!("{prefix}{}", std::process::id());
+            let own_name = format!("{prefix}{process}");
             let is_leftover = |file: &DirEntry| {
                 let name = file.file_name();
                 let process = name.to_str().and_then(|name| name.strip_prefix(prefix));
@@ -305,6 +325,7 @@ impl TemporaryFolder {
             true => target.join(format!("{UNFINISHED_COPY}{process}")),
             false => target.with_file_name(format!("{}{process}", Self::sibling_prefix(target))),
         };
+        create_parents(target)?;
         Self::remove_leftovers(target)?;
         let created = platform::create_private_folder(&dir);
         created.map_err(StorageError::io("create", &dir))?;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     SnapshotInfo, SnapshotSource as _, StorageError,
-    folder::{files::private_file_options, sync_folder},
+    folder::{create_parents, files::private_file_options, sync_folder},
     format::checksummed::VERSION_4,
     platform,
     snapshot::{format, random_id, reader::SnapshotReader},
@@ -144,11 +144,16 @@ struct TemporaryFile {
     path: PathBuf,
 }
 
+pub(super) fn temporary_path(target: &Path) -> PathBuf {
+    let mut name = target.file_name().unwrap_or_default().to_owned();
+    name.push(format!(".part-{}", std::process::id()));
+    target.with_file_name(name)
+}
+
 impl TemporaryFile {
     fn create(target: &Path) -> Result<Self, StorageError> {
-        let mut name = target.file_name().unwrap_or_default().to_owned();
-        name.push(format!(".part-{}", std::process::id()));
-        let path = target.with_file_name(name);
+        create_parents(target)?;
+        let path = temporary_path(target);
         let file = private_file_options().truncate(true).open(&path);
         let file = file.map_err(StorageError::io("create", &path))?;
         Ok(Self { file, path })

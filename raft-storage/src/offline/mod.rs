@@ -19,6 +19,7 @@
 //! - Operations on the folder of a running node see the state of a single moment. If the node has deleted a log file
 //!   during the operation, it is repeated, a limited number of times.
 //! - Only [`Recovery`] and operations that read accept a folder that was converted, or repaired incompletely.
+//! - Operations that create a file or a folder also create its missing parents.
 //! - Operations that write lock the folder, and first check it like [`open_folder`](crate::open_folder).
 
 mod backup;
@@ -34,8 +35,8 @@ mod repair;
 mod status;
 mod verify;
 
-pub use crate::folder::{FolderUse, folder_use, limits::raise_files_limit};
-pub use backup::{BackupSummary, backup, restore};
+pub use crate::folder::{FolderUse, create_parents, folder_use, limits::raise_files_limit};
+pub use backup::{BackupSummary, backup, remove_unfinished, restore};
 pub use backup_file::{BackupStream, check_backup_file};
 pub use consistent::{EntryRange, entries};
 pub use convert::convert;

@@ -38,6 +38,8 @@ pub(super) async fn backup(
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
+    offline::create_parents(file).map_err(Failure::usage)?;
+    let signal = crate::platform::end_signal()?;
     // Dropping this file deletes it. On Unix, only its owner can read it.
     let partial = tempfile::Builder::new()
         .prefix(".raftctl-")
@@ -48,7 +50,7 @@ pub(super) async fn backup(
 
     let downloaded = tokio::select! {
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("the download was interrupted")),
+        () = signal => Err(anyhow::anyhow!("the download was interrupted")),
         downloaded = download(nodes, stale, &partial) => downloaded,
     };
     show_progress("");
