@@ -116,6 +116,14 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} cannot take a snapshot, so its log grows. Check the free space on its disk.
 
+      # Below a factor of 1, backups and the replacement of a node fail.
+      - alert: RaftLowDiskSpace
+        expr: raft_disk_free_bytes < 1.25 * raft_snapshot_space_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} is running out of disk space for snapshots. Free some space, or enlarge its disk.
+
       # A cluster has at most 10,000 sessions.
       - alert: RaftManySessions
         expr: max by (job) (raft_sessions) > 8000

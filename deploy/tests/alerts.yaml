@@ -26,6 +26,8 @@ tests:
       - { series: 'raft_proposals_total{job="kv", node="1", outcome="no_leader"}', values: "0x9 50x20" }
       - { series: 'raft_snapshots_total{job="kv", node="1", event="taken"}', values: "0+1x30" }
       - { series: 'raft_snapshots_total{job="kv", node="1", event="not_taken"}', values: "0x30" }
+      - { series: 'raft_disk_free_bytes{job="kv", node="1"}', values: "1300x9 900 1300x19" }
+      - { series: 'raft_snapshot_space_bytes{job="kv", node="1"}', values: "1000x30" }
       - { series: 'raft_sessions{job="kv", node="1"}', values: "5000x30" }
       - { series: 'raft_refused_total{job="kv", node="1", reason="joining"}', values: "0x9 3x20" }
       - { series: 'raft_tls_certificate_expiry_timestamp_seconds{job="kv", node="1"}', values: "2592000x30" }
@@ -187,6 +189,19 @@ tests:
           - exp_labels: { job: kv, node: "1", event: not_taken, severity: warning }
             exp_annotations:
               summary: Node 1 cannot take a snapshot, so its log grows. Check the free space on its disk.
+
+  - name: the disk fills, but a snapshot still fits
+    interval: 1m
+    input_series:
+      - { series: 'raft_disk_free_bytes{job="kv", node="1"}', values: "1300-10x30" }
+      - { series: 'raft_snapshot_space_bytes{job="kv", node="1"}', values: "1000x30" }
+    alert_rule_test:
+      - alertname: RaftLowDiskSpace
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: warning }
+            exp_annotations:
+              summary: Node 1 is running out of disk space for snapshots. Free some space, or enlarge its disk.
 
   - name: clients do not close their sessions
     interval: 1m

@@ -212,6 +212,11 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         }))
     }
 
+    fn snapshot_space(database_bytes: u64) -> u64 {
+        // The hard links need no space, except that they keep the files that a compaction replaces meanwhile.
+        database_bytes + database_bytes / 10
+    }
+
     fn check_files(&self) -> io::Result<()> {
         let folder = self.folder.join(DATABASE);
         let missing = || -> io::Result<Vec<String>> {
@@ -286,6 +291,8 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     options.set_manual_wal_flush(false);
     // The records are small, and would otherwise keep old files of that log for a long time.
     options.set_max_total_wal_size(128 << 20);
+    // RocksDB would reserve more than 64 MiB for each log file, which can fill the disk right after a restore.
+    let mut database = options.get_options_from_string("allow_fallocate=false")?;
     // Flushing many records at once would delay the syncs of the node's log.
     let mut records = Options::default();
     records.set_write_buffer_size(4 << 20);
@@ -311,11 +318,10 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
     // refuses a database without a log file, such as a restored one, so opening it once must create that file.
     if !has_log {
-        open(&options)?;
+        open(&database)?;
     }
-    let mut tracking = options.clone();
     Ok(open(
-        &tracking.get_options_from_string("track_and_verify_wals=true")?,
+        &database.get_options_from_string("track_and_verify_wals=true")?,
     )?)
 }
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use examples::rocks::{Application, Rocks, Transaction, write_first_state};
@@ -25,7 +26,47 @@ struct Node {
 
 impl Node {
     fn start(folder: &Path, port: u16, start: &str) -> Self {
-        let mut command = command(DOCUMENTS);
+        Self::start_command(command(DOCUMENTS), folder, port, start)
+    }
+
+    /// Starts a node on a disk of 1 GiB that only its process sees, after the shell command `setup`.
+    fn start_on_own_disk(
+        folder: &Path,
+        port: u16,
+        start: &str,
+        setup: &str,
+        flags: &[&str],
+    ) -> Self {
+        let mount = format!("mkdir {port} && mount -t tmpfs -o size=1G tmpfs {port}");
+        let script = format!(r#"{mount} && {setup} && exec "$0" "$@""#);
+        let mut command = command("unshare");
+        command
+            .args(["--mount", "sh", "-c", &script, DOCUMENTS])
+            .args(flags);
+        Self::start_command(command, folder, port, start)
+    }
+
+    /// Changes the size of the node's own disk, so that `mib` MiB are free.
+    fn set_free_space(&self, port: u16, mib: u64) {
+        let used = format!("$(df --output=used -k {port} | tail -n 1)");
+        let script = format!("mount -o remount,size=$(({used} + {mib} * 1024))k {port}");
+        let mut command = command("nsenter");
+        command.args([
+            "--mount",
+            "--wd",
+            "--target",
+            &self.process.pid().to_string(),
+        ]);
+        assert!(
+            command
+                .args(["sh", "-c", &script])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    fn start_command(mut command: Command, folder: &Path, port: u16, start: &str) -> Self {
         command.current_dir(folder);
         command.args(["--http=127.0.0.1:0", "--cluster-start", start]);
         command.args([format!("--at=127.0.0.1:{port}"), format!("--data={port}")]);
@@ -35,27 +76,48 @@ impl Node {
         Self { process, output }
     }
 
+    /// Returns the body of the response, or `None` if the server has not started.
+    fn request(&self, method_and_path: &str, body: &str) -> Option<String> {
+        let line = self.output.text();
+        let (host, _) = line.split_once("http://")?.1.split_once('/')?;
+        let mut stream = TcpStream::connect(host).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let request = format!(
+            "{method_and_path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        Some(response.split_once("\r\n\r\n").unwrap().1.to_owned())
+    }
+
     /// Repeats a request while its status is 503, which means that it had no effect. Returns the body of the response.
     fn post(&self, route: &str, body: &Value) -> Value {
-        let body = body.to_string();
         let attempt = || {
-            let line = self.output.text();
-            let (host, _) = line.split_once("http://")?.1.split_once('/')?;
-            let mut stream = TcpStream::connect(host).unwrap();
-            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-            let request = format!(
-                "POST /v1/{route} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\
-                 content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-                body.len()
-            );
-            stream.write_all(request.as_bytes()).unwrap();
-            let mut response = String::new();
-            stream.read_to_string(&mut response).unwrap();
-            let (_, body) = response.split_once("\r\n\r\n").unwrap();
-            Some(serde_json::from_str::<Value>(body).unwrap()).filter(|body| body["status"] != 503)
+            let body = self.request(&format!("POST /v1/{route}"), &body.to_string())?;
+            Some(serde_json::from_str::<Value>(&body).unwrap()).filter(|body| body["status"] != 503)
         };
         wait_for(TIMEOUT, attempt)
             .unwrap_or_else(|| panic!("{}", self.process.error_with_log("does not answer")))
+    }
+
+    /// Waits until the page at `path` contains `text`, and returns the page.
+    #[track_caller]
+    fn expect(&self, path: &str, text: &str) -> String {
+        let get = || self.request(&format!("GET {path}"), "");
+        let Some(page) = wait_for(TIMEOUT, || get().filter(|page| page.contains(text))) else {
+            panic!("{:?}\n{}", get(), self.process.error_with_log(text));
+        };
+        page
+    }
+
+    fn gauge(&self, name: &str) -> f64 {
+        let series = format!("\n{name}{{");
+        let page = self.expect("/metrics", &series);
+        let rest = page.split_once(&series).unwrap().1;
+        rest.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
     fn put(&self, id: &str, colour: &str, if_revision: Option<u64>) -> Value {
@@ -124,6 +186,93 @@ fn unknown_fields_are_refused_and_sighup_reloads() {
     node.process.signal(Signal::HUP);
     wait_for(TIMEOUT, || node.process.read_log().find("received SIGHUP")).unwrap();
     assert_eq!(node.find(None), ["sky"]);
+}
+
+/// Writes a database of 32 MiB to the file `first`. Returns `false` if this process cannot mount a file system.
+fn prepare_small_disks(folder: &Path) -> bool {
+    let mut mount = command("unshare");
+    mount
+        .args(["--mount", "mount", "-t", "tmpfs", "tmpfs"])
+        .arg(folder);
+    if !mount.status().is_ok_and(|status| status.success()) {
+        eprintln!("not tested: only root on Linux can mount a file system");
+        return false;
+    }
+    let mut options = rocksdb::Options::default();
+    options.create_if_missing(true);
+    options.set_compression_type(rocksdb::DBCompressionType::None);
+    let existing = rocksdb::DB::open(&options, folder.join("old")).unwrap();
+    existing.put("large", vec![0; 32 << 20]).unwrap();
+    write_first_state(&existing, &folder.join("first")).unwrap();
+    true
+}
+
+const FIRST_STATE: [&str; 2] = ["--first-state=first", "--store=segments"];
+
+#[test]
+fn a_snapshot_needs_little_more_than_the_database_and_the_node_warns_first() {
+    let (folder, port) = (
+        tempfile::tempdir().unwrap(),
+        processes::free_ports(1).unwrap()[0],
+    );
+    if !prepare_small_disks(folder.path()) {
+        return;
+    }
+    let node = Node::start_on_own_disk(folder.path(), port, "lead", "true", &FIRST_STATE);
+    assert_eq!(node.put("sky", "blue", None)["response"], 1);
+    let take_snapshot = || node.post("node/snapshot", &json!({})).to_string();
+
+    node.set_free_space(port, 5);
+    node.expect("/v1/node", "too little disk space for a snapshot");
+    node.expect("/v1/cluster", "Node 1 lacks disk space for a snapshot");
+    assert!(node.gauge("raft_disk_free_bytes") < node.gauge("raft_snapshot_space_bytes"));
+    let refusal = take_snapshot();
+    assert!(
+        refusal.contains("needs 45 MiB of free disk space"),
+        "{refusal}"
+    );
+
+    // The first state is still there as a snapshot, so only the difference of 12 MiB counts for the warning.
+    node.set_free_space(port, 14);
+    node.expect("/v1/node", "will soon have too little disk space");
+    node.expect("/v1/cluster", r#""missing_disk_bytes":null"#);
+
+    node.set_free_space(port, 55);
+    let taken = take_snapshot();
+    assert!(!taken.contains("status"), "{taken}");
+    node.expect("/v1/node", r#""warnings":[]"#);
+}
+
+#[test]
+fn a_snapshot_that_cannot_fit_is_refused_until_there_is_space() {
+    let (folder, ports) = (
+        tempfile::tempdir().unwrap(),
+        processes::free_ports(2).unwrap(),
+    );
+    if !prepare_small_disks(folder.path()) {
+        return;
+    }
+    let leader = Node::start_on_own_disk(folder.path(), ports[0], "lead", "true", &FIRST_STATE);
+    assert_eq!(leader.put("sky", "blue", None)["response"], 1);
+    // The snapshot would fit, but the database that is built from it would not.
+    let shrink = format!("mount -o remount,size=60M {}", ports[1]);
+    let join = format!("join=127.0.0.1:{}", ports[0]);
+    let node = Node::start_on_own_disk(folder.path(), ports[1], &join, &shrink, &FIRST_STATE[1..]);
+    node.expect(
+        "/v1/node",
+        "refuses the leader's snapshot, which needs 80 MiB",
+    );
+    leader.expect("/v1/cluster", "Node 2 lacks disk space for a snapshot");
+    assert!(node.gauge("raft_disk_free_bytes") < node.gauge("raft_snapshot_space_bytes"));
+    assert!(!node.process.read_log().contains("receiving a snapshot"));
+
+    node.set_free_space(ports[1], 100);
+    node.expect("/metrics", r#"event="received"} 1"#);
+    assert_eq!(
+        node.post("queries", &json!({"Get": {"id": "sky"}}))["value"]["revision"],
+        1
+    );
+    node.expect("/v1/node", r#""warnings":[]"#);
 }
 
 /// Appends bytes to the key `k`. The byte 0 is refused after it was written.

@@ -98,6 +98,7 @@ mod serving;
 #[doc(hidden)]
 pub mod simulation;
 mod snapshots;
+mod space;
 pub mod store;
 pub mod testing;
 mod timer;

@@ -56,6 +56,7 @@ pub use database::StoreKind;
 #[allow(deprecated)]
 pub use deprecated::{Claim, Durable, Item, Misfit, Opened, Record, Written};
 pub use error::{Cause, Damage, DurableState, InvalidWrite, OpenError, StorageError, StoredItem};
+pub use folder::space::{FolderSpace, folder_bytes};
 pub use folder::state::StateFolders;
 #[cfg(feature = "rocksdb")]
 pub use folder::store::open::open_rocksdb;

@@ -253,7 +253,13 @@ mod system {
     /// Returns the space that this user can still use on the disk of `dir`.
     pub fn free_bytes(dir: &Path) -> Option<u64> {
         let disk = rustix::fs::statvfs(dir).ok()?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        // A FUSE file system that does not know its size reports zeros.
+        (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Returns the length of a file without its holes.
+    pub(crate) fn stored_bytes(file: &Metadata) -> u64 {
+        file.len().min(file.blocks().saturating_mul(512))
     }
 
     /// Returns the error of a write to `dir` if its file system is known to be read-only.
@@ -452,6 +458,11 @@ mod system {
     /// Returns the space that this user can still use on the disk of `dir`.
     pub fn free_bytes(dir: &Path) -> Option<u64> {
         fs4::available_space(dir).ok()
+    }
+
+    /// Returns the length of a file, because the standard library does not report its holes.
+    pub(crate) fn stored_bytes(file: &Metadata) -> u64 {
+        file.len()
     }
 
     pub(crate) fn read_only_error(_dir: &Path) -> Option<io::Error> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use common::{run, told};
-use processes::{Capture, Process, wait_for};
+use processes::{Capture, Process, Signal, wait_for};
 use raft_actor::testing::TestCluster;
 use raft_actor::{Config, NodeId, Raft};
 use raft_http::wire::{
@@ -303,6 +303,17 @@ fn the_status_has_the_warnings_of_all_listed_nodes() {
 }
 
 #[test]
+fn the_status_shows_a_member_without_disk_space() {
+    let mut member = MemberReport::default();
+    member.state = MemberState::CatchingUp;
+    let mut report = json!(ClusterReport::default());
+    report["members"] = json!([member]);
+    report["members"][0]["missing_disk_bytes"] = 1.into();
+    let url = fake_node(move || response(200, report.to_string().as_bytes()));
+    until(&url, &["status"], 4, "needs disk space");
+}
+
+#[test]
 fn the_status_shows_a_damaged_member_and_the_last_check() {
     let mut report = ClusterReport::default();
     (report.node.id, report.node.leader) = ("1".to_owned(), Some("1".to_owned()));
@@ -483,6 +494,31 @@ fn a_backup_gets_its_name_only_if_it_is_complete_and_the_name_is_free() {
     assert_eq!(told(&["--node", &takes_the_name, "backup", &other]).0, 1);
     assert_eq!(fs::read(&other).unwrap(), b"mine");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+}
+
+#[test]
+fn a_download_creates_its_folder_and_leaves_no_file_after_a_signal() {
+    // This server never answers.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    for signal in [Signal::INT, Signal::TERM] {
+        let temp = tempfile::tempdir().unwrap();
+        let folder = temp.path().join("backups/monday");
+        let mut backup = processes::command(env!("CARGO_BIN_EXE_raftctl"));
+        backup
+            .args(["--node", &url, "backup"])
+            .arg(folder.join("file"));
+        let backup = Process::start("raftctl", backup, Capture::in_memory().ok()).unwrap();
+        let (count, limit) = (
+            || fs::read_dir(&folder).map_or(0, Iterator::count),
+            Duration::from_secs(30),
+        );
+        let has_begun = || count() == 1 || backup.exit_status().is_some();
+        wait_for(limit, || has_begun().then_some(())).unwrap();
+        backup.signal(signal);
+        assert_eq!((backup.wait(limit).unwrap().code(), count()), (Some(1), 0));
+        assert!(folder.is_dir(), "{}", backup.read_log());
+    }
 }
 
 #[test]

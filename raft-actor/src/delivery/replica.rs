@@ -234,6 +234,11 @@ impl Replica {
         self.machine.is_some()
     }
 
+    /// Returns the function that states the space for a snapshot, if the state is in a database.
+    pub(crate) fn snapshot_space(&mut self) -> Option<crate::space::SnapshotSpaceFn> {
+        Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
+    }
+
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {

@@ -281,11 +281,19 @@ impl<P: Ports> Group<P> {
             .check(&self.view, folder, peer_addresses);
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
+        let space = self
+            .incoming_snapshots
+            .space
+            .status(self.ports.applied().index);
+        self.observer
+            .metrics
+            .update_space(space.map(|(space, _)| space));
         let warnings = [
             self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),
             self.snapshots.warning(self.view.now.instant),
+            space.and_then(|(_, warning)| warning),
         ];
         *shared.warnings.borrow_mut() = warnings.into_iter().flatten().collect();
         let is_outnumbered = self.search.is_outnumbered(&self.view);

@@ -41,6 +41,7 @@ use crate::snapshots::checkpoints::MARGIN_FACTOR;
 use crate::snapshots::file::{self, IncomingSnapshots};
 use crate::snapshots::retention::Retention;
 use crate::snapshots::{SnapshotSchedule, StoredSnapshot};
+use crate::space::SpaceMonitor;
 use crate::timer::TimerState;
 use crate::upgrade::UpgradeState;
 use crate::view::log_clock::LogClock;
@@ -59,6 +60,7 @@ pub(crate) struct RecoveredGroup<L> {
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_machine: bool,
+    space: Arc<SpaceMonitor>,
 }
 
 /// The state that a group shares with the other components of its node.
@@ -213,6 +215,7 @@ impl<L: Link> RecoveredGroup<L> {
             is_reading_first_entry: false,
             config,
         };
+        let folder = view.config.data_folder().map(Into::into);
         let start = Self {
             view,
             disk_state,
@@ -228,6 +231,7 @@ impl<L: Link> RecoveredGroup<L> {
             },
             last_index: last,
             has_machine: replica.has_machine(),
+            space: Arc::new(SpaceMonitor::new(folder, replica.snapshot_space())),
         };
         Ok((start, replica, store, cursors))
     }
@@ -251,6 +255,7 @@ impl<L: Link> RecoveredGroup<L> {
                 snapshots: store.snapshots(),
                 has_machine: self.has_machine,
                 filter: Arc::default(),
+                space: Arc::clone(&self.space),
             }),
         }
     }

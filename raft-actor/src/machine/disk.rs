@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{ApplyError, EntryContext, SnapshotWriter};
+use crate::space::Space;
 
 /// An error of one node's own database, such as a full disk. It stops only this node, and the outcomes of the commands
 /// in its transaction are unknown to their callers. `?` converts other errors and strings into it.
@@ -81,6 +82,15 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// database's checksums and return [`damaged_database`] if they are wrong, so that damage reaches no other node
     /// and no backup.
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal>;
+
+    /// Returns how much free disk space a [snapshot](Self::snapshot) needs, if the files in the database's folder have
+    /// `database_bytes`. Count what the snapshot writes, and any temporary copy. The default is twice the database.
+    ///
+    /// With less free space, the node takes no snapshot. It [warns](crate::HealthWarning::LowDiskSpace) beforehand.
+    #[must_use]
+    fn snapshot_space(database_bytes: u64) -> u64 {
+        database_bytes.saturating_mul(2)
+    }
 
     /// Checks quickly that the database's files still exist. Writes to a deleted file succeed, but are lost at the next
     /// start. The node calls this before each checkpoint and snapshot. By itself, it notices only that all files are gone.
@@ -205,13 +215,14 @@ impl<D: DiskStateMachine> OnDisk<D> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         folders.remove_old();
         hook::DiskHook::check_files(self)?;
-        if let (used, Some(free)) = folders.used_and_free_bytes()
-            && free < 2 * used
+        if let Some(folder) = folders.space()
+            && let space = Space::new(D::snapshot_space(folder.database_bytes), &folder)
+            && let Some(missing) = space.missing_bytes()
         {
-            let why = format!(
-                "{free} bytes are free, but a snapshot needs twice the database's {used} bytes"
-            );
-            return Err(why.into());
+            let can_wait = missing <= folder.snapshot_bytes;
+            let or_wait = can_wait
+                .then_some(", or wait until a checkpoint has replaced the previous snapshot");
+            return Err(format!("a snapshot {space}{}", or_wait.unwrap_or_default()).into());
         }
         self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
     }

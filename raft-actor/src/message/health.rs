@@ -208,6 +208,32 @@ pub enum HealthWarning {
         /// Whether the database of the [`DiskStateMachine`](crate::DiskStateMachine) is damaged or has lost files.
         is_in_database: bool,
     },
+    /// The disk of the data folder has less than 1.25 times the free space that the next snapshot needs. Without a
+    /// snapshot, this node cannot send its state to another node or to a backup.
+    #[error(
+        "this node {} too little disk space for a snapshot, which {}",
+        if free_bytes < needed_bytes { "has" } else { "will soon have" },
+        crate::space::describe(*.needed_bytes, *.free_bytes)
+    )]
+    #[non_exhaustive]
+    LowDiskSpace {
+        /// The free space that the snapshot needs. It is an estimate.
+        needed_bytes: u64,
+        /// The free space, which is measured every five seconds.
+        free_bytes: u64,
+    },
+    /// This node can only catch up with a snapshot, which does not fit on its disk. The leader keeps offering it.
+    #[error(
+        "this node refuses the leader's snapshot, which {}",
+        crate::space::describe(*.needed_bytes, *.free_bytes)
+    )]
+    #[non_exhaustive]
+    SnapshotRefused {
+        /// The free space that is needed to receive and restore the snapshot.
+        needed_bytes: u64,
+        /// The free space at the last offer.
+        free_bytes: u64,
+    },
 }
 
 fn describe_damage(can_heal: bool, can_be_replaced: bool, is_in_database: bool) -> &'static str {

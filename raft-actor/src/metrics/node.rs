@@ -12,6 +12,7 @@ use raft_net::{PeerStats, TlsStats};
 use super::registry::{Counter, Gauge, Histogram, Registry};
 use super::table::{NodeSeries, PeerSeries};
 use crate::FailureTolerance;
+use crate::space::Space;
 
 /// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]
@@ -124,6 +125,13 @@ impl NodeMetrics {
         self.node.has_leader.set(0.0);
         self.node.tolerance.set(f64::NAN);
         self.node.tolerance_possible.set(f64::NAN);
+    }
+
+    /// Updates the gauges of the disk space, which is unknown without a data folder.
+    pub(crate) fn update_space(&self, space: Option<Space>) {
+        let or_nan = |bytes: fn(Space) -> u64| space.map_or(f64::NAN, |it| bytes(it) as f64);
+        self.node.disk_free.set(or_nan(|it| it.free_bytes));
+        self.node.snapshot_space.set(or_nan(|it| it.needed_bytes));
     }
 
     /// Updates the metrics of the TLS files, if there are any.

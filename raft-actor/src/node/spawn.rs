@@ -335,6 +335,7 @@ fn create_actors(
 ) -> RaftActor {
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
+    shared.incoming_snapshots.space.start();
     let has_machine = replica.has_machine();
     if has_machine {
         // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the

@@ -30,6 +30,10 @@ impl<P: Ports> Group<P> {
             .labels
             .as_ref()
             .and_then(|it| it.get(crate::labels::URL));
+        let space = self
+            .incoming_snapshots
+            .space
+            .status(self.ports.applied().index);
         Summary {
             url: url.filter(|url| is_valid_url(url)).cloned(),
             starts: view.core_config.start,
@@ -42,6 +46,7 @@ impl<P: Ports> Group<P> {
             latency_counts: metrics.proposal_duration.counts(),
             events: reporter.history.shared(view.id, view.now.instant),
             members: self.view_as_leader().unwrap_or_default(),
+            missing_disk_bytes: space.and_then(|(space, _)| space.missing_bytes()),
         }
     }
 
@@ -211,6 +216,7 @@ fn details((at, summary): &(Instant, Summary), address: &str, now: Instant) -> M
         applied: summary.applied,
         disk_sync: summary.disk_sync,
         snapshot_progress: summary.snapshot_progress,
+        missing_disk_bytes: summary.missing_disk_bytes,
         latency: duration_limits().zip(counts).collect(),
     }
 }

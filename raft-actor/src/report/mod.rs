@@ -4,7 +4,7 @@
 //! disk and subscribers (`resources`). It then combines the answers (`merge`) and adds its `history`.
 //!
 //! Invariants:
-//! - Nothing is sent or measured unless the application asks, and nothing is done for a commit.
+//! - Nothing is sent or measured for a report unless the application asks, and nothing is done for a commit.
 //! - A report waits at most 400 ms for anything, and needs no leader. A value that is not current has an age.
 //! - No decision of the node depends on a report.
 
@@ -131,6 +131,8 @@ pub struct MemberDetails {
     pub disk_sync: Option<Duration>,
     /// The received and the total bytes of a snapshot that the member is receiving.
     pub snapshot_progress: Option<(u64, u64)>,
+    /// Set if the member cannot take or receive a snapshot until this much more disk space is free.
+    pub missing_disk_bytes: Option<u64>,
     /// The latency of the proposals that the member has received since its start: for each limit, how many were
     /// committed within it. The limits are the same on all nodes, and the last one is [`Duration::MAX`].
     pub latency: Vec<(Duration, u64)>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the node's thread never waits for any of them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use actix::Message;
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId};
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver, lock};
-use raft_storage::Snapshots as _;
+use raft_storage::{Snapshots as _, folder_bytes};
 
 use crate::HealthWarning;
 use crate::group::event::Event;
@@ -91,17 +91,6 @@ impl Shell {
             node.do_send(Event::ResourcesMeasured(Box::new(resources)));
         });
     }
-}
-
-/// Returns the total length of the files below `folder`. It skips files that disappear, and does not follow links.
-fn folder_bytes(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    // On Windows, `entry.metadata()` can return an old length for a file that is open.
-    let sizes = entries.map(|entry| match entry.path().symlink_metadata() {
-        Ok(about) if about.is_dir() => folder_bytes(&entry.path()),
-        about => about.map_or(0, |about| about.len()),
-    });
-    sizes.sum()
 }
 
 /// The latest transfer of a snapshot to this node. Clones share it.

@@ -41,6 +41,9 @@ pub(super) struct Summary {
     pub(super) members: BTreeMap<NodeId, MemberView>,
     /// The newest events that are about the sender, oldest first.
     pub(super) events: Vec<SharedEvent>,
+    /// It follows in a second array, which older releases neither send nor read.
+    #[serde(skip)]
+    pub(super) missing_disk_bytes: Option<u64>,
 }
 
 /// How one node sees a member. The fields are those of [`MemberReport`](crate::MemberReport).
@@ -68,13 +71,16 @@ impl Summary {
     pub(super) fn encode(&self) -> Result<Bytes, CodecError> {
         let mut bytes = TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
             .map_err(|error| CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 
     /// Decodes an answer, whose length the connection has limited. Later versions can append bytes.
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
-        let mut summary: Self = rmp_serde::from_slice(data.strip_prefix(&TAG)?).ok()?;
+        let mut rest = data.strip_prefix(&TAG)?;
+        let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
+        (summary.missing_disk_bytes,) = rmp_serde::from_read(rest).unwrap_or_default();
         summary.url = summary.url.filter(|url| is_valid_url(url));
         for member in summary.members.values_mut() {
             if let Some(UnhealthyReason::NotConnected(text) | UnhealthyReason::Refuses(text)) =

@@ -30,6 +30,7 @@ use crate::ledger::Ledger;
 use crate::machine::call_catching_panic;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
+use crate::space::SpaceMonitor;
 
 /// The version of the snapshot file format.
 const FORMAT_VERSION: u8 = 1;
@@ -310,6 +311,7 @@ pub(crate) struct IncomingSnapshots {
     /// Whether this node has a state machine.
     pub(crate) has_machine: bool,
     pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
+    pub(crate) space: Arc<SpaceMonitor>,
 }
 
 impl IncomingSnapshots {
@@ -369,6 +371,8 @@ impl SnapshotReceiver for IncomingSnapshots {
         }
         filter.check_offer(from, &offer.message)?;
         drop(filter);
+        let fits = self.space.check_offer(last.index, offer.bytes);
+        fits.map_err(|space| format!("on the receiving node, it {space}"))?;
         let sink = self.snapshots.create(&offer.message.snapshot);
         Ok(Box::new(IncomingFile {
             incoming: self.clone(),

@@ -490,6 +490,24 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "a file is sparse only on request")]
+async fn the_holes_of_a_sparse_file_need_no_space() {
+    let cluster = TestCluster::new(1).unwrap();
+    let raft = start(&cluster, 1, &Probe::default()).await;
+    add_ones(&raft, 1).await;
+    let sparse = fs::File::create(cluster.data_dir(NODE_1).join("state/1/sparse")).unwrap();
+    sparse.set_len(8 << 40).unwrap();
+    raft.take_snapshot().await.unwrap();
+    wait_until("the size of the folder", async || {
+        let resources = raft.local_report().await.unwrap().resources;
+        resources.is_some_and(|it| it.log_bytes.unwrap() < 1 << 30)
+    })
+    .await;
+    let status = offline::status(&cluster.data_dir(NODE_1)).unwrap();
+    assert!(status.disk.total < 1 << 30);
+}
+
+#[tokio::test]
 async fn a_first_state_reaches_the_nodes_that_join() {
     let (cluster, temp) = (TestCluster::new(3).unwrap(), tempfile::tempdir().unwrap());
     let config =

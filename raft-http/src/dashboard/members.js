@@ -78,6 +78,7 @@ function showDiagram({ members, node }) {
  */
 function describeState(member, report) {
   const percent = snapshotPercent(member);
+  if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
   switch (member.state) {
     case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
     case "unreachable": return `Unreachable ${member.unreachable_ms === null ? "" : formatAge(member.unreachable_ms)}`;

@@ -234,6 +234,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         disk_sync_ms: details.and_then(|it| it.disk_sync).map(ms),
         snapshot_received_bytes: progress.map(|(received, _)| received),
         snapshot_total_bytes: progress.map(|(_, total)| total),
+        missing_disk_bytes: details.and_then(|it| it.missing_disk_bytes),
         latency_counts: latency.map(|(_, count)| *count).collect(),
         age_ms: details.map(|it| whole_ms(it.age)),
     }
@@ -299,8 +300,12 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
 
 fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let seconds = member.unreachable_ms.unwrap_or(0) / 1000;
+    let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
     let problem = match member.state {
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
+        _ if missing_mib > 0 => {
+            &format!("lacks disk space for a snapshot: free {missing_mib} MiB more on its disk")
+        }
         MemberState::CatchingUp => "is catching up",
         MemberState::Snapshot => "is receiving a snapshot",
         _ if member.damaged == Some(true) => "has damaged data",

@@ -17,7 +17,7 @@ use super::{
     files::{list_folder, private_file_options},
     parent, sync_folder,
 };
-use crate::{StorageError, platform};
+use crate::{FolderSpace, StorageError, platform};
 
 pub(crate) const STATE_FOLDER: &str = "state";
 const PARTIAL_SUFFIX: &str = ".part";
@@ -104,16 +104,10 @@ impl StateFolders {
         sync_folder(folder)
     }
 
-    /// Returns the total size of the files, and the free space on their disk if that is known.
+    /// Measures the space of the data folder.
     #[must_use]
-    pub fn used_and_free_bytes(&self) -> (u64, Option<u64>) {
-        let mut used = 0;
-        // An error, such as a file that the database has just deleted, only makes the total too low.
-        let _ = visit(&self.0, &mut |_, metadata| {
-            used += metadata.len();
-            Ok(())
-        });
-        (used, platform::free_bytes(&self.0))
+    pub fn space(&self) -> Option<FolderSpace> {
+        FolderSpace::measure(parent(&self.0)?)
     }
 }
 

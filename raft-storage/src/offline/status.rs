@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -22,6 +21,7 @@ use crate::{
         DATABASE, Folder, folder_use,
         mark::{self, Mark},
         read_only_error,
+        space::folder_bytes,
         store::{content::DatabaseContent, open::inspect, state::NodeRecords},
     },
     format::{records::SnapshotPointer, run},
@@ -305,19 +305,8 @@ fn snapshot_status(folder: &Folder, pointer: &SnapshotPointer) -> SnapshotStatus
 
 fn measure_disk_use(dir: &Path) -> DiskUse {
     DiskUse {
-        total: folder_size(dir),
-        database: folder_size(&dir.join(DATABASE)),
-        snapshots: folder_size(&dir.join(SNAPSHOTS)),
+        total: folder_bytes(dir),
+        database: folder_bytes(&dir.join(DATABASE)),
+        snapshots: folder_bytes(&dir.join(SNAPSHOTS)),
     }
-}
-
-/// Returns the total size of the files in a folder, in bytes. Files that are deleted in the meantime are skipped.
-fn folder_size(dir: &Path) -> u64 {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let sizes = files.map(|file| match file.metadata() {
-        Ok(metadata) if metadata.is_dir() => folder_size(&file.path()),
-        Ok(metadata) => metadata.len(),
-        Err(_) => 0,
-    });
-    sizes.sum()
 }

@@ -30,7 +30,7 @@ use crate::{Batch, InvalidWrite, OpenError, StorageError, StoreState, lock::lock
 pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 
 const COMPLETE_SUFFIX: &str = ".snap";
-pub(super) const PARTIAL_SUFFIX: &str = ".part";
+pub(crate) const PARTIAL_SUFFIX: &str = ".part";
 
 /// The values by which the database identifies a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

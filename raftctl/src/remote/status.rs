@@ -256,6 +256,7 @@ fn state(member: &MemberReport) -> String {
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
         (MemberState::Unreachable, None, _) => "unreachable".to_owned(),
+        _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
         (MemberState::CatchingUp, ..) => "catching up".to_owned(),
         (MemberState::Snapshot, _, Some((done, total))) => {
             format!("snapshot {} of {}", text::size(done), text::size(total))

@@ -41,6 +41,10 @@ pub trait DiskHook {
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
     /// See [`DiskStateMachine::begin`].
     fn begin(&mut self, sync: bool) -> Result<Box<dyn DiskTransaction + '_>, Fatal>;
+    /// Returns [`DiskStateMachine::snapshot_space`], which other threads call.
+    fn snapshot_space(&self) -> fn(u64) -> u64 {
+        |bytes| bytes
+    }
 }
 
 /// A transaction, which is rolled back when it is dropped.
@@ -130,6 +134,10 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
     fn begin(&mut self, sync: bool) -> Result<Box<dyn DiskTransaction + '_>, Fatal> {
         let database = self.database.as_mut().ok_or(NOT_OPEN)?;
         Ok(Box::new(TypedTransaction::<D>(database.begin(sync)?)))
+    }
+
+    fn snapshot_space(&self) -> fn(u64) -> u64 {
+        D::snapshot_space
     }
 }
 

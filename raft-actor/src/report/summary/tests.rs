@@ -28,6 +28,7 @@ fn example() -> Summary {
         latency_counts: vec![8, 9],
         members: [(NodeId(10), member)].into(),
         events: vec![event],
+        missing_disk_bytes: None,
     }
 }
 
@@ -43,7 +44,16 @@ fn the_encoding_is_stable_and_allows_appended_bytes() {
         b"\x01\x10\x9b\xa8http://a\x01\x02\x03\x04\xc3\x92\x00\x05\x92\x06\x07\x92\x08\x09\
         \x81\x0a\x95\xa5voter\x81\xadnot_connected\xa2no\x92\x0b\x0c\x0d\xc0\
         \x91\x96\x0e\x92\x0f\x10\x01\x11\xa3why\xc0";
-    assert_eq!(example().encode().unwrap(), bytes);
+    let with_space = Summary {
+        missing_disk_bytes: Some(18),
+        ..example()
+    };
+    assert_eq!(with_space.encode().unwrap(), [bytes, b"\x91\x12"].concat());
+    assert_eq!(
+        Summary::decode(&[bytes, b"\x91\x12more"].concat()),
+        Some(with_space)
+    );
+    assert_eq!(Summary::decode(bytes), Some(example()));
     assert_eq!(Summary::decode(&[bytes, b"more"].concat()), Some(example()));
     for len in 0..bytes.len() {
         assert_eq!(Summary::decode(&bytes[..len]), None);

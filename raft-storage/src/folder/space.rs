@@ -1,0 +1,56 @@
+//! Measures how much disk space a data folder uses, and how much is free.
+
+use std::{fs, path::Path};
+
+use super::state::STATE_FOLDER;
+use crate::platform;
+use crate::snapshot::files::{PARTIAL_SUFFIX, SNAPSHOT_FOLDER};
+
+/// The disk space of a data folder at one moment.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct FolderSpace {
+    /// If the state machine's database is on another disk, this is the lower of the two values.
+    pub free_bytes: u64,
+    /// The size of the state machine's database.
+    pub database_bytes: u64,
+    pub snapshot_bytes: u64,
+    /// Whether a snapshot is being written or received.
+    pub has_partial_snapshot: bool,
+}
+
+impl FolderSpace {
+    /// Returns `None` if the free space is not known.
+    #[must_use]
+    pub fn measure(data_dir: &Path) -> Option<Self> {
+        let [state, snapshots] = [STATE_FOLDER, SNAPSHOT_FOLDER].map(|name| data_dir.join(name));
+        let is_partial =
+            |file: fs::DirEntry| file.file_name().to_string_lossy().contains(PARTIAL_SUFFIX);
+        Some(Self {
+            free_bytes: [data_dir, &state]
+                .into_iter()
+                .filter_map(platform::free_bytes)
+                .min()?,
+            database_bytes: folder_bytes(&state),
+            snapshot_bytes: folder_bytes(&snapshots),
+            has_partial_snapshot: list(&snapshots).any(is_partial),
+        })
+    }
+}
+
+/// Returns the total size of the files below `folder`, without the holes of sparse files. It skips files that
+/// disappear, and does not follow links.
+#[doc(hidden)]
+#[must_use]
+pub fn folder_bytes(folder: &Path) -> u64 {
+    // On Windows, `entry.metadata()` can return an old length for a file that is open.
+    let sizes = list(folder).map(|entry| match entry.path().symlink_metadata() {
+        Ok(about) if about.is_dir() => folder_bytes(&entry.path()),
+        about => about.map_or(0, |about| platform::stored_bytes(&about)),
+    });
+    sizes.sum()
+}
+
+fn list(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(folder).into_iter().flatten().flatten()
+}
