@@ -137,6 +137,15 @@ impl<A> Rocks<A> {
         Pinned::new(Arc::clone(&self.db), |db| db.snapshot())
     }
 
+    /// Creates a RocksDB checkpoint in a temporary folder, which is deleted when it is dropped.
+    fn link_files(&self) -> Result<tempfile::TempDir, Fatal> {
+        let copies = self.folder.join(COPIES);
+        fs::create_dir_all(&copies)?;
+        let copy = tempfile::tempdir_in(copies)?;
+        TransactionDBCheckpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
+        Ok(copy)
+    }
+
     fn record_family(&self) -> Result<&ColumnFamily, Fatal> {
         let family = self.db.cf_handle(RECORDS);
         Ok(family.ok_or("the column family for records is missing")?)
@@ -199,9 +208,7 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
-        // Dropping the folder deletes it: after an error, and also if the writer never runs.
-        let copy = tempfile::tempdir_in(self.folder.join(COPIES))?;
-        TransactionDBCheckpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
+        let copy = self.link_files()?;
         Ok(Box::new(move |to| {
             let folder = copy.path().join(DATABASE);
             verify(&folder, &A::options()).map_err(|error| match error.kind() {
@@ -218,21 +225,16 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
     }
 
     fn check_files(&self) -> io::Result<()> {
-        let folder = self.folder.join(DATABASE);
-        let missing = || -> io::Result<Vec<String>> {
-            let mut names = needed_files(&self.db, &folder)?;
-            names.retain(|name| folder.join(name).try_exists().is_ok_and(|exists| !exists));
-            Ok(names)
+        // A RocksDB checkpoint flushes the write-ahead log, and then needs every other file except `CURRENT`.
+        let check = || -> Result<(), Fatal> {
+            fs::metadata(self.folder.join(DATABASE).join("CURRENT"))?;
+            self.link_files().map(drop)
         };
-        // A compaction can delete a file just after it was listed, but it is then no longer in the next list.
-        let (first, second) = (missing()?, missing()?);
-        match first.iter().find(|name| second.contains(name)) {
-            Some(name) => Err(damaged_database(format!(
-                "{} was deleted",
-                folder.join(name).display()
-            ))),
-            None => Ok(()),
-        }
+        // RocksDB's errors have only a text.
+        check().map_err(|error| match error.to_string().contains("No such file") {
+            true => damaged_database(format!("in {}: {error}", self.folder.display())),
+            false => io::Error::other(error),
+        })
     }
 
     fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
@@ -323,26 +325,6 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     Ok(open(
         &database.get_options_from_string("track_and_verify_wals=true")?,
     )?)
-}
-
-/// Returns the names of the files without which the database would not open, or would lack the application's data.
-fn needed_files(db: &Database, folder: &Path) -> io::Result<Vec<String>> {
-    let mut names = vec!["CURRENT".to_owned()];
-    names.extend(fs::read_to_string(folder.join("CURRENT")).map(|name| name.trim().to_owned()));
-    // There is always a write-ahead log, but RocksDB does not reveal its number.
-    let is_wal = |file: fs::DirEntry| file.path().extension().is_some_and(|end| end == "log");
-    if fs::read_dir(folder).is_ok_and(|files| !files.flatten().any(is_wal)) {
-        names.push("*.log".to_owned());
-    }
-    // The line of each table file begins with its number and a colon.
-    let tables = db
-        .property_value("rocksdb.sstables")
-        .map_err(io::Error::other)?;
-    let tables = tables.unwrap_or_default();
-    let numbers =
-        (tables.lines()).filter_map(|line| line.trim().split_once(':')?.0.parse::<u64>().ok());
-    names.extend(numbers.map(|number| format!("{number:06}.sst")));
-    Ok(names)
 }
 
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.

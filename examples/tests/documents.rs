@@ -374,28 +374,30 @@ fn a_snapshot_finds_a_damaged_byte_in_each_table_file() {
 
 #[cfg(unix)]
 #[test]
-fn deleted_files_are_noticed() {
+fn deleted_files_are_noticed_or_no_longer_needed() {
     let folder = tempfile::tempdir().unwrap();
     let mut machine = Machine::open(folder.path()).unwrap();
-    machine.check_files().unwrap();
     append(&mut machine, 1, &[1]);
+    for log in files_with_extension(folder.path(), "log") {
+        fs::remove_file(log).unwrap();
+    }
     machine.check_files().unwrap();
-    machine.database().flush().unwrap();
     let db = folder.path().join("db");
     let manifest = fs::read_to_string(db.join("CURRENT")).unwrap();
     let mut files = vec![db.join("CURRENT"), db.join(manifest.trim())];
     files.extend(files_with_extension(folder.path(), "sst"));
-    files.extend(files_with_extension(folder.path(), "log"));
     for file in files {
-        machine.check_files().unwrap();
         let moved = folder.path().join("moved");
         fs::rename(&file, &moved).unwrap();
         let error = machine
             .check_files()
             .expect_err(&file.display().to_string());
-        assert!(error.to_string().ends_with("was deleted"), "{error}");
+        assert!(error.to_string().contains("has lost files"), "{error}");
         fs::rename(&moved, &file).unwrap();
+        machine.check_files().unwrap();
     }
+    drop(machine);
+    assert_eq!(value(&Machine::open(folder.path()).unwrap()), [1]);
 }
 
 #[test]

@@ -168,7 +168,7 @@ mod tests {
         let captured = newer.capture_state().unwrap();
         captured.write(snapshots.as_ref(), &meta).unwrap();
         let mut replica = Replica::new(None);
-        assert!(replica.recover(snapshots.as_ref(), Some(last)).is_ok());
+        assert!(replica.restore(snapshots.as_ref(), last).is_ok());
 
         let now = Instant::now();
         let job = ReadJob {
