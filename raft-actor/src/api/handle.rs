@@ -284,8 +284,8 @@ impl Raft {
         &self.system.node
     }
 
-    /// Proposes a command and waits until it is committed and the leader has applied it. You can call this on any node.
-    /// `command` is a sequence of bytes, or a [`Propose`] with a timeout or an id.
+    /// Proposes a command and waits until it is committed, and the leader or this node has applied it. You can call
+    /// this on any node. `command` is a sequence of bytes, or a [`Propose`] with a timeout or an id.
     ///
     /// # Errors
     /// [`ProposeError`]. Its method [`is_certainly_not_applied`](ProposeError::is_certainly_not_applied) says whether

@@ -330,6 +330,16 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
+    /// Finds the outcomes of the proposals that the node [watches](crate::proposals::watch).
+    fn look_up_watched(&self, now: Instant) {
+        // After a failure, the ledger may list a command that was not applied.
+        if !self.has_ended {
+            self.backlog
+                .watches
+                .look_up(&self.replica.borrow().ledger, now);
+        }
+    }
+
     /// Announces this node's digest (a hash of all applied entries), and compares it with the peers' digests. It is
     /// called every 50 ms.
     pub(crate) fn run_periodic_tasks(&mut self) {
@@ -343,6 +353,7 @@ impl<P: ApplierPorts> Applier<P> {
             self.ports.send_to_node(FromDelivery::SnapshotWanted);
         }
         let now = self.ports.now();
+        self.look_up_watched(now);
         if self.is_leader
             && now.saturating_duration_since(self.digest_announced_at) >= MIN_ANNOUNCE_INTERVAL
             && let Some((index, digest)) = self.digests.next_announcement()

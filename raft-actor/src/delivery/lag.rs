@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::waiting::SharedProposals;
+use crate::proposals::watch::Watches;
 use crate::snapshots::sizes::{LogSizes, MIB};
 
 /// The counters of committed entries that wait to be applied. The node adds entries, and the
 /// [`Applier`](crate::delivery::Applier) removes them once they are applied.
 pub(crate) struct BacklogCounters {
     pub(super) proposals: SharedProposals,
+    pub(super) watches: Watches,
     unapplied_bytes: AtomicUsize,
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
@@ -31,6 +33,7 @@ impl BacklogCounters {
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
             proposals: SharedProposals::default(),
+            watches: Watches::default(),
             unapplied_bytes: AtomicUsize::new(0),
             max_unapplied_bytes: max_bytes,
             applied_bytes: AtomicU64::new(0),
@@ -98,6 +101,10 @@ impl Backlog {
 
     pub(crate) fn proposals(&self) -> &SharedProposals {
         &self.counters.proposals
+    }
+
+    pub(crate) fn watches(&self) -> &Watches {
+        &self.counters.watches
     }
 
     /// Whether too many committed entries wait to be applied.

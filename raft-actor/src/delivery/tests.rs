@@ -233,7 +233,7 @@ async fn an_expired_proposal_does_not_shift_the_indexes_of_others() {
     );
     add_appended_proposals(1, 1, vec![first.0, second.0]);
     let later = Instant::now() + LONG_TIMEOUT / 2;
-    let expired = LAG.with(|lag| lag.proposals.lock().take_expired(later));
+    let expired = LAG.with(|lag| lag.proposals.lock().take_due(later, false));
     assert_eq!(expired.len(), 1);
     delivery.do_send(apply_message([commit_of_range(1, 1, 2)]));
     assert_eq!(committed_index(second.1.await.unwrap()), 2);

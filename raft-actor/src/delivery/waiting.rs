@@ -116,13 +116,13 @@ impl WaitingProposals {
         proposal
     }
 
-    /// Removes and returns the proposals whose deadline has passed.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Proposal> {
-        if self.next_deadline.is_none_or(|deadline| now < deadline) {
+    /// Removes and returns the proposals that are [due](Proposal::is_due). Unless `has_outcomes` is set, only a
+    /// deadline can have made them due.
+    pub(crate) fn take_due(&mut self, now: Instant, has_outcomes: bool) -> Vec<Proposal> {
+        if !has_outcomes && self.next_deadline.is_none_or(|deadline| now < deadline) {
             return Vec::new();
         }
-        self.next_deadline = None;
-        let late = self.take(|proposal| proposal.waiter.deadline <= now);
+        let late = self.take(|proposal| proposal.is_due(now));
         let left = self.runs.iter().flat_map(|run| run.proposals.iter());
         self.next_deadline = left.flatten().map(|p| p.waiter.deadline).min();
         late

@@ -16,8 +16,8 @@ use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.
 ///
-/// The response is [`Committed`] once the command is committed and the leader has applied it. Otherwise, a
-/// [`ProposeError`] says whether the command certainly has no effect, or whether that is
+/// The response is [`Committed`] once the command is committed, and the leader or this node has applied it.
+/// Otherwise, a [`ProposeError`] says whether the command certainly has no effect, or whether that is
 /// [unknown](ProposeError::Unknown).
 ///
 /// Until the timeout, the proposal waits for a leader if there is none, and is sent again if the leader changes or does
@@ -174,8 +174,8 @@ pub struct ProposeBatch(pub Vec<Propose>);
 /// The response to a proposal that is committed and applied. A majority of the voters has the command on disk, and
 /// every node applies it at the same log index.
 ///
-/// The leader has applied the command. Other nodes, including the one that proposed it, may do so a moment later. To
-/// see its effect on any node, use a [linearizable](crate::Consistency::Linearizable) read.
+/// The leader has applied the command, or else the node that proposed it has. Other nodes may do so a moment later.
+/// To see its effect on any node, use a [linearizable](crate::Consistency::Linearizable) read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
     /// The index of the command's log entry.

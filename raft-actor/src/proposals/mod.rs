@@ -7,6 +7,7 @@
 //! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
 //!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger of proposal outcomes
 //!   confirms this.
+//! - An outcome that this node has found in its ledger is never reported as unknown; see [`watch`].
 //! - Commands are applied in the order in which this node has accepted them; see `router/order.rs`.
 
 pub(crate) mod batch;
@@ -16,6 +17,7 @@ pub(crate) mod own_session;
 pub(crate) mod pacing;
 pub(crate) mod queue;
 pub(crate) mod router;
+pub(crate) mod watch;
 
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use outcome::{Settled, node_ended, to_committed};
@@ -32,6 +34,7 @@ use crate::machine::codec::Encoded;
 use crate::message::reply::Reply;
 use crate::proposals::batch::BatchReply;
 use crate::proposals::own_session::SequenceTracker;
+use crate::proposals::watch::Watch;
 use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// The outcome of a proposal.
@@ -96,6 +99,8 @@ pub(crate) struct Proposal {
     pub(crate) is_duplicate: bool,
     /// See [`Propose::report_repeat`](crate::Propose::report_repeat).
     pub(crate) repeat_flag: Option<Arc<AtomicBool>>,
+    /// Receives the outcome from this node's ledger.
+    pub(crate) watch: Option<Arc<Watch>>,
     pub(crate) waiter: Waiter,
 }
 
@@ -163,6 +168,7 @@ impl Proposal {
             on_busy: OnBusy::Fail,
             is_duplicate: false,
             repeat_flag: None,
+            watch: None,
             waiter,
         }
     }
@@ -194,6 +200,11 @@ impl Proposal {
             && (self.copy_count == 0 || !matches!(self.request, Request::Plain { .. }))
     }
 
+    /// Whether a proposal that was forwarded or appended must be answered now.
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.waiter.deadline <= now || self.is_settled_locally(true, now)
+    }
+
     pub(crate) fn is_from_peer(&self) -> bool {
         matches!(self.waiter.to, ReplyTo::Peer { .. })
     }
@@ -216,7 +227,7 @@ impl Proposal {
         ProposeError::Unknown { cause, id }
     }
 
-    /// Tells the caller that the outcome is unknown.
+    /// Tells the caller that the outcome is unknown, unless it was found in this node's ledger.
     pub(crate) fn answer_unknown(self, cause: UnknownCause, now: Instant) -> Option<PeerReply> {
         let error = self.unknown_outcome_error(cause);
         self.answer(Err(error), now)
@@ -238,7 +249,7 @@ impl Proposal {
 
     /// Like [`answer`](Self::answer), but uses a clock reading that several proposals share.
     pub(crate) fn answer_with_clock(
-        self,
+        mut self,
         mut outcome: ProposalOutcome,
         clock: &mut BatchClock,
     ) -> Option<PeerReply> {
@@ -253,6 +264,12 @@ impl Proposal {
         if self.copy_count > 1 && did_nothing(&outcome) {
             // This copy of the proposal had no effect, but another copy may still be applied.
             outcome = Err(self.unknown_outcome_error(UnknownCause::OtherCopy));
+        }
+        if let Err(ProposeError::Unknown { .. }) = outcome
+            && let Some((settled, is_duplicate)) = self.watch.as_ref().and_then(|it| it.outcome())
+        {
+            outcome = Ok(settled);
+            self.is_duplicate |= is_duplicate;
         }
         if self.copy_count == 1 {
             let is_done = |it: &Settled| it.outcome == EntryOutcome::AlreadyAcknowledged;

@@ -351,21 +351,23 @@ impl ProposalRouter {
             let timeout = waiter.deadline.saturating_duration_since(waiter.start);
             (waiter.start, waiter.deadline) = (now, now + timeout);
         }
-        // This value is only a lower bound. The next call to `fail_expired` computes the actual next deadline.
+        // This value is only a lower bound. The next call to `answer_due` computes the actual next deadline.
         self.next_deadline = Some(now);
     }
 
-    /// Fails the proposals whose deadline has passed.
-    pub(crate) fn fail_expired(&mut self, now: Instant, is_forming: bool) {
-        if self.next_deadline.is_none_or(|due| now < due) {
+    /// Answers the proposals whose deadline has passed, and those whose outcome is in this node's ledger.
+    /// `has_outcomes` is whether there may be any of the second kind.
+    pub(crate) fn answer_due(&mut self, now: Instant, is_forming: bool, has_outcomes: bool) {
+        if !has_outcomes && self.next_deadline.is_none_or(|due| now < due) {
             return;
         }
-        for proposal in self.take_forwarded(|sent| sent.proposal.waiter.deadline <= now) {
+        for proposal in self.take_forwarded(|sent| sent.proposal.is_due(now)) {
             proposal.answer_unknown(UnknownCause::TimedOut, now);
         }
         let late = |proposal: &Proposal| {
             let waiter = &proposal.waiter;
             waiter.deadline <= now && !(is_forming && waiter.timeout_starts_after_formation)
+                || proposal.is_settled_locally(false, now)
         };
         for queue in [&mut self.waiting, &mut self.awaiting_id] {
             let (out, left): (Vec<_>, Vec<_>) = std::mem::take(queue).into_iter().partition(late);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_core::{ClusterId, Incarnation, NodeId, Raft, Recovered, Role};
+use raft_core::{ClusterId, Incarnation, LogId, NodeId, Raft, Recovered, Role};
 use raft_net::Abilities;
 use tokio::sync::Semaphore;
 
@@ -170,6 +170,11 @@ impl<L> GroupView<L> {
     /// The leader, if this node knows one.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.raft().and_then(Raft::leader)
+    }
+
+    /// The last entry in this node's log.
+    pub(crate) fn last_entry(&self) -> LogId {
+        self.raft().map_or(LogId::ZERO, Raft::last)
     }
 
     /// Whether this node is the leader and is not shutting down.

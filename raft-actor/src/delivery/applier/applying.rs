@@ -50,6 +50,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         self.answer_reads();
         self.answer_proposals(settled);
+        self.look_up_watched(ended);
         if self.shares_caller_thread {
             self.publish_if_changed(progress);
         }

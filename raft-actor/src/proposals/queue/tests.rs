@@ -197,11 +197,11 @@ fn a_timeout_leaves_the_outcome_unknown_if_a_copy_was_sent() {
     for (copies, expected) in [(0, no_leader), (1, timed_out.clone())] {
         let (view, mut router, proposal, mut caller) = proposal_with_id(copies);
         router.wait_for_leader(proposal);
-        router.fail_expired(view.now.instant + HOUR, false);
+        router.answer_due(view.now.instant + HOUR, false, false);
         assert_eq!(error_of(&mut caller), Some(expected));
     }
     let (view, mut router, mut caller) = forwarded_proposal(Propose::new("x"));
-    router.fail_expired(view.now.instant + HOUR, false);
+    router.answer_due(view.now.instant + HOUR, false, false);
     assert_eq!(error_of(&mut caller), Some(timed_out));
 }
 

@@ -29,6 +29,9 @@ impl<P: Ports> Group<P> {
         let mut gathered = self.queue.take_all();
         let library = self.encoding_version();
         self.router.assign_ids(&mut gathered, library, now);
+        // An id that the caller has chosen may already be in the log, from an earlier call.
+        let named = gathered.iter_mut().filter(|it| it.ticket.is_none());
+        self.backlog.watches().add(named, self.view.last_entry());
         if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
             let to = ReplyTo::OwnSession(self.ports.own_session_reply());
             gathered.extend(self.queue.own_session_proposal(to, now));
@@ -114,13 +117,13 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Times out expired proposals in this node's log.
-    fn expire_appended(&mut self) {
+    /// Answers the proposals in this node's log that are [due](Proposal::is_due).
+    fn answer_due_appended(&mut self, has_outcomes: bool) {
         let now = self.view.now.instant;
         let Some(mut waiting) = self.backlog.proposals().try_lock() else {
             return;
         };
-        let late = waiting.take_expired(now);
+        let late = waiting.take_due(now, has_outcomes);
         drop(waiting);
         let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
         let answers = late.into_iter().filter_map(time_out);
@@ -128,11 +131,12 @@ impl<P: Ports> Group<P> {
         self.answer_peers(answers.collect());
     }
 
-    /// Fails the proposals whose deadline has passed, and retries sending the proposals that are still waiting.
+    /// Answers the proposals that are [due](Proposal::is_due), and retries sending those that still wait.
     pub(crate) fn expire_proposals(&mut self) {
         let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
-        self.router.fail_expired(self.view.now.instant, is_forming);
-        self.expire_appended();
+        let (now, has_outcomes) = (self.view.now.instant, self.backlog.watches().has_outcomes());
+        self.router.answer_due(now, is_forming, has_outcomes);
+        self.answer_due_appended(has_outcomes);
         // The flush also releases proposals that were held back for batching, if no other event has released them.
         if self.queued_count() > 0 {
             self.flush_proposals();

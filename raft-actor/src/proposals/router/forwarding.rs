@@ -22,6 +22,8 @@ impl<P: Ports> Group<P> {
             if sent.is_err() {
                 return;
             }
+            let sent = self.router.waiting.range_mut(..count);
+            self.backlog.watches().add(sent, self.view.last_entry());
             self.router.mark_forwarded(leader, count);
         }
     }

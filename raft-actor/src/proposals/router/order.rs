@@ -155,7 +155,11 @@ impl<P: Ports> Group<P> {
             // The next leader may lack the entries that this node has appended. The applier holds this lock only while
             // it sends answers, so a blocked state machine does not delay this.
             let mut appended = self.backlog.proposals().lock();
-            for proposal in appended.take(Proposal::may_be_sent_again) {
+            let mut taken = appended.take(Proposal::may_be_sent_again);
+            self.backlog
+                .watches()
+                .add(taken.iter_mut(), self.view.last_entry());
+            for proposal in taken {
                 self.router.wait_for_leader(proposal);
             }
         }

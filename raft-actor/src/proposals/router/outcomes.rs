@@ -179,6 +179,7 @@ impl ProposalRouter {
                     command: command.clone(),
                 };
                 (proposal.needs_id, proposal.ticket, proposal.copy_count) = (true, None, 0);
+                proposal.watch = None;
                 return self.wait_for_id(proposal);
             }
         }

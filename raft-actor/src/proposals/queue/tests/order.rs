@@ -136,7 +136,7 @@ fn a_command_that_waits_for_a_busy_leader_keeps_its_place_until_its_deadline() {
     assert_eq!(node.forward(), "|ab");
     node.answer(2, ForwardOutcome::Busy);
     node.router
-        .fail_expired(node.view.now.instant + HOUR, false);
+        .answer_due(node.view.now.instant + HOUR, false, false);
     assert_eq!(error_of(&mut caller), Some(ProposeError::Busy));
 }
 

@@ -1,0 +1,107 @@
+//! Lets a node answer its proposals from its own ledger, if the leader's answer is lost or late.
+//!
+//! After a change of leader, the second copy of a proposal waits behind the whole backlog, although the first copy may
+//! be applied much earlier. So the node *watches* every id whose outcome it does not get from an entry of its own.
+//!
+//! Invariants:
+//! - The applier looks up the watched ids after each time slice, so a later command that blocks it hides no outcome.
+//! - [`Proposal::answer`] replaces an unknown outcome with the one that was found.
+//! - The list holds only unanswered proposals, and those that were answered since the last tick.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::{Duration, Instant};
+
+use raft_core::LogId;
+use raft_net::lock;
+
+use super::{Proposal, Settled};
+use crate::ProposalId;
+use crate::ledger::{EntryOutcome, Ledger, Lookup};
+
+/// How long a proposal with a single copy still waits for the leader's answer after this node has applied it. Only the
+/// leader can tell a concurrent duplicate, and the wait keeps callers from outpacing a leader that is a little slower.
+const LEADER_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Receives the outcome of one proposal from the applier.
+pub(crate) struct Watch {
+    id: ProposalId,
+    /// Entries up to this one are older than all copies of the proposal.
+    older: LogId,
+    /// The outcome, and when it was found.
+    found: OnceLock<(Settled, Instant)>,
+}
+
+impl Watch {
+    /// Returns the outcome if it was found, and whether it certainly belongs to an earlier call with the same id.
+    pub(super) fn outcome(&self) -> Option<(Settled, bool)> {
+        let (settled, _) = self.found.get()?;
+        let is_cancelled = matches!(settled.outcome, EntryOutcome::Cancelled { .. });
+        Some((settled.clone(), !is_cancelled && settled.at <= self.older))
+    }
+}
+
+/// The watches of a node's proposals. The node shares them with the applier.
+#[derive(Default)]
+pub(crate) struct Watches(Mutex<Vec<Arc<Watch>>>);
+
+impl Watches {
+    /// Watches those of `proposals` that have an id. `last` is the last entry in this node's log.
+    pub(crate) fn add<'p>(&self, proposals: impl Iterator<Item = &'p mut Proposal>, last: LogId) {
+        let mut watches = None;
+        for proposal in proposals.filter(|proposal| proposal.watch.is_none()) {
+            let Some(id) = proposal.id() else { continue };
+            let older = if proposal.copy_count == 0 {
+                last
+            } else {
+                LogId::ZERO
+            };
+            let found = OnceLock::new();
+            let watch = proposal.watch.insert(Arc::new(Watch { id, older, found }));
+            watches
+                .get_or_insert_with(|| lock(&self.0))
+                .push(Arc::clone(watch));
+        }
+    }
+
+    fn unanswered(&self) -> MutexGuard<'_, Vec<Arc<Watch>>> {
+        let mut watches = lock(&self.0);
+        watches.retain(|watch| Arc::strong_count(watch) > 1);
+        watches
+    }
+
+    /// Records the outcomes that `ledger` holds. The ledger must not be in the middle of a batch.
+    pub(crate) fn look_up(&self, ledger: &Ledger, now: Instant) {
+        for watch in self
+            .unanswered()
+            .iter()
+            .filter(|it| it.found.get().is_none())
+        {
+            if let Lookup::Found(outcome) = ledger.lookup(watch.id)
+                && let EntryOutcome::Applied { applied_at: at, .. }
+                | EntryOutcome::ResponseForgotten { applied_at: at }
+                | EntryOutcome::Cancelled { cancelled_at: at } = outcome
+            {
+                watch.found.get_or_init(|| (Settled { at, outcome }, now));
+            }
+        }
+    }
+
+    /// Whether the outcome of an unanswered proposal was found. Called on every tick.
+    pub(crate) fn has_outcomes(&self) -> bool {
+        self.unanswered().iter().any(|it| it.found.get().is_some())
+    }
+}
+
+impl Proposal {
+    /// Whether to stop waiting for the leader, because this node's ledger has the outcome. `is_sent` is whether a
+    /// leader still has to answer the latest copy.
+    pub(crate) fn is_settled_locally(&self, is_sent: bool, now: Instant) -> bool {
+        let watch = self.watch.as_ref().filter(|_| self.copy_count > 0);
+        watch.is_some_and(|watch| {
+            watch.found.get().is_some_and(|(settled, found_at)| {
+                let is_only_copy = is_sent && self.copy_count == 1 && settled.at > watch.older;
+                !is_only_copy || now >= *found_at + LEADER_ANSWER_TIMEOUT
+            })
+        })
+    }
+}
