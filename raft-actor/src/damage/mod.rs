@@ -26,6 +26,7 @@ use raft_storage::{ReadEntries, StorageError};
 use crate::HealthWarning;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
+use crate::serving::successor::Reason;
 use crate::snapshots::NewLogStart;
 use watch::CheckPosition;
 
@@ -234,7 +235,7 @@ impl<P: Ports> Group<P> {
         let now = self.view.now.instant;
         let hands_over = self.healing.log_through.is_some()
             && self.healing.next_handover_at <= Some(now)
-            && self.hand_over("damaged entries");
+            && self.hand_over(Reason::DamagedEntries);
         if hands_over {
             self.healing.next_handover_at = Some(now + HANDOVER_INTERVAL);
         }

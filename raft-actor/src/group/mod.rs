@@ -217,8 +217,8 @@ impl<P: Ports> Group<P> {
     }
 
     fn tick(&mut self) {
-        self.report_and_check_leader();
-        self.transfer_leadership_if_disk_is_slow();
+        self.report_status();
+        self.review_leadership();
         self.update_majority_distance();
         self.check_components();
         self.expire_proposals();

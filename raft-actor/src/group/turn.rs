@@ -48,6 +48,7 @@ impl<P: Ports> Group<P> {
         let _span = self.span().entered();
         self.exclude_pause_from_log_time(now);
         self.view.now = now;
+        self.count_late_syncs();
         // Acknowledgements from peers that have lost data must be discarded before anything can advance the commit
         // index.
         self.discard_lost_acknowledgements();
@@ -97,7 +98,7 @@ impl<P: Ports> Group<P> {
             self.ports.write(std::mem::take(&mut self.outbox.writes));
         }
         self.admissions.report_join_steps(&self.view);
-        self.measure_own_disk();
+        self.sample_syncs();
         self.update_pacer();
         for apply in std::mem::take(&mut self.outbox.applies) {
             self.ports.deliver(ToDelivery::Apply(apply));

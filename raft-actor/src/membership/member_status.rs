@@ -1,10 +1,9 @@
 //! The status of the cluster's members as this node knows it, including their health if this node is the leader.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::membership::Configuration;
-use raft_core::{NodeId, PeerState, Raft, Role, Status};
+use raft_core::{NodeId, PeerState, Role, Status};
 
 use crate::membership::tolerance::{FailureTolerance, UnhealthyReason, compute_tolerance};
 use crate::view::{GroupView, Link};
@@ -55,26 +54,6 @@ impl<L: Link> GroupView<L> {
                 _ => Some(UnhealthyReason::NotConnected(trouble())),
             },
         }
-    }
-
-    /// Returns the healthy voter that is best suited to take over from this leader, among those for which `eligible`
-    /// returns true.
-    pub(crate) fn best_successor(
-        &self,
-        raft: &Raft,
-        eligible: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let (status, configuration) = (raft.status(), raft.configuration());
-        let candidates = status.peers.iter().filter(|peer| {
-            configuration.voters.contains(&peer.id)
-                && eligible(peer.id)
-                && self.unhealthy_reason(peer.id, &status).is_none()
-        });
-        let best = candidates.max_by_key(|peer| {
-            let (id, priority) = (peer.id, configuration.priority(peer.id));
-            (self.is_reliable(id), priority, peer.matched, Reverse(id))
-        });
-        best.map(|peer| peer.id)
     }
 
     /// Whether this node has been the leader for twice the minimum election timeout, so that all healthy nodes have had

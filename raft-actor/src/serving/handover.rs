@@ -14,14 +14,14 @@
 use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
-use raft_core::{Input, NodeId, PreVote, Raft, Term};
+use raft_core::{NodeId, PreVote, Raft, Term};
 use raft_net::Frame;
 
 use crate::config::TICK;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::ledger::Versions;
 use crate::membership::requests::Op;
+use crate::serving::successor::Reason;
 use crate::serving::{REPORT_INTERVAL, StatusReport};
 use crate::view::{GroupView, Lifecycle};
 
@@ -83,6 +83,8 @@ pub(crate) struct HandoverState {
     /// When another voter first became able to take over from this leader, which cannot serve requests.
     successor_ready_since: Option<Instant>,
     pub(crate) stalls: LeaderStalls,
+    /// The earliest time of the next transfer for a failed snapshot.
+    pub(super) next_snapshot_transfer_at: Instant,
 }
 
 impl HandoverState {
@@ -93,14 +95,14 @@ impl HandoverState {
             stalled_since: None,
             successor_ready_since: None,
             stalls: LeaderStalls::default(),
+            next_snapshot_transfer_at: now,
         }
     }
 }
 
 impl<P: Ports> Group<P> {
-    /// Sends status reports to the peers when necessary, and transfers the leadership if this leader cannot serve
-    /// requests. Called on every tick.
-    pub(crate) fn report_and_check_leader(&mut self) {
+    /// Updates whether this node can serve, and sends status reports to the peers when necessary. Called on every tick.
+    pub(crate) fn report_status(&mut self) {
         let now = self.view.now.instant;
         let (progress, activity) = (self.ports.applied(), self.backlog.applier_activity());
         self.view.serving.watch_applier(progress, activity, now);
@@ -110,19 +112,20 @@ impl<P: Ports> Group<P> {
             self.leader_handover.leader_seen_at = now;
         }
         let (report, (last, at)) = (self.status_report(), self.leader_handover.last_report);
-        let has_changed = (report.serves, report.library) != (last.serves, last.library);
-        if has_changed || now >= at + REPORT_INTERVAL {
+        let urgent = |it: StatusReport| {
+            (
+                it.serves,
+                it.library,
+                it.has_failed_snapshot,
+                it.is_stopping,
+            )
+        };
+        if urgent(report) != urgent(last) || now >= at + REPORT_INTERVAL {
             self.leader_handover.last_report = (report, now);
             for id in self.view.peers.keys().copied().collect::<Vec<_>>() {
                 self.send_report(id);
             }
             self.replace_outdated_leader();
-        }
-        self.transfer_leadership_if_stalled();
-        let peers = self.view.peers.keys().copied();
-        let unreliable = peers.filter(|id| !self.view.is_reliable(*id)).collect();
-        if let Lifecycle::Running(raft) = &mut self.view.life {
-            raft.set_unreliable(unreliable);
         }
     }
 
@@ -138,6 +141,8 @@ impl<P: Ports> Group<P> {
             last: view.raft().map(Raft::last),
             best: Some(view.serving.own_best.index),
             is_damaged: self.is_damaged(),
+            has_failed_snapshot: self.snapshots.has_failed(view.now.instant),
+            is_stopping: view.life.running().is_none() || self.leave_state.is_requested(),
         }
     }
 
@@ -169,7 +174,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn transfer_leadership_if_stalled(&mut self) {
+    pub(super) fn transfer_leadership_if_stalled(&mut self) {
         let (view, state) = (&self.view, &mut self.leader_handover);
         let (now, progress) = (view.now.instant, view.serving.progress);
         let is_stuck = view.leads() && !view.can_serve(view.id);
@@ -190,45 +195,19 @@ impl<P: Ports> Group<P> {
                  voter that can serve and has applied entry {index} will take over"
             );
         }
-        let is_ahead = |id| {
-            view.peers.get(&id).is_some_and(|peer| match peer.report() {
-                Some(report) => report.applied >= index,
-                None => {
-                    let theirs = Versions::of(peer.abilities);
-                    progress.is_waiting_for_upgrade && !progress.supported.supports(theirs)
-                }
-            })
-        };
-        let Some(to) = view.best_successor(raft, is_ahead) else {
+        let has_successor = self.successor(Reason::CannotServe(index)).is_some();
+        let state = &mut self.leader_handover;
+        if !has_successor {
             state.successor_ready_since = None;
             return;
-        };
+        }
         let since = *state.successor_ready_since.get_or_insert(now);
         state.stalls.last_seen = Some(now);
         let wait = state.stalls.transfer_delay(view.max_lag());
         if progress.is_waiting_for_upgrade || now >= since + wait {
             state.successor_ready_since = None;
-            if self
-                .step(Input::TransferLeadership { to: Some(to) })
-                .is_none()
-            {
-                tracing::warn!(%to, "transferring the leadership to node {to}, because this node cannot serve");
-            }
+            self.hand_over(Reason::CannotServe(index));
         }
-    }
-
-    /// Lets another voter lead, because a follower needs what this leader cannot send. Returns whether that has begun.
-    pub(crate) fn hand_over(&mut self, needed: &str) -> bool {
-        let successor = self
-            .view
-            .as_leader()
-            .and_then(|raft| self.view.best_successor(raft, |_| true));
-        let to = successor.filter(|to| {
-            self.step(Input::TransferLeadership { to: Some(*to) })
-                .is_none()
-        });
-        to.inspect(|to| tracing::warn!(%to, "transferring the leadership to node {to}, because a follower needs {needed}"))
-            .is_some()
     }
 
     /// Whether this node is a voter, and would be able to serve requests as the leader.

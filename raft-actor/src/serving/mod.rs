@@ -6,7 +6,7 @@
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
-//! [`handover`] acts on the result.
+//! [`handover`] acts on the result, and [`successor`] chooses the next leader.
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
@@ -16,10 +16,11 @@
 
 pub(crate) mod handover;
 pub(crate) mod slow_disk;
+pub(crate) mod successor;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
+use crate::labels::Labels;
 use crate::ledger::{ApplyProgress, Versions};
 use crate::view::log_clock::LogTime;
 use crate::view::{GroupView, Lifecycle, Peer};
@@ -47,8 +49,8 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
 /// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`], a MessagePack array of
-/// the fields up to `library`, each further field, and the sender's [labels](crate::labels) if it has any. It is not
-/// answered. Later versions can append bytes to the encoding.
+/// the fields up to `library`, each field up to `is_damaged`, the sender's [labels](crate::labels) or nil, and each
+/// further field. It is not answered. Later versions can append bytes to the encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
     pub(crate) serves: bool,
@@ -69,34 +71,44 @@ pub(crate) struct StatusReport {
     /// Whether the sender has damage that it has not repaired. Older releases do not send it.
     #[serde(skip)]
     pub(crate) is_damaged: bool,
+    /// Whether the sender's last attempt to take a snapshot has failed recently. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) has_failed_snapshot: bool,
+    /// Whether the sender is shutting down or leaving the cluster. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) is_stopping: bool,
 }
 
 impl StatusReport {
-    pub(crate) fn encode(
-        &self,
-        labels: Option<&crate::labels::Labels>,
-    ) -> Result<Bytes, crate::CodecError> {
+    pub(crate) fn encode(&self, labels: Option<&Labels>) -> Result<Bytes, crate::CodecError> {
         let mut bytes = REPORT_TAG.to_vec();
         rmp_serde::encode::write(&mut bytes, self)
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
             .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
-            .and_then(|()| labels.map_or(Ok(()), |it| rmp_serde::encode::write(&mut bytes, it)))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &labels))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
             .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
         Ok(bytes.into())
     }
 
-    /// Returns the report, and the bytes that follow its fields.
+    /// Returns the report, and the bytes from its labels on.
     pub(crate) fn decode(data: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = data.strip_prefix(&REPORT_TAG)?;
         let report = rmp_serde::from_read(&mut rest).ok()?;
-        let report = Self {
+        let mut report = Self {
             last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
             ..report
         };
-        Some((report, rest))
+        let labels = rest;
+        if rmp_serde::from_read::<_, Option<Labels>>(&mut rest).is_ok() {
+            report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
+            report.is_stopping = rmp_serde::from_read(&mut rest).unwrap_or_default();
+        }
+        Some((report, labels))
     }
 }
 
@@ -191,6 +203,8 @@ pub(crate) struct Serving {
     not_applying: Standstill,
     /// For how long the applier has done nothing at all, not even its periodic tasks.
     blocked: Standstill,
+    /// For each voter, how many of its recent syncs were [late](slow_disk). Empty unless this node leads.
+    late_syncs: BTreeMap<NodeId, u32>,
 }
 
 impl Serving {

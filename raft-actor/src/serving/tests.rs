@@ -41,19 +41,28 @@ fn the_report_encoding_is_stable_and_allows_appended_bytes() {
         library: Some(2),
         last: Some(LogId { term, index }),
         best: Some(LogIndex(7)),
+        has_failed_snapshot: true,
         ..serving()
     };
     let bytes = [
-        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2,
+        1, 6, 0x96, 0xc3, 0xc2, 10, 8, 0x92, 3, 4, 2, 0x92, 3, 11, 7, 0xc2, 0xc0, 0xc3, 0xc2,
     ];
     assert_eq!(report.encode(None).unwrap(), bytes[..]);
     let labels = [("a".to_owned(), "b".to_owned())].into();
+    report.is_stopping = true;
+    let labelled = report.encode(Some(&labels)).unwrap();
+    assert_eq!(labelled[16..], *b"\x81\xa1a\xa1b\xc3\xc3");
+    let (decoded, rest) = StatusReport::decode(&labelled).unwrap();
+    // Older releases read the labels in the same way, and ignore what follows.
     assert_eq!(
-        report.encode(Some(&labels)).unwrap()[16..],
-        *b"\x81\xa1a\xa1b"
+        (decoded, rmp_serde::from_slice(rest).unwrap()),
+        (report, labels)
     );
+    report.is_stopping = false;
     let longer = [&bytes[..], b"more"].concat();
-    assert_eq!(StatusReport::decode(&longer), Some((report, &b"more"[..])));
+    assert_eq!(StatusReport::decode(&longer).unwrap().0, report);
+    report.has_failed_snapshot = false;
+    assert_eq!(StatusReport::decode(&bytes[..16]).unwrap().0, report);
     report.best = None;
     assert_eq!(StatusReport::decode(&bytes[..14]).unwrap().0, report);
     report.last = None;
@@ -247,6 +256,32 @@ fn each_failure_as_the_leader_doubles_the_time_until_a_peer_is_reliable() {
     assert!(!view.is_reliable(peer), "it is paused");
     report(&mut view, peer, |_| {});
     assert!(!view.is_reliable(peer), "it was paused");
+}
+
+#[test]
+fn the_successor_is_a_voter_without_a_reason_to_hand_over() {
+    let successor = |edit: fn(&mut StatusReport), late_syncs| {
+        let [mut view, one, other] = cluster_views();
+        let (first, second) = (one.id.min(other.id), one.id.max(other.id));
+        report(&mut view, first, edit);
+        report(&mut view, second, |_| {});
+        view.serving.late_syncs.insert(first, late_syncs);
+        let best =
+            |ids: &[NodeId]| view.best_successor(view.raft().unwrap(), |id| ids.contains(&id));
+        // Whether the first voter is chosen among both, and whether it is chosen if there is no other.
+        (
+            best(&[first, second]) == Some(first),
+            best(&[first]).is_some(),
+        )
+    };
+    assert_eq!(successor(|_| {}, 1), (true, true));
+    assert_eq!(successor(|_| {}, 40), (false, true));
+    assert_eq!(successor(|it| it.is_damaged = true, 0), (false, true));
+    assert_eq!(
+        successor(|it| it.has_failed_snapshot = true, 0),
+        (false, true)
+    );
+    assert_eq!(successor(|it| it.is_stopping = true, 0), (false, false));
 }
 
 #[test]

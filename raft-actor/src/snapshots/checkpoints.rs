@@ -118,6 +118,13 @@ impl<P: Ports> Group<P> {
     /// Takes a full snapshot if one is wanted, and returns whether checkpoints pause. Called on every tick.
     pub(super) fn serve_snapshot_requests(&mut self) -> bool {
         self.take_wanted_snapshot();
+        // A follower keeps waiting after a failed attempt. Otherwise, Raft would wait longer before each new request.
+        if self.view.leads() && self.snapshots.has_checkpoint() && self.has_waiting_follower() {
+            self.snapshots
+                .checkpoints
+                .wanted_index
+                .get_or_insert_default();
+        }
         if self.snapshots.checkpoints.wanted_index.is_none() {
             // Raft then asks again, for the new snapshot.
             for to in std::mem::take(&mut self.snapshots.checkpoints.waiting_peers) {

@@ -371,11 +371,7 @@ impl<P: Ports> Group<P> {
                 if why.contains(DAMAGED_DATABASE) && !std::mem::replace(found_damage, true) {
                     self.observer.metrics.node.damage_found.increment(1);
                 }
-                self.snapshots.on_write_failed(why, now);
-                if !self.snapshots.checkpoints.waiting_peers.is_empty() {
-                    self.hand_over("a snapshot");
-                }
-                return;
+                return self.snapshots.on_write_failed(why, now);
             }
         };
         let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);

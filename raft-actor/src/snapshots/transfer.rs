@@ -1,14 +1,49 @@
 //! Sends snapshots to peers, and accepts snapshots from peers.
 
+use std::time::Instant;
+
 use raft_core::{Input, InstallSnapshot, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
 
+use super::file::SnapshotKind;
+use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
 use crate::metrics::SnapshotEvent;
 use crate::view::Link;
 
+impl SnapshotSchedule {
+    /// Whether the last attempt to take a full snapshot has failed, and is recent or is being repeated.
+    pub(crate) fn has_failed(&self, now: Instant) -> bool {
+        let (retry_at, failures) = self.retries[SnapshotKind::Full as usize];
+        let is_repeated =
+            self.kind == SnapshotKind::Full && !matches!(self.stage, SnapshotStage::Idle);
+        failures > 0 && (is_repeated || retry_at.is_some_and(|at| now < at + super::WARNING_TIME))
+    }
+}
+
 impl<P: Ports> Group<P> {
+    /// Whether a connected follower waits for a snapshot that this node has yet to take.
+    pub(super) fn has_waiting_follower(&self) -> bool {
+        let mut waiting = self.snapshots.checkpoints.waiting_peers.iter();
+        waiting.any(|id| self.view.peers.get(id).is_some_and(|peer| peer.connected))
+            || self.healing.is_follower_waiting(self.view.now.instant)
+    }
+
+    /// Whether a follower waits for a snapshot that this node may not try to take yet.
+    pub(crate) fn is_withholding_snapshot(&self) -> bool {
+        self.has_waiting_follower()
+            && !self
+                .snapshots
+                .may_try(SnapshotKind::Full, self.view.now.instant)
+    }
+
+    /// Whether this node is taking a snapshot for a follower, or is sending one.
+    pub(crate) fn is_providing_snapshot(&self) -> bool {
+        !self.snapshots.checkpoints.transfers.is_empty()
+            || self.has_waiting_follower() && !self.is_withholding_snapshot()
+    }
+
     /// Sends this node's snapshot to a peer. The result of the transfer is later passed to Raft.
     pub(crate) fn send_snapshot(&mut self, to: NodeId, message: InstallSnapshot) {
         if self.delays_transfer(to, message.snapshot.last) {
