@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod backlog;
 mod bounds;
 mod changes;
 mod check;
@@ -17,6 +18,7 @@ mod elections;
 mod first;
 mod forming;
 mod handle;
+mod handovers;
 mod identity;
 mod labels;
 mod leader_task;

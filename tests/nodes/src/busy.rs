@@ -86,6 +86,26 @@ impl World {
         });
     }
 
+    /// Lets the node on host `at` propose a burst of slow commands, and then replaces the leader. The timeouts end
+    /// before the backlog does, so `outcome-known` requires that the callers get the outcomes of the first copies.
+    pub(crate) fn change_leader_under_backlog(&mut self, at: usize) {
+        for host in &self.hosts {
+            host.apply_delay.set_per_command(APPLY_MS);
+        }
+        let backlog_ms = APPLY_MS * IN_FLIGHT as u64;
+        for _ in 0..IN_FLIGHT {
+            let timeout = Duration::from_millis(self.random.between(backlog_ms / 2, backlog_ms));
+            let (command, message) = self.command(Duration::ZERO);
+            self.propose(at, command, (message.timeout(timeout), timeout), |_, _| {});
+        }
+        let (delay, other) = (self.random.between(1, 1_000), self.random_host());
+        self.after(delay, move |world| match world.hosts[other].node_id {
+            Some(id) if world.leader == Some(at) => world.request_transfer(at, id),
+            _ => world.end_leader(),
+        });
+        self.after(backlog_ms + 500, Self::end_persistent_fault);
+    }
+
     fn leader_node(&self) -> Option<&Node> {
         self.hosts[self.leader?].node.as_ref()
     }

@@ -1,4 +1,7 @@
 //! Simulated applications that propose commands, read the state, and wait for every answer.
+//!
+//! Invariant that is checked (`outcome-known`): a running node does not call the outcome of a command with an id
+//! unknown if it has applied that command since the call began.
 
 use std::time::Duration;
 
@@ -165,7 +168,7 @@ impl World {
             }
             for (command, result) in commands.into_iter().zip(results) {
                 world.counts.add_if(result.is_ok(), Event::CommittedInBatch);
-                world.check_outcome(command, &result);
+                world.check_outcome(at, command, &result);
             }
         });
     }
@@ -208,7 +211,7 @@ impl World {
     ) {
         let (leader, request) = (self.leader, self.submission(at, command, message));
         let check = move |world: &mut Self, result: ProposeResult| {
-            world.check_outcome(command, &result);
+            world.check_outcome(at, command, &result);
             if result.is_ok() && leader.is_some() {
                 let has_changed = world.leader.is_some() && leader != world.leader;
                 let counts = &mut world.counts;
@@ -221,7 +224,7 @@ impl World {
     }
 
     /// Checks the outcome of a command that is proposed only once.
-    fn check_outcome(&mut self, command: CommandId, result: &ProposeResult) {
+    fn check_outcome(&mut self, at: usize, command: CommandId, result: &ProposeResult) {
         match result {
             Ok(committed) => self.check_committed(command, committed),
             Err(ProposeError::Refused { index, .. }) => {
@@ -239,10 +242,30 @@ impl World {
                     _ => Event::NotApplied,
                 });
             }
-            Err(_) => {
+            Err(error) => {
+                self.check_outcome_known(at, command, error);
                 self.unknown_outcomes.push(command);
                 self.counts.add(Event::Unknown);
             }
+        }
+    }
+
+    /// Whether the node on host `at` is running, and has applied `command`.
+    pub(crate) fn has_applied(&self, at: usize, command: CommandId) -> bool {
+        let history = self.history.lock();
+        let node = self.hosts[at].node.as_ref().filter(|_| self.is_up(at));
+        node.zip(history.position_of(command))
+            .is_some_and(|(node, (_, index))| node.status().applied.0 >= index)
+    }
+
+    /// Checks `outcome-known` for an error that a caller has just received.
+    pub(crate) fn check_outcome_known(&self, at: usize, command: CommandId, error: &ProposeError) {
+        if matches!(error, ProposeError::Unknown { id: Some(_), .. })
+            && self.has_applied(at, command)
+        {
+            self.fail(format!(
+                "outcome-known: n{at} has applied command {command}, but says: {error}"
+            ));
         }
     }
 

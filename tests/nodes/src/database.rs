@@ -51,6 +51,8 @@ pub(crate) struct Database {
     /// Whether an operation has failed in a way that must stop the current process.
     pub(crate) has_failed: bool,
     has_failed_snapshot: bool,
+    /// Whether every full snapshot fails.
+    pub(crate) is_full: bool,
 }
 
 /// A handle to a database, shared by its host and the state machine.
@@ -69,6 +71,7 @@ impl SharedDatabase {
             is_faulty: false,
             has_failed: false,
             has_failed_snapshot: false,
+            is_full: false,
         })))
     }
 
@@ -99,7 +102,7 @@ impl Database {
     /// Returns the records as they follow the state in a snapshot.
     pub(crate) fn snapshot(&mut self) -> io::Result<Vec<u8>> {
         // After a second failure, the library would wait for longer than a cluster may take to recover.
-        if self.is_faulty && !self.has_failed_snapshot && self.random.permille(30) {
+        if self.is_full || self.is_faulty && !self.has_failed_snapshot && self.random.permille(30) {
             self.has_failed_snapshot = true;
             self.count(Event::FullSnapshotFailed);
             return Err(io::Error::other("the disk is full"));

@@ -96,6 +96,11 @@ sim::events! {
     TrialBlockedRead = "trial: a read blocks the leader of an idle cluster",
     TrialSlowTask = "trial: the task of every leader begins with a slow read",
     TrialSlowDisk = "trial: the disk of the leader is much slower than the others",
+    TrialChangeUnderBacklog = "trial: the leader changes under a backlog",
+    TrialHandovers = "trial: priorities, slow disks and failing snapshots are combined",
+    PreferredLeaderYielded = "a preferred node did not lead, because it could not take a snapshot",
+    SeveralSlowDisks = "several voters had slow disks",
+    NoSnapshotAnywhere = "a follower needed a snapshot that no voter could take",
     ReadyUnderBacklog = "all nodes were ready, although none had applied what was committed 3 seconds ago",
     FaultyNodeStale = "the node with the fault of a trial could not serve",
 }

@@ -4,9 +4,9 @@
 //! and are retried, how callers are answered, when reads are confirmed, and how a node starts, fails and stops.
 //!
 //! Read the modules in this order: `simulation` and `hosts` (a run and its nodes); `faults`, `members`, `list_start`,
-//! `recovery`, `trials` and `busy` (what happens); `callers`, `sessions`, `subscribers`, `history`, `order`, `timers`
-//! and `log_time` (what is checked); `machine`, `database` and `on_disk` (the state machines); `connections`, `links`
-//! and `queue` (the network and the time); `events` (what must occur).
+//! `recovery`, `trials`, `busy` and `handovers` (what happens); `callers`, `sessions`, `subscribers`, `history`,
+//! `order`, `timers` and `log_time` (what is checked); `machine`, `database` and `on_disk` (the state machines);
+//! `connections`, `links` and `queue` (the network and the time); `events` (what must occur).
 
 mod busy;
 mod callers;
@@ -14,6 +14,7 @@ mod connections;
 mod database;
 mod events;
 mod faults;
+mod handovers;
 mod history;
 mod hosts;
 mod links;

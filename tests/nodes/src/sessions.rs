@@ -81,6 +81,7 @@ impl World {
         };
         let asked = match kind {
             0 => {
+                let was_applied_here = self.has_applied(at, command);
                 let request = self.submission(at, command, attempt.message.clone());
                 let check = move |world: &mut Self, result| match result {
                     Ok(committed) => {
@@ -93,7 +94,13 @@ impl World {
                         };
                         world.schedule_next_command(id, last_used_at);
                     }
-                    Err(error) => world.on_attempt_failed(attempt, &error),
+                    Err(error) => {
+                        // A blocked state machine cannot look up what it has applied before the call.
+                        if !was_applied_here {
+                            world.check_outcome_known(at, command, &error);
+                        }
+                        world.on_attempt_failed(attempt, &error);
+                    }
                 };
                 self.send_request(at, ("a proposal with an id", TIMEOUT), request, check)
             }

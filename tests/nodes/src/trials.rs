@@ -36,7 +36,7 @@ const MAX_TIMER_DELAY_MS: [u64; 2] = [300, 3_000];
 /// How long the persistent fault on one node lasts, in milliseconds.
 const PERSISTENT_FAULT_MS: u64 = 8_000;
 
-const PERSISTENT_FAULTS: [Event; 15] = [
+const PERSISTENT_FAULTS: [Event; 20] = [
     Event::TrialBlocked,
     Event::TrialSlow,
     Event::TrialReplay,
@@ -53,6 +53,12 @@ const PERSISTENT_FAULTS: [Event; 15] = [
     Event::TrialBlockedRead,
     Event::TrialSlowTask,
     Event::TrialSlowDisk,
+    Event::TrialChangeUnderBacklog,
+    // This trial has many variants, most of which need databases or five voters.
+    Event::TrialHandovers,
+    Event::TrialHandovers,
+    Event::TrialHandovers,
+    Event::TrialHandovers,
 ];
 
 impl World {
@@ -111,6 +117,8 @@ impl World {
             Event::TrialBlockedRead => return self.block_idle_leader(),
             Event::TrialSlowTask => return self.run_slow_leader_tasks(),
             Event::TrialSlowDisk => return self.slow_down_leader_disk(),
+            Event::TrialChangeUnderBacklog => return self.change_leader_under_backlog(faulty),
+            Event::TrialHandovers => return self.run_handovers(),
             _ => return self.run_idle_cluster(faulty),
         }
         if trial != Event::TrialPauses && trial != Event::TrialLostEntries {
@@ -257,7 +265,7 @@ impl World {
     }
 
     /// Proposes a command every `ms` milliseconds on a random node other than `faulty`. Each proposal must succeed.
-    fn keep_proposing(&mut self, ms: u64, faulty: usize, until: Duration) {
+    pub(crate) fn keep_proposing(&mut self, ms: u64, faulty: usize, until: Duration) {
         self.every_ms(ms, move |world| {
             let at = world.random_host();
             if at != faulty && world.hosts[at].pending_requests.len() < 8 {
@@ -379,7 +387,7 @@ impl World {
         });
     }
 
-    fn end_leader(&mut self) {
+    pub(crate) fn end_leader(&mut self) {
         match (self.leader, self.random.permille(500)) {
             (Some(leader), true) => self.crash(leader),
             (Some(leader), false) => self.shut_down(leader),

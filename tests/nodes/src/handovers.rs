@@ -1,0 +1,116 @@
+//! The trial that combines the reasons for a handover: priorities, slow disks, and databases that cannot be copied
+//! for a follower that returns after the log was compacted.
+//!
+//! - `stable`: the leader changes at most once for each priority, slow disk and failing database.
+//! - `hands-over`: in the end, a leader has a slow disk only if no fast voter could replace it.
+//! - `catches-up`: the follower catches up if any other voter can take a snapshot.
+
+use std::time::Duration;
+
+use raft_actor::ChangeMembership;
+use raft_actor::simulation::Node;
+
+use crate::events::Event;
+use crate::simulation::{TIMEOUT, World, trace};
+
+/// How long the follower is offline, in milliseconds.
+const OFFLINE_MS: u64 = 3_000;
+/// How long the trial lasts, in milliseconds.
+const TRIAL_MS: u64 = 30_000;
+/// The same if no node can take a snapshot. This is longer than a node remembers a single failure.
+const LONG_TRIAL_MS: u64 = 110_000;
+
+impl World {
+    pub(crate) fn run_handovers(&mut self) {
+        let leader = self.leader.unwrap_or_default();
+        let mut others: Vec<usize> = self.used_hosts().filter(|at| *at != leader).collect();
+        let max_slow = others.len() / 2;
+        let follower = others.pop().unwrap_or(leader);
+        others.insert(0, leader);
+        // Each fault hits the first few nodes, so that it affects the leader and its usual successors.
+        let mut choose = |max: usize| {
+            let count = self.random.below(max as u64 + 1) as usize;
+            others[..count.min(others.len())].to_vec()
+        };
+        let (preferred, slow) = (choose(2), choose(max_slow));
+        let mut failing = choose(others.len() + 1);
+        failing.retain(|at| self.hosts[*at].on_disk.is_some());
+        trace!(
+            self,
+            "n{follower} returns; preferred {preferred:?}, slow {slow:?}, failing {failing:?}"
+        );
+
+        let ids = preferred.iter().filter_map(|at| self.hosts[*at].node_id);
+        let change = ids.fold(ChangeMembership::new(), |change, id| change.priority(id, 5));
+        if !preferred.is_empty() {
+            self.change(leader, change, Event::Prioritised, |_| true);
+        }
+        let (now, all_fail) = (self.queue.now(), failing == others);
+        let after = |ms| now + Duration::from_millis(ms);
+        let until = after(if all_fail { LONG_TRIAL_MS } else { TRIAL_MS });
+        self.hosts[follower].down_until = after(OFFLINE_MS);
+        self.hosts[follower].snapshots_blocked_until = after(2 * OFFLINE_MS);
+        self.crash(follower);
+        self.keep_proposing(10, follower, after(OFFLINE_MS));
+        self.keep_proposing(80, follower, after(TRIAL_MS));
+        self.set_snapshots_failing(&failing, true);
+        let slowed = slow.clone();
+        self.after(OFFLINE_MS, move |world| {
+            for at in slowed {
+                world.hosts[at].has_slow_disk = true;
+            }
+        });
+
+        let (before, commit) = (self.past_leaders.len(), self.commit);
+        self.run_at(until, move |world| {
+            let changes = world.past_leaders.len() - before;
+            let leader = world.leader.unwrap_or(leader);
+            let node = world.hosts[follower].node.as_ref();
+            let has_caught_up =
+                node.is_some_and(|it| it.can_serve() && it.status().applied > commit);
+            let could_replace = |at: &usize| {
+                !slow.contains(at)
+                    && !failing.contains(at)
+                    && preferred.contains(at) >= preferred.contains(&leader)
+            };
+            if changes > preferred.len() + slow.len() + failing.len() {
+                world.fail(format!("stable: the leader has changed {changes} times"));
+            } else if !has_caught_up && !all_fail {
+                world.fail(format!(
+                    "catches-up: n{follower} still waits for a snapshot"
+                ));
+            } else if slow.contains(&leader) && others.iter().any(could_replace) {
+                world.fail(format!("hands-over: n{leader} leads, but its disk is slow"));
+            }
+            let has_yielded =
+                failing.iter().any(|at| preferred.contains(at)) && !preferred.contains(&leader);
+            world
+                .counts
+                .add_if(has_yielded, Event::PreferredLeaderYielded);
+            world.counts.add_if(slow.len() > 1, Event::SeveralSlowDisks);
+            world
+                .counts
+                .add_if(!has_caught_up, Event::NoSnapshotAnywhere);
+            world.set_snapshots_failing(&failing, false);
+            // The next automatic attempt can be later than a cluster may take to recover.
+            for at in failing {
+                world.send_request(
+                    at,
+                    ("a request for a snapshot", TIMEOUT),
+                    Node::take_snapshot,
+                    |_, _| {},
+                );
+            }
+            world.end_persistent_fault();
+        });
+    }
+
+    fn set_snapshots_failing(&mut self, hosts: &[usize], fails: bool) {
+        for on_disk in hosts
+            .iter()
+            .filter_map(|at| self.hosts[*at].on_disk.as_ref())
+        {
+            on_disk.database.lock().is_full = fails;
+        }
+    }
+}
