@@ -166,7 +166,7 @@ impl Healing {
 impl<P: Ports> Group<P> {
     /// Whether the log, the snapshot or the database is known to be damaged.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.healing.is_damaged() || self.snapshots.is_database_damaged()
+        self.healing.is_damaged() || self.snapshots.is_database_damaged
     }
 
     pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
@@ -263,7 +263,7 @@ impl<P: Ports> Group<P> {
         // A new snapshot needs an entry after the current one, which only a majority can commit.
         let is_applied =
             healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
-        let is_in_database = self.snapshots.is_database_damaged();
+        let is_in_database = self.snapshots.is_database_damaged;
         let can_heal = !is_in_database
             && (healing.has_machine || healing.log_through.is_none())
             && (is_applied
@@ -278,10 +278,16 @@ impl<P: Ports> Group<P> {
         let can_be_replaced = voters.is_some_and(|all| {
             all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
         });
+        let has_whole_log = view
+            .raft()
+            .is_some_and(|raft| raft.status().log_start.index == LogIndex::ZERO);
         HealthWarning::Damaged {
             can_heal,
             can_be_replaced,
             is_in_database,
+            can_rebuild: is_in_database
+                && !healing.is_damaged()
+                && (has_whole_log || self.snapshots.is_full_through(LogIndex(1))),
         }
     }
 

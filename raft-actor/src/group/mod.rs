@@ -263,7 +263,10 @@ impl<P: Ports> Group<P> {
             FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
             FromDelivery::CaptureUnsupported => self.snapshots.on_capture_unsupported(),
             FromDelivery::Restored { cluster, bytes } => {
-                self.snapshots.snapshot_bytes = bytes;
+                (
+                    self.snapshots.snapshot_bytes,
+                    self.snapshots.is_database_damaged,
+                ) = (bytes, false);
                 if let Some(cluster) = cluster {
                     self.check_snapshot_cluster(cluster);
                 }

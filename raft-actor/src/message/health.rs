@@ -197,7 +197,10 @@ pub enum HealthWarning {
     },
     /// This node's log, snapshot or database is damaged. The node keeps voting, but may refuse its folder at the next
     /// start.
-    #[error("{}", describe_damage(*.can_heal, *.can_be_replaced, *.is_in_database))]
+    #[error("{}", match .is_in_database {
+        true => describe_database_damage(*.can_rebuild, *.can_be_replaced),
+        false => describe_damage(*.can_heal, *.can_be_replaced),
+    })]
     #[non_exhaustive]
     Damaged {
         /// Whether the node is repairing the damage with a new snapshot. For a damaged entry, it needs a state machine
@@ -207,6 +210,8 @@ pub enum HealthWarning {
         can_be_replaced: bool,
         /// Whether the database of the [`DiskStateMachine`](crate::DiskStateMachine) is damaged or has lost files.
         is_in_database: bool,
+        /// Whether the node can rebuild that database at its next start, from a full snapshot or its whole log.
+        can_rebuild: bool,
     },
     /// The disk of the data folder has less than 1.25 times the free space that the next snapshot needs. Without a
     /// snapshot, this node cannot send its state to another node or to a backup.
@@ -236,17 +241,26 @@ pub enum HealthWarning {
     },
 }
 
-fn describe_damage(can_heal: bool, can_be_replaced: bool, is_in_database: bool) -> &'static str {
+fn describe_database_damage(can_rebuild: bool, can_be_replaced: bool) -> &'static str {
+    match (can_rebuild, can_be_replaced) {
+        (true, _) => {
+            "this node's database is damaged or has lost files. Stop the node, move `state` out of its data folder, and \
+             start it again: it then rebuilds the database from its snapshot and its log"
+        }
+        (false, true) => {
+            "this node's database is damaged or has lost files, and its log is too short to rebuild it. Run `raftctl \
+             snapshot` on the other nodes to check their databases. If that succeeds on a majority, replace this node"
+        }
+        (false, false) => {
+            "this node's database is damaged or has lost files, its log is too short to rebuild it, and no majority is \
+             healthy without it. Keep the node running, and start any voters that are down. If all nodes are damaged, \
+             save what you can still read, and restore a backup"
+        }
+    }
+}
+
+fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
     match (can_heal, can_be_replaced) {
-        (_, true) if is_in_database => {
-            "this node's database is damaged or has lost files; the node's log output has the details. A majority is \
-             healthy without this node, so replace it now"
-        }
-        (_, false) if is_in_database => {
-            "this node's database is damaged or has lost files, and no majority is healthy without it. Keep the node \
-             running and start any voters that are down: after a restart, it can rebuild the database only from a full \
-             snapshot or a log that begins at entry 1"
-        }
         (true, _) => {
             "this node is repairing damage in its data folder: do not restart it until it has finished"
         }

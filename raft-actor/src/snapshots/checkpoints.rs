@@ -50,7 +50,7 @@ impl SnapshotSchedule {
     }
 
     /// Whether the snapshot, if there is one, has the whole state and covers `index`.
-    pub(super) fn is_full_through(&self, index: LogIndex) -> bool {
+    pub(crate) fn is_full_through(&self, index: LogIndex) -> bool {
         !self.has_checkpoint() && self.snapshot_index >= index
     }
 }

@@ -92,8 +92,9 @@ pub(crate) struct SnapshotSchedule {
     kind: SnapshotKind,
     /// For each kind, the earliest time of the next attempt, and the number of consecutive attempts that have failed.
     retries: [(Option<Instant>, u32); 2],
-    /// For each kind, whether an attempt has found the database damaged since the last successful one.
-    found_damage: [bool; 2],
+    /// Whether an attempt has found the database damaged, and no full snapshot has been taken or restored since. The log
+    /// may then be needed for a rebuild, so there are no checkpoints.
+    pub(crate) is_database_damaged: bool,
     /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
@@ -137,7 +138,7 @@ impl SnapshotSchedule {
             stage: SnapshotStage::Idle,
             kind: SnapshotKind::Full,
             retries: Default::default(),
-            found_damage: [false; 2],
+            is_database_damaged: false,
             waiting_callers: Vec::new(),
             pending_writes: VecDeque::new(),
         }
@@ -176,10 +177,6 @@ impl SnapshotSchedule {
 
     pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
         self.snapshot_index < index
-    }
-
-    pub(crate) fn is_database_damaged(&self) -> bool {
-        self.found_damage.contains(&true)
     }
 
     fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
@@ -265,7 +262,7 @@ impl<P: Ports> Group<P> {
         // A checkpoint needs a further commit, which may depend on the follower that waits.
         let is_awaited =
             self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
-        let kind = match schedule.is_on_disk && !is_awaited {
+        let kind = match schedule.is_on_disk && !is_awaited && !schedule.is_database_damaged {
             true => SnapshotKind::Checkpoint,
             false => SnapshotKind::Full,
         };
@@ -277,7 +274,7 @@ impl<P: Ports> Group<P> {
         let target = self
             .healing
             .snapshot_target(progress.index, now)
-            .or(is_unused.then_some(LogIndex::ZERO));
+            .or((is_unused || schedule.is_database_damaged).then_some(LogIndex::ZERO));
         let is_due = match target {
             Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
@@ -367,7 +364,7 @@ impl<P: Ports> Group<P> {
             Ok(info) => info.bytes,
             Err(why) => {
                 self.observer.snapshot(SnapshotEvent::CreationFailed);
-                let found_damage = &mut self.snapshots.found_damage[self.snapshots.kind as usize];
+                let found_damage = &mut self.snapshots.is_database_damaged;
                 if why.contains(DAMAGED_DATABASE) && !std::mem::replace(found_damage, true) {
                     self.observer.metrics.node.damage_found.increment(1);
                 }
@@ -375,7 +372,7 @@ impl<P: Ports> Group<P> {
             }
         };
         let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
-        self.snapshots.found_damage[kind as usize] = false;
+        self.snapshots.is_database_damaged &= kind == SnapshotKind::Checkpoint;
         if last == substitute_id(last.index) {
             tracing::info!(
                 bytes,

@@ -350,6 +350,22 @@ async fn a_node_whose_database_has_lost_files_keeps_its_log() {
 }
 
 #[tokio::test]
+async fn a_node_whose_snapshot_has_found_damage_keeps_its_log_and_says_how_to_rebuild() {
+    let (cluster, probe) = (TestCluster::new(1).unwrap(), Probe::default());
+    let raft = start(&cluster, 1, &probe).await;
+    add_ones(&raft, 1).await;
+    probe.calls().damaged_in = "snapshot";
+    raft.take_snapshot().await.unwrap_err();
+    add_ones(&raft, 100).await;
+    wait_for_database_damage(&raft, async || ()).await;
+    let warning = raft.health_warnings().await.unwrap()[0].to_string();
+    assert!(warning.contains("move `state` out"), "{warning}");
+    raft.shutdown().await.unwrap();
+    fs::remove_dir_all(cluster.data_dir(NODE_1).join("state")).unwrap();
+    assert_eq!(sum(&start(&cluster, 1, &Probe::default()).await).await, 101);
+}
+
+#[tokio::test]
 async fn the_library_notices_by_itself_that_all_files_are_gone() {
     let cluster = TestCluster::new(1).unwrap();
     let start = async || {

@@ -195,7 +195,15 @@ impl Replica {
             }
             Ok(applied)
         });
-        committed.map_err(|message| NodeFailure::StateMachine { index, message })?
+        let mut result =
+            committed.unwrap_or_else(|message| Err(NodeFailure::StateMachine { index, message }));
+        if let Err(NodeFailure::StateMachine { message, .. }) = &mut result {
+            message.push_str(
+                ". If this node's database is damaged, move `state` out of its data folder and start the node: it \
+                 rebuilds the database, or says what else to do",
+            );
+        }
+        result
     }
 
     /// Makes the writing of `checkpoint` fail if the database has lost files, because the log must then keep its entries.

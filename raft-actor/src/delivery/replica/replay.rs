@@ -23,6 +23,41 @@ use crate::snapshots::file::{self, SnapshotKind};
 /// The maximum number of bytes to read from the log at a time.
 pub(super) const MAX_READ_BYTES: usize = 1 << 20;
 
+/// Returns the error for a database that the node does not use.
+fn refusal(why: &str, can_rebuild: bool) -> RecoverError {
+    let remedy = match can_rebuild {
+        false => {
+            "replace the node: once `raftctl status` shows a healthy majority without it, move its data folder away and \
+             let it join again. Without such a majority, restore a backup"
+        }
+        true => {
+            "move `state` out of the data folder, and the node rebuilds the database from its snapshot and log, or from \
+             other nodes. Keep the old one until you have checked the result"
+        }
+    };
+    RecoverError::MachineStorage(format!(
+        "{why}. Nothing was deleted. Check that this is the right data folder, that its volumes are mounted, that \
+         nothing else has the database in `state` open, and that this is the right program. Only if the database itself \
+         is damaged, lost or wrong, {remedy}"
+    ))
+}
+
+/// An interrupted founding with a first state leaves one record without entries.
+fn is_founding(record: &BatchRecord) -> bool {
+    (record.first, record.last) == (2, 1)
+}
+
+fn check_not_ahead(disk: &dyn DiskHook, log_end: LogIndex) -> Result<(), Fatal> {
+    let beyond = read_records(disk, log_end.0 + 1)?;
+    match beyond.iter().rfind(|it| !is_founding(it)) {
+        Some(BatchRecord { last, .. }) => Err(format!(
+            "the database contains entry {last}, but the log ends at entry {log_end}"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
 impl Replica {
     /// Continues with the database if its records reach the snapshot. Otherwise rebuilds it, if that is possible.
     ///
@@ -41,8 +76,11 @@ impl Replica {
                 Ok(opened) => opened,
                 // The records do not reach back to entry 1, so the ledger can only be rebuilt with the database.
                 Err(_) if can_replace_damaged_snapshot(store, last) => {
-                    let opened = self.with_database(|_, disk| disk.open(data_dir));
-                    opened.map_err(RecoverError::MachineStorage)?;
+                    let checked = self.with_database(|_, disk| match disk.open(data_dir)? {
+                        true => check_not_ahead(disk, store.recovered.last.index),
+                        false => Ok(()),
+                    });
+                    checked.map_err(|why| refusal(&why, true))?;
                     return self.rebuild(store, last);
                 }
                 Err(reason) => return Err(RecoverError::Snapshot { last, reason }),
@@ -58,23 +96,8 @@ impl Replica {
             self.stall_until_upgrade(Stall::StateNotRestored, self.ledger.versions());
             return Ok(());
         }
-        let refuse = |why: String| {
-            let remedy = match kind {
-                SnapshotKind::Checkpoint if !has_whole_log(store) => {
-                    "replace the node: once `raftctl status` shows a healthy majority without it, move its data \
-                     folder away and let it join again. Without such a majority, restore a backup"
-                }
-                _ => {
-                    "move `state` out of the data folder, and the node rebuilds the database from its snapshot and \
-                     log, or from other nodes. Keep the old one until you have checked the result"
-                }
-            };
-            RecoverError::MachineStorage(format!(
-                "{why}. Nothing was deleted. Check that this is the right data folder, that its volumes are mounted, \
-                 that nothing else has the database in `state` open, and that this is the right program. Only if the \
-                 database itself is damaged, lost or wrong, {remedy}"
-            ))
-        };
+        let refuse =
+            |why: String| refusal(&why, kind == SnapshotKind::Full || has_whole_log(store));
         let (log, log_end) = (store.store.reader(), store.recovered.last.index);
         let digest = self.ledger.digest();
         let is_complete = self.with_database(|replica, disk| {
@@ -122,16 +145,7 @@ impl Replica {
         log: &dyn LogReader,
         log_end: LogIndex,
     ) -> Result<bool, Fatal> {
-        // An interrupted founding with a first state leaves one record without entries.
-        let is_founding = |record: &BatchRecord| (record.first, record.last) == (2, 1);
-        let beyond = read_records(disk, log_end.0 + 1)?;
-        if let Some(record) = beyond.iter().rfind(|it| !is_founding(it)) {
-            let last = record.last;
-            return Err(format!(
-                "the database contains entry {last}, but the log ends at entry {log_end}"
-            )
-            .into());
-        }
+        check_not_ahead(disk, log_end)?;
         let foreign = |last| {
             format!(
                 "at entry {last}, the database differs from the log, as one of another cluster would"
