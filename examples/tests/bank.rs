@@ -1,17 +1,14 @@
-//! Runs three processes of `bank` on top of an existing database, and tests the SQLite part without a cluster.
+//! Runs three processes of `bank` on top of an existing database.
 
 #![allow(clippy::unwrap_used)]
 
-use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{ChildStdin, Stdio};
 use std::time::Duration;
 
-use examples::sqlite::{Application, Sqlite};
 use processes::{Capture, Process, command, wait_for};
-use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};
-use rusqlite::Connection;
+use raft_sqlite::Connection;
 
 const BANK: &str = env!("CARGO_BIN_EXE_bank");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,62 +105,4 @@ fn imported_rows_and_transfers_reach_all_nodes_and_survive_kills() {
         // The refused commands have left no rows.
         node.expect("report", "accounts: 2, total: 105, transfers: 2");
     }
-}
-
-struct Numbers;
-
-impl Application for Numbers {
-    type Command = i64;
-    type Response = ();
-
-    const SCHEMA: &'static str = "CREATE TABLE IF NOT EXISTS numbers (n INTEGER)";
-
-    fn apply(db: &Connection, _: EntryContext, n: i64) -> Result<Result<(), ApplyError>, Fatal> {
-        db.execute("INSERT INTO numbers VALUES (?1)", [n])?;
-        Ok(Ok(()))
-    }
-}
-
-fn add(machine: &mut Sqlite<Numbers>, n: i64) {
-    let at = EntryContext {
-        index: LogIndex(n.unsigned_abs()),
-        term: Term(1),
-        log_time_ms: 0,
-    };
-    let mut tx = machine.begin(false).unwrap();
-    Sqlite::<Numbers>::apply(&mut tx, at, n).unwrap().unwrap();
-    let mut record = Record::default();
-    (record.key, record.value) = (at.index.0, vec![1]);
-    Sqlite::<Numbers>::commit(tx, &record).unwrap();
-}
-
-fn sum(db: &Connection) -> i64 {
-    let sql = "SELECT sum(n) FROM numbers";
-    db.query_row(sql, [], |row| row.get(0)).unwrap()
-}
-
-#[test]
-fn snapshots_and_queries_are_pinned_and_leave_no_copies() {
-    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let copies = first.path().join("copies");
-    fs::create_dir_all(copies.join("left by a crash")).unwrap();
-    let mut machine = Sqlite::<Numbers>::open(first.path()).unwrap();
-    add(&mut machine, 1);
-    let [failing, writer] = [(); 2].map(|()| machine.snapshot().unwrap());
-    let pinned = machine.pin().unwrap();
-    add(&mut machine, 2);
-    assert_eq!(sum(machine.connection()), 3);
-    drop(machine);
-
-    assert_eq!(sum(&pinned), 1);
-    assert!(pinned.execute("DELETE FROM numbers", []).is_err());
-    assert!(failing(&mut [0; 100].as_mut_slice()).is_err());
-    let mut bytes = Vec::new();
-    writer(&mut bytes).unwrap();
-    assert_eq!(fs::read_dir(copies).unwrap().count(), 0);
-
-    Sqlite::<Numbers>::restore(second.path(), 0, &mut bytes.as_slice()).unwrap();
-    let restored = Sqlite::<Numbers>::open(second.path()).unwrap();
-    assert_eq!(sum(restored.connection()), 1);
-    assert_eq!(restored.records(0).unwrap().len(), 1);
 }

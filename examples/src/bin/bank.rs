@@ -1,19 +1,24 @@
 //! Accounts and transfers in SQLite. Each process runs one node, and reads commands from its standard input.
-//!
-//! This file is the application. What every user of SQLite needs is in `../sqlite.rs`.
 
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use clap::Parser;
-use examples::sqlite::{Application, Sqlite, write_first_state};
-use raft_actor::{ApplyError, ConfigArgs, EntryContext, Fatal, OnDisk, Raft};
-use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
+use raft_actor::ConfigArgs;
+use raft_sqlite::rusqlite::ErrorCode;
+use raft_sqlite::{Application, Connection, Context, Db, Error, Options, write_first_state};
 use serde::{Deserialize, Serialize};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
+/// The logs of the first release of `bank` have no migrations, so this is an initial schema. Later changes are
+/// migrations.
+const SCHEMA: &str = "
+        CREATE TABLE IF NOT EXISTS accounts (
+            name TEXT PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance BETWEEN 0 AND 1000000000000));
+        CREATE TABLE IF NOT EXISTS transfers (
+            id INTEGER PRIMARY KEY, sender TEXT, receiver TEXT NOT NULL, amount INTEGER NOT NULL);";
 const COMMANDS: &str =
     "commands: deposit NAME AMOUNT, transfer FROM TO AMOUNT, balance NAME, report";
 /// With this many running reports, further input has to wait.
@@ -45,54 +50,53 @@ impl Application for Bank {
     /// The new balance of the receiver.
     type Response = i64;
 
-    const SCHEMA: &'static str = "
-        CREATE TABLE IF NOT EXISTS accounts (
-            name TEXT PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance BETWEEN 0 AND 1000000000000));
-        CREATE TABLE IF NOT EXISTS transfers (
-            id INTEGER PRIMARY KEY, sender TEXT, receiver TEXT NOT NULL, amount INTEGER NOT NULL);";
-
-    fn apply(
-        db: &Connection,
-        _: EntryContext,
-        transfer: Transfer,
-    ) -> Result<Result<i64, ApplyError>, Fatal> {
-        match book(db, &transfer) {
-            Ok(Some(balance)) => Ok(Ok(balance)),
-            Ok(None) => Ok(Err(ApplyError::new("the sender has no account"))),
-            // Every node meets this error, so it must be a refusal. SQLite's own text can differ between its versions.
-            Err(error) if error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) => {
-                Ok(Err(ApplyError::new("a balance would be out of range")))
+    fn apply(db: &Connection, _: Context, transfer: &Transfer) -> Result<i64, Error> {
+        book(db, transfer).map_err(|error| match error {
+            Error::Sqlite(error)
+                if error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) =>
+            {
+                Error::refuse("a balance would be out of range")
             }
-            // A full or broken disk stops only this node.
-            Err(error) => Err(error.into()),
-        }
+            other => other,
+        })
+    }
+
+    fn supported_version() -> u32 {
+        1
+    }
+
+    /// Version 0 had a state machine of its own. A new program needs neither of these two methods.
+    fn first_version() -> u32 {
+        1
     }
 }
 
-/// Returns the new balance of the receiver, or `None` if the sender has no account.
-fn book(
-    db: &Connection,
-    Transfer { from, to, amount }: &Transfer,
-) -> rusqlite::Result<Option<i64>> {
+/// Returns the new balance of the receiver.
+fn book(db: &Connection, Transfer { from, to, amount }: &Transfer) -> Result<i64, Error> {
     // If the command is refused below, this row disappears again.
     let note = "INSERT INTO transfers (sender, receiver, amount) VALUES (?1, ?2, ?3)";
     db.prepare_cached(note)?.execute((from, to, amount))?;
     let debit = "UPDATE accounts SET balance = balance - ?2 WHERE name = ?1";
     if from.is_some() && db.prepare_cached(debit)?.execute((from, amount))? == 0 {
-        return Ok(None);
+        return Err(Error::refuse("the sender has no account"));
     }
     let credit = "INSERT INTO accounts (name, balance) VALUES (?1, ?2)
         ON CONFLICT DO UPDATE SET balance = balance + ?2 RETURNING balance";
-    db.prepare_cached(credit)?
-        .query_row((to, amount), |row| row.get(0))
+    Ok(db
+        .prepare_cached(credit)?
+        .query_row((to, amount), |row| row.get(0))?)
+}
+
+fn options() -> Options {
+    Options::new().initial_schema(SCHEMA)
 }
 
 /// Carries out one line of input, and returns the answer.
-async fn run(raft: &Raft, line: &str) -> Result<String> {
+async fn run(db: &Db<Bank>, line: &str) -> Result<String> {
     let (from, to, amount) = match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["deposit", to, amount] => (None, to, amount),
         ["transfer", from, to, amount] => (Some(from.to_owned()), to, amount),
-        ["balance", name] => return balance(raft, name.to_owned()).await,
+        ["balance", name] => return balance(db, name).await,
         _ => bail!(COMMANDS),
     };
     let transfer = Transfer {
@@ -100,28 +104,26 @@ async fn run(raft: &Raft, line: &str) -> Result<String> {
         to: to.to_owned(),
         amount: amount.parse()?,
     };
-    let balance = raft.apply::<OnDisk<Sqlite<Bank>>>(&transfer).await?;
-    Ok(format!("{to} has {balance}"))
+    Ok(format!("{to} has {}", db.apply(&transfer).await?))
 }
 
-/// A short query runs inside the read. The node applies no commands meanwhile.
-async fn balance(raft: &Raft, name: String) -> Result<String> {
-    let read = raft.read(move |bank: &Sqlite<Bank>| {
-        let sql = "SELECT balance FROM accounts WHERE name = ?1";
-        let mut select = bank.connection().prepare_cached(sql)?;
-        let balance: Option<i64> = select.query_row([&name], |row| row.get(0)).optional()?;
-        Ok(match balance {
+async fn balance(db: &Db<Bank>, name: &str) -> Result<String> {
+    let sql = "SELECT balance FROM accounts WHERE name = ?1";
+    Ok(
+        match db
+            .query(sql, [name], |row| row.get::<_, i64>(0))
+            .await?
+            .first()
+        {
             Some(balance) => format!("{name} has {balance}"),
             None => format!("{name} has no account"),
-        })
-    });
-    read.await?.value
+        },
+    )
 }
 
-/// For a long query, the read only pins the state. The query runs on another thread, while commands are applied.
-async fn report(raft: Raft) -> Result<String> {
-    let db = raft.read(Sqlite::<Bank>::pin).await?.value?;
-    let query = move || {
+/// All queries of a read see the same state, while commands are applied.
+async fn report(db: Db<Bank>) -> Result<String> {
+    let report = db.read(|db| {
         let number = |sql| db.query_row(sql, [], |row| row.get::<_, i64>(0));
         let accounts = number("SELECT count(*) FROM accounts")?;
         let total = number("SELECT coalesce(sum(balance), 0) FROM accounts")?;
@@ -129,8 +131,8 @@ async fn report(raft: Raft) -> Result<String> {
         Ok(format!(
             "accounts: {accounts}, total: {total}, transfers: {transfers}"
         ))
-    };
-    spawn_blocking(query).await?
+    });
+    Ok(report.await?)
 }
 
 fn print(answer: Result<String>) {
@@ -141,33 +143,35 @@ fn print(answer: Result<String>) {
 async fn main() -> Result<()> {
     let args = Args::parse();
     if let [database, file] = &args.write_first_state[..] {
-        return write_first_state(database, file).map_err(|error| anyhow!(error));
+        return Ok(write_first_state(database, file, &[])?);
     }
     let config = args.node.config()?;
     let filter = EnvFilter::builder().with_default_directive(LevelFilter::WARN.into());
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     log.with_env_filter(filter.from_env_lossy()).init();
     println!("{COMMANDS}");
-    let raft = Raft::start_with(config, OnDisk::<Sqlite<Bank>>::new()).await?;
+    let db = Db::<Bank>::start_with(config, options()).await?;
     let (mut lines, mut reports) = (examples::stdin_lines(), JoinSet::new());
     loop {
         tokio::select! {
             line = lines.recv(), if reports.len() < MAX_REPORTS => match line {
-                Some(line) if line.trim() == "report" => drop(reports.spawn(report(raft.clone()))),
-                Some(line) => print(run(&raft, &line).await),
+                Some(line) if line.trim() == "report" => drop(reports.spawn(report(db.clone()))),
+                Some(line) => print(run(&db, &line).await),
                 None => break,
             },
             Some(answer) = reports.join_next() => print(answer?),
-            ended = raft.ended() => return Ok(ended?),
+            ended = db.raft().ended() => return Ok(ended?),
         }
     }
     reports.join_all().await.into_iter().for_each(print);
-    Ok(raft.shutdown().await?)
+    Ok(db.raft().shutdown().await?)
 }
 
 #[cfg(test)]
 mod tests {
+    use raft_actor::OnDisk;
     use raft_actor::testing::{Rng, check};
+    use raft_sqlite::Sqlite;
 
     use super::*;
 
@@ -183,21 +187,26 @@ mod tests {
         let sql = "SELECT printf('%s has %d', name, balance) FROM accounts
             UNION ALL SELECT printf('%d: %Q to %Q, %d', id, sender, receiver, amount) FROM transfers
             ORDER BY 1";
-        let mut select = bank.connection().prepare(sql).unwrap();
-        let rows = select.query_map([], |row| row.get::<_, String>(0)).unwrap();
-        rows.map(|row| row.unwrap()).collect()
+        let rows = |db: &Connection| {
+            Ok(db
+                .prepare(sql)?
+                .query_map([], |row| row.get(0))?
+                .collect::<Result<_, _>>()?)
+        };
+        bank.reader().read(rows).unwrap()
     }
 
     fn balances_equal_deposits(bank: &OnDisk<Sqlite<Bank>>) -> bool {
         let sql = "SELECT (SELECT total(balance) FROM accounts)
             = (SELECT total(amount) FROM transfers WHERE sender IS NULL)";
-        let db = bank.connection();
-        db.query_row(sql, [], |row| row.get(0)).unwrap()
+        bank.reader()
+            .read(|db| Ok(db.query_row(sql, [], |row| row.get(0))?))
+            .unwrap()
     }
 
     #[test]
     fn the_bank_is_replicated_correctly() {
-        check(OnDisk::<Sqlite<Bank>>::new, random_transfer, all_rows)
+        check(|| Db::<Bank>::with(options()), random_transfer, all_rows)
             .invariant(balances_equal_deposits)
             .run();
     }

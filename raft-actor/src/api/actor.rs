@@ -55,6 +55,7 @@ pub struct RaftActor {
     pub(crate) max_command_bytes: usize,
     pub(crate) tls_ca: Option<std::path::PathBuf>,
     pub(crate) has_own_thread: bool,
+    pub(crate) has_database: bool,
 }
 
 /// A message that stops the actors of a node that has ended. It also stops their thread, unless the application shares
@@ -124,10 +125,25 @@ impl<A: Actor> MessageResponse<A, Propose> for QueuedReply {
 impl Handler<Propose> for RaftActor {
     type Result = QueuedReply;
 
-    fn handle(&mut self, message: Propose, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, mut message: Propose, _: &mut Self::Context) -> Self::Result {
+        if self.has_database {
+            message.escape_prefix();
+        }
         #[cfg(feature = "simulation")]
         crate::simulation::recording::propose(self.last_status.id, &message);
         let reply = self.queue.propose(message, Instant::now);
+        notify_node_of_proposal(self, reply)
+    }
+}
+
+impl Handler<ProposeBatch> for RaftActor {
+    type Result = DeferredReply<<ProposeBatch as Message>::Result>;
+
+    fn handle(&mut self, mut batch: ProposeBatch, _: &mut Self::Context) -> Self::Result {
+        if self.has_database {
+            batch.0.iter_mut().for_each(Propose::escape_prefix);
+        }
+        let reply = self.queue.propose_batch(batch, Instant::now);
         notify_node_of_proposal(self, reply)
     }
 }
@@ -147,7 +163,6 @@ macro_rules! proposals {
 }
 
 proposals! {
-    ProposeBatch => propose_batch;
     OpenSession => open_session;
     CloseSession => close_session;
     Cancel => cancel;

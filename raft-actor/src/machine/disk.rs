@@ -1,6 +1,7 @@
 //! A state machine that keeps its state in a transactional database of the application's choice.
 
 pub(crate) mod hook;
+pub(crate) mod prefix;
 
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -132,6 +133,34 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         let _ = (tx, from, to);
         Ok(())
     }
+
+    /// Returns a function that writes the [first state](crate::Config::first_state) in `file` as a snapshot. The default
+    /// copies the file. Override it to check the file, or to include other files that belong to it.
+    ///
+    /// # Errors
+    /// An error from either prevents the start of the node.
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        Ok(copy_file(file)?)
+    }
+
+    /// Applies the prefix of a command; see [`Propose::with_prefix`](crate::Propose::with_prefix). If a typed command
+    /// follows, [`apply`](Self::apply) is called next. Otherwise, the result is the response.
+    #[doc(hidden)]
+    fn apply_prefix(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        prefix: &[u8],
+        has_command: bool,
+    ) -> Result<Result<Vec<u8>, ApplyError>, Fatal> {
+        let _ = (tx, at, prefix, has_command);
+        Ok(Err(ApplyError::unknown_command()))
+    }
+
+    /// Receives the version that the cluster uses, before each transaction.
+    #[doc(hidden)]
+    fn set_version(&mut self, version: u32) {
+        let _ = version;
+    }
 }
 
 /// What the library adds to a transaction of a [`DiskStateMachine`]. Store it apart from the application's data.
@@ -226,6 +255,12 @@ impl<D: DiskStateMachine> OnDisk<D> {
         }
         self.database.as_ref().ok_or(NOT_OPEN)?.snapshot()
     }
+}
+
+/// Returns a function that writes the content of a file.
+pub(crate) fn copy_file(path: &Path) -> io::Result<SnapshotWriter> {
+    let mut file = std::fs::File::open(path)?;
+    Ok(Box::new(move |to| io::copy(&mut file, to).map(drop)))
 }
 
 /// Whether there is a file in `folder` or below it.

@@ -397,7 +397,7 @@ pub trait BytesStateMachine: Send + 'static {
 #[inline]
 fn apply_encoded<C: DeserializeOwned, R: Serialize>(
     at: EntryContext,
-    command: &Bytes,
+    command: &[u8],
     apply: impl FnOnce(C) -> Result<R, ApplyError>,
 ) -> Result<Bytes, ApplyError> {
     // These error messages must not change: they are part of the digest of responses, which nodes of all versions

@@ -63,6 +63,8 @@ pub struct Propose {
     /// The command in the encoding that distinguishes `Some(None)` from `None`, if that differs from `command`. Newer
     /// library versions use this encoding.
     pub(crate) nested_encoding: Option<Box<Bytes>>,
+    /// Whether the command begins with a [prefix](crate::machine::disk::prefix).
+    pub(crate) has_prefix: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) id_source: IdSource,
     pub(crate) on_busy: OnBusy,
@@ -88,6 +90,7 @@ impl Propose {
         Self {
             command: command.into(),
             nested_encoding: None,
+            has_prefix: false,
             timeout: None,
             id_source: IdSource::OwnSession,
             on_busy: OnBusy::Fail,

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use crate::machine::codec;
+use crate::machine::disk::prefix;
 use crate::message::ending::SubscriptionControl;
 use crate::snapshots::file::SnapshotContentReader;
 use crate::{CodecError, Position, RaftActor, SubscribeError, UpdateBatch};
@@ -283,6 +284,6 @@ impl Delivered {
     /// # Errors
     /// [`CodecError::Decode`] if the command is not of type `C`.
     pub fn command_as<C: DeserializeOwned>(&self) -> Result<C, CodecError> {
-        codec::decode(&self.command)
+        codec::decode(prefix::strip(&self.command))
     }
 }

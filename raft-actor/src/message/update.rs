@@ -11,6 +11,7 @@ use raft_core::LogIndex;
 use serde::de::DeserializeOwned;
 
 use crate::machine::codec;
+use crate::machine::disk::prefix;
 use crate::{CodecError, Compacted, EntryContext, SnapshotReader, VersionSwitch};
 
 /// Something that has happened to the replicated state. [`Updates`](crate::Updates) and [`UpdateBatch`] return these
@@ -145,7 +146,7 @@ impl Update {
                 outcome,
                 command,
                 ..
-            } => match codec::decode(&command) {
+            } => match codec::decode(prefix::strip(&command)) {
                 Ok(command) => Update::Command {
                     at,
                     replay,

@@ -3,8 +3,6 @@
 //!
 //! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and `lead` completes it.
 
-use std::fs::File;
-use std::io;
 use std::sync::Arc;
 
 use raft_core::membership::Configuration;
@@ -17,7 +15,7 @@ use super::spawn::{PreparedNode, random_cluster_id};
 use crate::ledger::Ledger;
 use crate::machine::stack::DropOnLargeStack;
 use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
-use crate::{ClusterFormation, NodeFailure, SnapshotCheck, SnapshotWriter, StartError};
+use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
 
 pub(crate) const FIRST_ENTRY: LogId = LogId {
     term: Term(1),
@@ -61,8 +59,7 @@ impl PreparedNode {
         if !self.replica.has_machine() {
             return Err(failed("this program has no state machine".to_owned()));
         }
-        let mut file = File::open(path).map_err(|error| failed(error.to_string()))?;
-        let writer: SnapshotWriter = Box::new(move |to| io::copy(&mut file, to).map(drop));
+        let writer = self.replica.first_state(path).map_err(failed)?;
         let (cluster, last) = (random_cluster_id()?, FIRST_ENTRY);
         let formation = ClusterFormation {
             cluster,

@@ -336,7 +336,7 @@ fn create_actors(
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     shared.incoming_snapshots.space.start();
-    let has_machine = replica.has_machine();
+    let (has_machine, has_database) = (replica.has_machine(), replica.journal.is_some());
     if has_machine {
         // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the
         // entries that the log keeps after the next snapshot.
@@ -476,5 +476,6 @@ fn create_actors(
         max_command_bytes: config.max_command_bytes,
         tls_ca: config.tls_ca.clone(),
         has_own_thread: !config.current_thread,
+        has_database,
     }
 }

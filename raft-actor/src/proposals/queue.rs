@@ -307,6 +307,7 @@ impl ProposalQueue {
         let Propose {
             command,
             nested_encoding,
+            has_prefix: _,
             timeout,
             id_source,
             on_busy,

@@ -13,6 +13,7 @@ use raft_core::LogIndex;
 
 use super::events::BatchReceiver;
 use super::{Position, Raft, TypedRaft};
+use crate::machine::disk::prefix;
 use crate::{
     CatchUpError, CodecError, CommandOutcome, EntryContext, StateMachine, Subscribe,
     SubscribeError, Subscription, SubscriptionEnd, Update,
@@ -145,8 +146,9 @@ impl<C> Updates<C> {
                     at,
                     outcome: CommandOutcome::Applied,
                     error,
+                    command,
                     ..
-                } => {
+                } if prefix::split(&command).is_none_or(|(_, typed)| !typed.is_empty()) => {
                     let index = at.index;
                     return Err(RecvAppliedError::Unreadable { index, error });
                 }

@@ -8,12 +8,15 @@
 //! - One record ends exactly at the snapshot, and the later ones follow without a gap. Earlier ones are deleted.
 //! - A batch contains only entries that are synced in this node's log, so the database is never ahead of the log.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use raft_core::LogIndex;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::Replica;
+use crate::machine::disk::copy_file;
 use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{Machine, call_catching_panic, codec};
@@ -174,6 +177,7 @@ impl Replica {
         let (index, mut record) = (self.last_applied().index.next(), self.empty_record());
         let committed = self.with_database(|replica, disk| {
             let obsolete = replica.find_obsolete_records(disk)?;
+            disk.set_version(replica.ledger.versions().machine);
             let mut transaction = disk.begin(sync)?;
             let mut batch = Batch::Recording {
                 transaction: transaction.as_mut(),
@@ -216,6 +220,14 @@ impl Replica {
             });
         }
         checkpoint
+    }
+
+    /// Returns a function that writes the first state in `file` as a snapshot.
+    pub(crate) fn first_state(&mut self, file: &Path) -> Result<SnapshotWriter, String> {
+        match self.journal {
+            Some(_) => self.with_database(|_, disk| disk.first_state(file)),
+            None => copy_file(file).map_err(|error| error.to_string()),
+        }
     }
 
     fn empty_record(&self) -> BatchRecord {

@@ -9,7 +9,10 @@ use std::path::Path;
 use bytes::Bytes;
 use raft_storage::StateFolders;
 
-use super::{DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, damaged_database, has_files};
+use super::{
+    DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, copy_file, damaged_database, has_files,
+    prefix,
+};
 use crate::machine::{
     ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
 };
@@ -37,6 +40,12 @@ pub trait DiskHook {
     fn check_files(&self) -> io::Result<()> {
         Ok(())
     }
+    /// See [`DiskStateMachine::first_state`].
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        Ok(copy_file(file)?)
+    }
+    /// Sets the version that the cluster uses.
+    fn set_version(&mut self, _: u32) {}
     /// See [`DiskStateMachine::records`].
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
     /// See [`DiskStateMachine::begin`].
@@ -127,6 +136,16 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         self.database.as_ref().map_or(Ok(()), D::check_files)
     }
 
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        self.database.as_ref().ok_or(NOT_OPEN)?.first_state(file)
+    }
+
+    fn set_version(&mut self, version: u32) {
+        if let Some(database) = &mut self.database {
+            database.set_version(version);
+        }
+    }
+
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
         self.database.as_ref().ok_or(NOT_OPEN)?.records(from)
     }
@@ -147,6 +166,15 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
     fn call(&mut self, call: MachineCall<'_>) -> Result<Bytes, ApplyError> {
         let called = match call {
             MachineCall::Apply(at, command) => {
+                let mut command = &command[..];
+                if let Some((prefix, rest)) = prefix::split(command) {
+                    let applied = D::apply_prefix(&mut self.0, at, prefix, !rest.is_empty());
+                    let response = applied.map_err(ApplyError::fatal)??;
+                    if rest.is_empty() {
+                        return Ok(response.into());
+                    }
+                    command = rest;
+                }
                 let apply =
                     |command| D::apply(&mut self.0, at, command).map_err(ApplyError::fatal)?;
                 return apply_encoded(at, command, apply);

@@ -1,0 +1,77 @@
+//! The replicated time of day, and the secret for random numbers. Both are in the only row of the table `raft_meta`.
+//!
+//! A command from [`Db`](crate::Db) has a *stamp*: its proposer's time of day. Timers and commands from elsewhere, such
+//! as HTTP, have none. Their time is that of a recent stamp, plus the log time since then.
+//!
+//! Invariant: the first stamped command creates the table, so it appears at the same entry on every node.
+
+use rusqlite::{Connection, OptionalExtension as _};
+use serde::{Deserialize, Serialize};
+
+use crate::guard;
+
+/// The clock is corrected if a stamp differs from it by more than this.
+const MAX_ERROR_MS: u64 = 1000;
+
+pub(crate) type Secret = [u8; 32];
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) unix_time_ms: u64,
+    /// A proposer sends random bytes until one of its commands is applied. The cluster keeps the first ones.
+    #[serde(with = "serde_bytes")]
+    pub(crate) secret: Option<Secret>,
+}
+
+/// The time of day at one log time. Before the first stamp, the log time counts from 1970.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Clock {
+    pub(crate) secret: Option<Secret>,
+    unix_time_ms: u64,
+    log_time_ms: u64,
+}
+
+impl Clock {
+    pub(crate) fn load(db: &Connection) -> rusqlite::Result<Self> {
+        if !crate::schema::has_table(db, "raft_meta")? {
+            return Ok(Self::default());
+        }
+        let sql = "SELECT secret, unix_time_ms, log_time_ms FROM main.raft_meta";
+        let clock = db.query_row(sql, [], |row| {
+            Ok(Self {
+                secret: Some(row.get(0)?),
+                unix_time_ms: row.get::<_, i64>(1)?.cast_unsigned(),
+                log_time_ms: row.get::<_, i64>(2)?.cast_unsigned(),
+            })
+        });
+        Ok(clock.optional()?.unwrap_or_default())
+    }
+
+    pub(crate) fn unix_time_ms(&self, log_time_ms: u64) -> u64 {
+        (self.unix_time_ms).saturating_add(log_time_ms.saturating_sub(self.log_time_ms))
+    }
+
+    /// Returns the clock after a command with this stamp.
+    pub(crate) fn corrected(self, stamp: &Stamp, log_time_ms: u64) -> Self {
+        let error_ms = self.unix_time_ms(log_time_ms).abs_diff(stamp.unix_time_ms);
+        if self.secret.is_some() && error_ms <= MAX_ERROR_MS {
+            return self;
+        }
+        Self {
+            secret: Some(self.secret.or(stamp.secret).unwrap_or_default()),
+            unix_time_ms: stamp.unix_time_ms,
+            log_time_ms,
+        }
+    }
+
+    pub(crate) fn store(&self, db: &Connection) -> rusqlite::Result<()> {
+        let times = [self.unix_time_ms, self.log_time_ms].map(u64::cast_signed);
+        guard::trusted(|| {
+            db.execute_batch(
+                "CREATE TABLE IF NOT EXISTS main.raft_meta (id INTEGER PRIMARY KEY, secret, unix_time_ms, log_time_ms)",
+            )?;
+            let sql = "INSERT OR REPLACE INTO main.raft_meta VALUES (1, ?1, ?2, ?3)";
+            db.execute(sql, (self.secret, times[0], times[1])).map(drop)
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! The crate's own part of a command in the log. raft-actor stores it as a *prefix* of the typed command, if there is
+//! one. It is MessagePack with structs as arrays, and every later release must read it.
+
+use raft_actor::CodecError;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::Statement;
+use crate::clock::Stamp;
+use crate::migration::ProposedMigration;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Prefix {
+    pub(crate) stamp: Stamp,
+    /// `None` if a typed command follows.
+    pub(crate) sql: Option<Sql>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Sql {
+    /// The response is a list of [`Executed`](crate::Executed).
+    #[serde(rename = "s")]
+    Statements(Vec<Statement>),
+    /// The response is the number of new migrations.
+    #[serde(rename = "m")]
+    Migrations(Vec<ProposedMigration>),
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Result<Vec<u8>, crate::Error> {
+    let failed = |error: rmp_serde::encode::Error| CodecError::Encode(error.to_string());
+    rmp_serde::to_vec(value).map_err(|error| crate::Error::Codec(failed(error)))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, crate::Error> {
+    let failed = |error: rmp_serde::decode::Error| CodecError::Decode(error.to_string());
+    rmp_serde::from_slice(bytes).map_err(|error| crate::Error::Codec(failed(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_stable() {
+        let statement = Statement::new("?", (7, 0.5, "a", [1u8], None::<i64>)).expect_changes(1);
+        let prefix = Prefix {
+            stamp: Stamp {
+                unix_time_ms: 300,
+                secret: None,
+            },
+            sql: Some(Sql::Statements(vec![statement])),
+        };
+        let expected = b"\x92\x92\xcd\x01\x2c\xc0\x81\xa1s\x91\x93\xa1?\x95\x81\xa1i\x07\x81\xa1r\xcb\x3f\xe0\0\0\0\0\0\0\
+                         \x81\xa1t\xc4\x01a\x81\xa1b\xc4\x01\x01\xa1n\x01";
+        assert_eq!(encode(&prefix).unwrap(), expected);
+        assert_eq!(
+            encode(&decode::<Prefix>(expected).unwrap()).unwrap(),
+            expected
+        );
+    }
+}

@@ -1,0 +1,263 @@
+//! Copies of the database as ordinary SQLite files: snapshots, backups and first states.
+//!
+//! Invariant: a copy is made by SQLite, so it includes the WAL, and is checked for damage before anything uses it.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use raft_actor::{Fatal, damaged_database};
+use rusqlite::backup::{Backup, StepResult};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+use tempfile::NamedTempFile;
+
+use crate::{Error, Migration, ffi, guard, migration, schema};
+
+type Setup = fn(&Connection) -> rusqlite::Result<()>;
+
+const FILE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+
+/// Opens a database for reading. The connection keeps seeing the current state.
+pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<Connection> {
+    let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    db.execute_batch("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 0")?;
+    Ok(db)
+}
+
+/// A temporary file with all pages of a database. It is not synced.
+struct Copy {
+    /// It is declared first, so that it is closed before the file is deleted.
+    db: Connection,
+    file: NamedTempFile,
+}
+
+impl Copy {
+    fn new(pinned: &Connection, folder: &Path) -> Result<Self, Fatal> {
+        let file = NamedTempFile::new_in(folder)?;
+        let mut db = ffi::open(file.path(), OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        // With exclusive locking, SQLite creates no further files, even if the source uses a WAL.
+        db.execute_batch(
+            "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
+        )?;
+        if Backup::new(pinned, &mut db)?.step(-1)? != StepResult::Done {
+            return Err("the database is locked".into());
+        }
+        // The pages say that the file uses a WAL. A connection must read them before it can change that.
+        db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF")?;
+        Ok(Self { db, file })
+    }
+
+    /// Checks the structure of the file. SQLite has no checksums, so a changed value is not found.
+    fn check(self, setup: Setup) -> Result<Self, Fatal> {
+        setup(&self.db)?;
+        // A statement can make a row or a full-text index inconsistent. That is the same on all nodes, and no damage.
+        ffi::remove_modules(
+            &self.db,
+            &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"],
+        );
+        self.db
+            .execute_batch("PRAGMA ignore_check_constraints = ON")?;
+        match self
+            .db
+            .query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))
+        {
+            Ok(result) if result == "ok" => Ok(self),
+            Ok(problem) => Err(damaged_database(problem.replace('\n', " ")).into()),
+            // The structure is checked first. Afterwards, the expression of a generated column can fail.
+            Err(error)
+                if matches!(
+                    error.sqlite_error_code(),
+                    Some(ErrorCode::Unknown | ErrorCode::TooBig)
+                ) =>
+            {
+                Ok(self)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Removes what belongs to one cluster, and closes the copy.
+    fn without_cluster_data(self) -> Result<NamedTempFile, Fatal> {
+        let sql = "PRAGMA secure_delete = ON; DROP TABLE IF EXISTS raft_records; DROP TABLE IF EXISTS raft_meta";
+        self.db.execute_batch(sql)?;
+        self.close()
+    }
+
+    fn close(self) -> Result<NamedTempFile, Fatal> {
+        self.db.close().map_err(|(_, error)| error)?;
+        Ok(self.file)
+    }
+}
+
+fn is_corruption(error: &Fatal) -> bool {
+    let code = error
+        .downcast_ref::<rusqlite::Error>()
+        .and_then(rusqlite::Error::sqlite_error_code);
+    matches!(
+        code,
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+    )
+}
+
+pub(crate) fn write_snapshot(
+    pinned: Connection,
+    setup: Setup,
+    folder: &Path,
+    to: &mut dyn Write,
+) -> io::Result<()> {
+    let copy = Copy::new(&pinned, folder);
+    drop(pinned);
+    let file =
+        copy.and_then(|copy| copy.check(setup)?.close())
+            .map_err(|error| match is_corruption(&error) {
+                true => damaged_database(error),
+                false => io::Error::other(error),
+            })?;
+    io::copy(&mut file.reopen()?, to).map(drop)
+}
+
+pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
+    let mut header = [0; FILE_HEADER.len()];
+    if from.read_exact(&mut header).is_err() || header != *FILE_HEADER {
+        return Err("it is not a SQLite database".into());
+    }
+    io::copy(
+        &mut header.as_slice().chain(from),
+        &mut File::create_new(file)?,
+    )?;
+    // SQLite compares the length of the file with its header when it reads the schema.
+    let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    Ok(db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?)
+}
+
+pub(crate) fn write_backup(pinned: &Connection, setup: Setup, file: &Path) -> Result<(), Error> {
+    write_new_file(file, |folder| {
+        Copy::new(pinned, folder)?
+            .check(setup)?
+            .without_cluster_data()
+    })
+}
+
+/// Creates `file` completely and durably, or not at all.
+fn write_new_file(
+    file: &Path,
+    write: impl FnOnce(&Path) -> Result<NamedTempFile, Fatal>,
+) -> Result<(), Error> {
+    let create = || -> Result<(), Fatal> {
+        let file = std::path::absolute(file)?;
+        let folder = file
+            .parent()
+            .filter(|_| !file.exists())
+            .ok_or("it already exists: choose a new name")?;
+        fs::create_dir_all(folder)?;
+        let temporary = write(folder)?;
+        temporary.as_file().sync_all()?;
+        temporary
+            .persist_noclobber(&file)
+            .map_err(io::Error::from)?;
+        // Windows cannot open a folder as a file.
+        Ok(File::open(folder).map_or(Ok(()), |folder| folder.sync_all())?)
+    };
+    create().map_err(|error| Error::file(file, error))
+}
+
+/// Copies an existing database to a new `file` for `Config::first_state`, and notes that it already has the migrations
+/// `applied`. Without migrations, `Config::first_state` can name the database itself.
+///
+/// # Errors
+/// The database cannot be read, is damaged or cannot be replicated, or `file` exists or cannot be written.
+pub fn write_first_state(
+    database: impl AsRef<Path>,
+    file: impl AsRef<Path>,
+    applied: &[Migration],
+) -> Result<(), Error> {
+    let database = database.as_ref();
+    write_new_file(file.as_ref(), |folder| {
+        let copy = prepare_first_state(database, |_| Ok(()), folder, applied);
+        Ok(copy.map_err(|error| format!("cannot copy {}: {error}", database.display()))?)
+    })
+}
+
+/// Copies an existing database into `folder`, and checks that it can be replicated.
+pub(crate) fn prepare_first_state(
+    database: &Path,
+    setup: Setup,
+    folder: &Path,
+    applied: &[Migration],
+) -> Result<NamedTempFile, Fatal> {
+    // Every page size is a multiple of 512. SQLite would accept an empty file, and fill an incomplete page with zeros.
+    let len = fs::metadata(database)?.len();
+    let copy = match len > 0 && len.is_multiple_of(512) {
+        true => copy_existing(database, folder).and_then(|copy| copy.check(setup)),
+        false => Err("it is empty, truncated or not a SQLite database".into()),
+    };
+    let copy = copy.map_err(|error| match is_corruption(&error) {
+        true => format!("it is truncated, damaged or not a SQLite database: {error}").into(),
+        false => error,
+    })?;
+    let db = &copy.db;
+    if !len.is_multiple_of(
+        db.query_row("PRAGMA page_size", [], |row| row.get::<_, u32>(0))?
+            .into(),
+    ) {
+        return Err("it is truncated".into());
+    }
+    for (table, _) in schema::tables(db)? {
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE _rowid_ = {}",
+            schema::quote(&table),
+            i64::MAX
+        );
+        // The statement is not valid for a table without rowids.
+        if db
+            .prepare(&sql)
+            .map_or(Ok(false), |mut select| select.exists([]))?
+        {
+            return Err(format!("in the table {table}, {}", guard::HIGHEST_ROWID).into());
+        }
+    }
+    if let Some(table) = schema::count_orphans(db)?.deferred_table {
+        return Err(format!(
+            "the table {table} has a deferred foreign key, and rows that violate a foreign key. Correct the rows that \
+             `PRAGMA foreign_key_check` lists"
+        )
+        .into());
+    }
+    if !applied.is_empty() {
+        db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;
+    }
+    for migration in applied {
+        migration::record(db, &migration.proposed(true))?;
+    }
+    copy.without_cluster_data()
+}
+
+fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
+    let error = match open_pinned(database) {
+        Ok(pinned) => return Copy::new(&pinned, folder),
+        Err(error) => error,
+    };
+    if !matches!(
+        error.sqlite_error_code(),
+        Some(ErrorCode::ReadOnly | ErrorCode::CannotOpen)
+    ) {
+        return Err(error.into());
+    }
+    // SQLite must write to recover a WAL or a journal. If it cannot, for example on a read-only volume, it gets copies.
+    let (database, scratch) = (fs::canonicalize(database)?, tempfile::tempdir_in(folder)?);
+    for suffix in ["", "-wal", "-journal"] {
+        let mut from = database.clone().into_os_string();
+        from.push(suffix);
+        if Path::new(&from).try_exists()? {
+            let to = scratch.path().join(format!("db{suffix}"));
+            io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
+        }
+    }
+    Copy::new(
+        &ffi::open(
+            &scratch.path().join("db"),
+            OpenFlags::SQLITE_OPEN_READ_WRITE,
+        )?,
+        folder,
+    )
+}

@@ -1,0 +1,354 @@
+//! `Db`: the handle through which a program writes and reads.
+
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use raft_actor::{
+    CodecError, CommandError, Committed, Config, LogIndex, OnDisk, Propose, ProposeError, Raft,
+    ReadError, TypedRaft,
+};
+use rusqlite::{Connection, Row};
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+
+use crate::clock::Stamp;
+use crate::command::{self, Prefix, Sql};
+use crate::pool::MAX_READS;
+use crate::{
+    Application, Error, Executed, Migration, Options, Params, SqlOnly, Sqlite, Statement, copy,
+    migration,
+};
+
+/// How long [`Db::migrate`] waits. It covers the start of the other nodes, and the limits on a migration's work.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How often a read is attempted if the node replaces its database meanwhile.
+const READ_ATTEMPTS: usize = 3;
+
+/// A replicated SQLite database, as one node sees it. Clones are cheap, and share the node. The methods work on any
+/// node, and with any async runtime.
+///
+/// A write returns when a majority has stored it durably. It takes effect at most once, also if the leader changes.
+pub struct Db<A = SqlOnly> {
+    raft: Raft,
+    shared: Arc<Shared>,
+    is_stale: bool,
+    application: PhantomData<fn() -> A>,
+}
+
+struct Shared {
+    /// A read waits here, so that it does not occupy a thread.
+    reads: Arc<Semaphore>,
+    /// Whether a stamped command was applied. Then all nodes run this crate, and the cluster has its secret.
+    has_stamped: AtomicBool,
+}
+
+impl Db {
+    /// Starts a node for plain SQL. `config` needs a data folder.
+    ///
+    /// # Errors
+    /// [`Error::Start`], with the errors of `Raft::start_with`.
+    pub async fn start(config: Config) -> Result<Self, Error> {
+        Self::start_with(config, Options::new()).await
+    }
+}
+
+impl<A: Application> Db<A> {
+    /// Starts a node with the typed commands of `A`: `Db::<Bank>::start_with(config, Options::new())`.
+    ///
+    /// # Errors
+    /// [`Error::Start`], with the errors of `Raft::start_with`.
+    pub async fn start_with(config: Config, options: Options) -> Result<Self, Error> {
+        let started = Raft::start_with(config, Self::with(options)).await;
+        started
+            .map(Self::new)
+            .map_err(|error| Error::Start(error.into()))
+    }
+
+    /// Returns the state machine, for `Raft::start_with`, `TestCluster::start_with` and `testing::check`.
+    #[must_use]
+    pub fn with(options: Options) -> OnDisk<Sqlite<A>> {
+        OnDisk::with(move |folder| Sqlite::open_with(folder, &options))
+    }
+
+    /// Returns the database of a node that was started with the state machine from [`with`](Self::with).
+    #[must_use]
+    pub fn new(raft: Raft) -> Self {
+        let shared = Arc::new(Shared {
+            reads: Arc::new(Semaphore::new(MAX_READS)),
+            has_stamped: AtomicBool::new(false),
+        });
+        Self {
+            raft,
+            shared,
+            is_stale: false,
+            application: PhantomData,
+        }
+    }
+
+    /// Returns the node, for everything else: members, subscriptions, health and the shutdown.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns a handle whose reads use this node's current state. They need no majority, but can miss recent writes.
+    #[must_use]
+    pub fn stale(&self) -> Self {
+        Self {
+            is_stale: true,
+            ..self.clone()
+        }
+    }
+
+    /// Runs one statement on all nodes.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the statement fails, and [`Error::Propose`] if the cluster does not commit it in time.
+    pub fn execute<P: Params>(
+        &self,
+        sql: &str,
+        params: P,
+    ) -> impl Future<Output = Result<Executed, Error>> + Send + use<'_, A, P> {
+        let statement = Statement::new(sql, params);
+        async {
+            let executed = self.transaction([statement]).await?.pop();
+            executed
+                .ok_or_else(|| Error::Codec(CodecError::Decode("the response is empty".to_owned())))
+        }
+    }
+
+    /// Runs statements on all nodes, either all of them or none, and returns the result of each. A later statement can
+    /// use `last_insert_rowid()` and `changes()`.
+    ///
+    /// # Errors
+    /// Those of [`execute`](Self::execute). The text of a refusal has the number of the statement, counted from 1.
+    pub async fn transaction(
+        &self,
+        statements: impl IntoIterator<Item = Statement>,
+    ) -> Result<Vec<Executed>, Error> {
+        let statements = Vec::from_iter(statements);
+        statements.iter().try_for_each(Statement::check_params)?;
+        self.propose(Sql::Statements(statements), self.raft.propose_timeout())
+            .await
+    }
+
+    /// Applies the migrations that the database does not have yet, either all of them or none, and returns their
+    /// number. Every node may call this at each start. It waits up to 30 minutes for a leader and for the migrations.
+    ///
+    /// Only add migrations at the end of the list. A list that is shorter than the applied ones is accepted, so that an
+    /// older program can still start.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if a migration fails, or differs from the one that was applied at its position. After any
+    /// error, it is safe to call this again.
+    pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
+        // This only keeps applied scripts out of the log, so an outdated answer does no harm.
+        let applied = self
+            .stale()
+            .read(|db| Ok(migration::applied(db)?.len()))
+            .await
+            .unwrap_or(0);
+        let proposed = migrations
+            .iter()
+            .enumerate()
+            .map(|(position, it)| it.proposed(position < applied));
+        self.propose(Sql::Migrations(proposed.collect()), MIGRATION_TIMEOUT)
+            .await
+    }
+
+    /// Proposes a typed command, and returns the response of [`Application::apply`].
+    ///
+    /// # Errors
+    /// Those of [`execute`](Self::execute), and [`Error::Codec`].
+    pub async fn apply(&self, command: &A::Command) -> Result<A::Response, Error> {
+        if !self.is_on_all_nodes().await {
+            return self
+                .explain(self.raft.apply::<OnDisk<Sqlite<A>>>(command).await)
+                .await;
+        }
+        let proposal = TypedRaft::<OnDisk<Sqlite<A>>>::proposal(command).map_err(Error::Codec)?;
+        let committed = self.propose_stamped(proposal, None).await?;
+        committed.response_as().map_err(Error::Codec)
+    }
+
+    /// Runs a query on this node, and converts each row with `convert`. It sees every write that any node has
+    /// acknowledged before the call.
+    ///
+    /// # Errors
+    /// Those of [`read`](Self::read).
+    pub fn query<P, T, F>(
+        &self,
+        sql: &str,
+        params: P,
+        convert: F,
+    ) -> impl Future<Output = Result<Vec<T>, Error>> + Send + use<'_, A, P, T, F>
+    where
+        P: Params,
+        T: Send + 'static,
+        F: FnMut(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
+    {
+        let statement = Statement::new(sql, params);
+        self.read(move |db| {
+            statement.query(db, |rows| {
+                Ok(rows.mapped(convert).collect::<Result<_, _>>()?)
+            })
+        })
+    }
+
+    /// Calls `read` with a read-only connection, on another thread. All its queries see the same state, which includes
+    /// every write that any node has acknowledged before the call.
+    ///
+    /// Eight reads run at a time, and further ones wait. They never delay writes. Dropping the future interrupts the
+    /// query.
+    ///
+    /// # Errors
+    /// [`Error::Read`] if this node cannot reach a majority in time, and the error of `read`.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        mut read: impl FnOnce(&Connection) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        for _ in 0..READ_ATTEMPTS {
+            // The database contains only committed entries, so any later state is linearizable too.
+            let pool = self
+                .with_machine(|machine| Arc::clone(&machine.pool))
+                .await?;
+            let permit = Arc::clone(&self.shared.reads).acquire_owned().await;
+            let caller = Arc::new(());
+            let weak = Arc::downgrade(&caller);
+            let attempt = blocking::unblock(move || {
+                let _permit = permit;
+                match pool.lease() {
+                    Ok(lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
+                    Err(_) if pool.is_closed() => Err(read),
+                    Err(error) => Ok(Err(error.into())),
+                }
+            });
+            match attempt.await {
+                Ok(result) => return result,
+                Err(unused) => read = unused,
+            }
+        }
+        Err(Error::Read(ReadError::NodeEnded))
+    }
+
+    /// Writes the database to a new, ordinary SQLite file, which `Config::first_state` also accepts. The file has every
+    /// write that any node has acknowledged before the call.
+    ///
+    /// # Errors
+    /// Those of [`read`](Self::read), and [`Error::File`] if `file` exists or cannot be written, or the database is
+    /// damaged.
+    pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), Error> {
+        let file = file.as_ref().to_owned();
+        self.read(move |db| copy::write_backup(db, A::setup, &file))
+            .await
+    }
+
+    /// Waits like a read, and returns the path of this node's database, for libraries such as sqlx and diesel. Open it
+    /// read-only. The path changes when the node receives a snapshot, so call this before each read, and open the file
+    /// again if the path is new.
+    ///
+    /// # Errors
+    /// [`Error::Read`] if this node cannot reach a majority in time.
+    pub async fn file(&self) -> Result<PathBuf, Error> {
+        self.with_machine(Sqlite::file).await
+    }
+
+    async fn with_machine<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Sqlite<A>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let value = match self.is_stale {
+            true => self.raft.read_stale(read).await,
+            false => self.raft.read(read).await,
+        };
+        Ok(value.map_err(Error::Read)?.value)
+    }
+
+    async fn is_on_all_nodes(&self) -> bool {
+        A::first_version() == 0
+            || self.shared.has_stamped.load(Ordering::Relaxed)
+            || (self.raft.versions().await)
+                .is_ok_and(|versions| versions.machine >= A::first_version())
+    }
+
+    async fn propose_stamped(
+        &self,
+        proposal: Propose,
+        sql: Option<Sql>,
+    ) -> Result<Committed, Error> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut stamp = Stamp {
+            unix_time_ms: now.as_millis() as u64,
+            secret: None,
+        };
+        if !self.shared.has_stamped.load(Ordering::Relaxed) {
+            let filled = getrandom::fill(stamp.secret.insert([0; 32]));
+            filled.map_err(|error| {
+                Error::Codec(CodecError::Encode(format!("no random numbers: {error}")))
+            })?;
+        }
+        let proposal = proposal.with_prefix(&command::encode(&Prefix { stamp, sql })?);
+        let committed = self
+            .explain(
+                self.raft
+                    .propose(proposal)
+                    .await
+                    .map_err(CommandError::from),
+            )
+            .await?;
+        self.shared.has_stamped.store(true, Ordering::Relaxed);
+        Ok(committed)
+    }
+
+    async fn propose<R: DeserializeOwned>(&self, sql: Sql, timeout: Duration) -> Result<R, Error> {
+        match self.propose_stamped(Propose::new(Vec::new()).timeout(timeout), Some(sql)).await {
+            Ok(committed) => command::decode(&committed.response),
+            Err(refusal @ Error::Refused { .. }) if !self.is_on_all_nodes().await => Err(refusal.with_detail(format!(
+                "plain SQL and migrations need version {} of the application: upgrade all nodes first",
+                A::first_version()
+            ))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Adds this node's explanation to a refusal.
+    async fn explain<T>(&self, result: Result<T, CommandError>) -> Result<T, Error> {
+        let (index, reason) = match result {
+            Err(CommandError::Propose(ProposeError::Refused { index, reason, .. })) => {
+                (index, reason)
+            }
+            other => return Ok(other?),
+        };
+        let (reason, detail) = (reason.reason().to_owned(), self.detail(index).await);
+        Err(Error::Refused { reason, detail })
+    }
+
+    async fn detail(&self, index: LogIndex) -> Option<String> {
+        let find = move |machine: &Sqlite<A>| machine.detail(index);
+        match self.raft.read_stale(find).await.ok()? {
+            read if read.index >= index => read.value,
+            // The leader has answered before this node has applied the entry.
+            _ => self.raft.read(find).await.ok()?.value,
+        }
+    }
+}
+
+impl<A> Clone for Db<A> {
+    fn clone(&self) -> Self {
+        Self {
+            raft: self.raft.clone(),
+            shared: Arc::clone(&self.shared),
+            is_stale: self.is_stale,
+            application: PhantomData,
+        }
+    }
+}
+
+impl<A> std::fmt::Debug for Db<A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Db").finish_non_exhaustive()
+    }
+}

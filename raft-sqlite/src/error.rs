@@ -1,0 +1,193 @@
+//! The crate's error, and the texts of refusals.
+//!
+//! Invariant: the `reason` of a refusal contains no text from SQLite. Nodes compare it, and SQLite's texts change
+//! between versions. Each node keeps SQLite's text as the `detail`.
+
+use std::path::{Path, PathBuf};
+
+use raft_actor::{CodecError, CommandError, ProposeError, ReadError, StartError};
+use rusqlite::ffi;
+
+/// The start of a reason that names SQLite's extended result code.
+const CODE_PREFIX: &str = "SQLite error ";
+
+/// Why a call has failed, or why an [`Application`](crate::Application) refuses a command.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// Every node has refused the command, and the database is unchanged.
+    #[error("refused: {}", detail.as_ref().unwrap_or(reason))]
+    #[non_exhaustive]
+    Refused {
+        /// The text that is the same on every node: that of [`Error::refuse`], or the kind of SQLite's error.
+        reason: String,
+        /// This node's own explanation, such as the name of the constraint that has failed.
+        detail: Option<String>,
+    },
+    /// An error of SQLite on this node alone: in a read, or in the conversion of a parameter or a result.
+    #[error(transparent)]
+    Sqlite(#[from] rusqlite::Error),
+    /// The command was not committed, or its outcome is unknown; see [`Error::is_certainly_not_applied`].
+    #[error(transparent)]
+    Propose(ProposeError),
+    /// A command cannot be encoded, or its response cannot be decoded.
+    #[error(transparent)]
+    Codec(CodecError),
+    /// This node cannot answer a read now.
+    #[error(transparent)]
+    Read(ReadError),
+    /// The node cannot start.
+    #[error(transparent)]
+    Start(Box<StartError>),
+    /// A file or a folder cannot be used: a migration, a backup or an existing database.
+    #[error("{}: {reason}", path.display())]
+    #[non_exhaustive]
+    File {
+        /// The file or the folder.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+impl Error {
+    /// Creates the error with which an [`Application`](crate::Application) refuses a command. The text must be the same
+    /// on every node. The caller receives its first 1,024 bytes as the `reason`.
+    #[must_use]
+    pub fn refuse(reason: impl Into<String>) -> Self {
+        let (reason, detail) = (reason.into(), None);
+        Self::Refused { reason, detail }
+    }
+
+    /// Returns SQLite's extended result code, such as `rusqlite::ffi::SQLITE_CONSTRAINT_UNIQUE`, if SQLite has caused
+    /// this error.
+    #[must_use]
+    pub fn sqlite_code(&self) -> Option<i32> {
+        match self {
+            Self::Refused { reason, .. } => {
+                let (code, _) = reason.strip_prefix(CODE_PREFIX)?.split_once(':')?;
+                code.parse().ok()
+            }
+            Self::Sqlite(
+                rusqlite::Error::SqliteFailure(error, _)
+                | rusqlite::Error::SqlInputError { error, .. },
+            ) => Some(error.extended_code.into()),
+            _ => None,
+        }
+    }
+
+    /// Whether the write that has returned this error is certainly without effect. Otherwise, it may have taken effect
+    /// once, so do not repeat it unless it is idempotent.
+    #[must_use]
+    pub fn is_certainly_not_applied(&self) -> bool {
+        match self {
+            Self::Propose(error) => error.is_certainly_not_applied(),
+            Self::Codec(CodecError::Decode(_)) => false,
+            _ => true,
+        }
+    }
+
+    pub(crate) fn file(path: &Path, reason: impl ToString) -> Self {
+        let (path, reason) = (path.to_owned(), reason.to_string());
+        Self::File { path, reason }
+    }
+
+    /// Returns the refusal for an extended result code of SQLite.
+    pub(crate) fn from_code(code: i32) -> Self {
+        let kind = match (code, code & 0xff) {
+            (ffi::SQLITE_CONSTRAINT_CHECK, _) => "a CHECK constraint failed",
+            (ffi::SQLITE_CONSTRAINT_FOREIGNKEY, _) => "a FOREIGN KEY constraint failed",
+            (ffi::SQLITE_CONSTRAINT_NOTNULL, _) => "a NOT NULL constraint failed",
+            (ffi::SQLITE_CONSTRAINT_PRIMARYKEY, _) => "a PRIMARY KEY constraint failed",
+            (ffi::SQLITE_CONSTRAINT_UNIQUE, _) => "a UNIQUE constraint failed",
+            (ffi::SQLITE_CONSTRAINT_TRIGGER, _) => "a trigger raised an error",
+            (_, ffi::SQLITE_CONSTRAINT) => "a constraint failed",
+            (_, ffi::SQLITE_AUTH) => "the statement is not allowed in a replicated database",
+            (_, ffi::SQLITE_TOOBIG | ffi::SQLITE_NOMEM) => "a value or a row is larger than 16 MiB",
+            (_, ffi::SQLITE_FULL) => {
+                "a counter such as AUTOINCREMENT has reached its highest value"
+            }
+            (_, ffi::SQLITE_CORRUPT) => "a virtual table does not match its content",
+            _ => "the statement failed",
+        };
+        Self::refuse(format!("{CODE_PREFIX}{code}: {kind}"))
+    }
+
+    pub(crate) fn with_detail(self, text: impl Into<String>) -> Self {
+        match self {
+            Self::Refused { reason, .. } => {
+                let detail = Some(text.into());
+                Self::Refused { reason, detail }
+            }
+            other => other,
+        }
+    }
+
+    /// Converts an error from inside a command into [`Error::Refused`].
+    pub(crate) fn into_refusal(self) -> Self {
+        let text = self.to_string();
+        match (self.sqlite_code(), self) {
+            (_, refusal @ Self::Refused { .. }) => refusal,
+            (Some(code), _) if [ffi::SQLITE_FULL, ffi::SQLITE_NOMEM].contains(&code) => {
+                // SQLite's texts speak of a full disk or memory, which is not the cause.
+                Self::from_code(code)
+            }
+            (Some(code), _) => Self::from_code(code).with_detail(add_advice(text)),
+            (None, Self::Sqlite(rusqlite::Error::QueryReturnedNoRows)) => {
+                Self::refuse("a query returned no rows")
+            }
+            (None, _) => Self::refuse("a statement, a parameter or a result is not valid")
+                .with_detail(add_advice(text)),
+        }
+    }
+
+    /// Begins the detail of a refusal with the place in the command at which it has happened.
+    pub(crate) fn at(self, place: &str) -> Self {
+        match self {
+            // The guard decides whether these are faults of this node.
+            error if error.sqlite_code().is_some_and(crate::guard::is_fault) => error,
+            error => match error.into_refusal() {
+                Self::Refused { reason, detail } => {
+                    let detail = Some(format!("{place}: {}", detail.as_ref().unwrap_or(&reason)));
+                    Self::Refused { reason, detail }
+                }
+                other => other,
+            },
+        }
+    }
+}
+
+/// Says what to write instead, for common mistakes that SQLite or rusqlite report by themselves.
+fn add_advice(text: String) -> String {
+    let advice = [
+        (
+            "local time unavailable",
+            "nodes can be in different time zones. Store UTC, and use 'localtime' in reads",
+        ),
+        (
+            "cannot VACUUM",
+            "each node has its own file. The manual describes how to shrink it",
+        ),
+        (
+            "Multiple statements",
+            "pass them separately to `transaction`, or use a migration",
+        ),
+        (
+            "string or blob too big",
+            "a value or a row can have at most 16 MiB",
+        ),
+    ];
+    match advice.iter().find(|(known, _)| text.contains(known)) {
+        Some((_, advice)) => format!("{text}: {advice}"),
+        None => text,
+    }
+}
+
+impl From<CommandError> for Error {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::Propose(error) => Self::Propose(error),
+            CommandError::Codec(error) => Self::Codec(error),
+        }
+    }
+}

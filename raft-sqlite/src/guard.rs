@@ -1,0 +1,318 @@
+//! Watches the SQL of one command: gives it the replicated time, limits its work, and notices what its code may ignore.
+//!
+//! SQLite calls its hooks on the thread that runs the statement, and some hooks are global. So the state of the running
+//! command is thread-local. Outside of [`run`], the hooks allow everything.
+//!
+//! Invariants:
+//! - A fault of this node's disk or memory is never a refusal, whatever the command returns.
+//! - The first cause that dooms a command decides its refusal. What the command does afterwards can differ between
+//!   nodes, because SQLite may have rolled back the earlier commands of the batch.
+
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use cpu_time::ThreadTime;
+use rusqlite::Connection;
+use rusqlite::ffi::{self as codes, SQLITE_OK};
+use rusqlite::hooks::{Action, AuthContext, Authorization};
+
+use crate::authorizer::{Access, Authorizer};
+use crate::functions::Random;
+use crate::{Error, ffi};
+
+/// The limits for one command. Only the steps of SQLite's virtual machine are the same on every node.
+const MAX_STEPS: u64 = 100_000_000;
+const MAX_WRITTEN_BYTES: u64 = 1 << 30;
+const MAX_CPU_TIME: Duration = Duration::from_secs(10);
+/// A migration may do this many times as much work.
+const MIGRATION_FACTOR: f64 = 100.0;
+const STEPS_PER_CHECK: u16 = 1000;
+/// Reading the CPU time is a system call, so it happens at most this often.
+const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// One text for all limits, because nodes may reach different ones first.
+const TOO_MUCH_WORK: &str = "the command needs too much work: more than 100 million steps, 1 GiB of writes or 10 s \
+                             of CPU time. Check its joins and recursion, or split it";
+/// The start of SQLite's message for a schema that it cannot parse.
+pub(crate) const INVALID_SCHEMA: &str = "malformed database schema (";
+pub(crate) const HIGHEST_ROWID: &str = "the rowid 9223372036854775807 is not allowed, because SQLite would choose the following ones at random";
+
+thread_local! {
+    static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
+}
+
+/// What a command sees instead of this node's clock and random numbers, and what it may do.
+#[derive(Default)]
+pub(crate) struct Inputs {
+    pub(crate) access: Access,
+    pub(crate) unix_time_ms: u64,
+    pub(crate) random: Random,
+}
+
+/// What the caller of [`run`] has to do after a command.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Effects {
+    pub(crate) may_have_changed_schema: bool,
+    /// SQLite has rolled back the whole transaction.
+    pub(crate) lost_transaction: bool,
+}
+
+#[derive(Default)]
+struct Running {
+    inputs: Inputs,
+    authorizer: Authorizer,
+    /// Set while the crate's own statements run.
+    is_trusted: bool,
+    steps: u64,
+    written_bytes: u64,
+    /// The CPU time at the first check, and when it was last read.
+    cpu_clock: Option<(ThreadTime, Instant)>,
+    cpu_time: Duration,
+    /// The extended code of the last error that SQLite has logged.
+    last_code: i32,
+    has_heap_limit: bool,
+    lost_transaction: bool,
+    refusal: Option<Error>,
+    has_invalid_schema: bool,
+    /// Corruption that is a fault, unless it turns out to be an [invalid schema](invalid_schema).
+    corruption: Option<String>,
+    fault: Option<String>,
+}
+
+impl Running {
+    /// The highest share of a limit that the command has used.
+    fn work(&self) -> f64 {
+        let share = (self.steps as f64 / MAX_STEPS as f64)
+            .max(self.written_bytes as f64 / MAX_WRITTEN_BYTES as f64)
+            .max(self.cpu_time.div_duration_f64(MAX_CPU_TIME));
+        match self.inputs.access {
+            Access::Command => share,
+            Access::Migration => share / MIGRATION_FACTOR,
+        }
+    }
+
+    /// Counts steps, and returns whether SQLite must interrupt the statement.
+    fn on_progress(&mut self) -> bool {
+        self.steps += u64::from(STEPS_PER_CHECK);
+        let now = Instant::now();
+        match &mut self.cpu_clock {
+            None => self.cpu_clock = ThreadTime::try_now().ok().map(|start| (start, now)),
+            Some((start, read_at)) if now >= *read_at + CPU_CHECK_INTERVAL => {
+                (self.cpu_time, *read_at) = (start.try_elapsed().unwrap_or_default(), now);
+            }
+            Some(_) => {}
+        }
+        if self.work() > 1.0 {
+            self.refusal
+                .get_or_insert_with(|| Error::refuse(TOO_MUCH_WORK));
+        }
+        self.refusal.is_some() || self.fault.is_some()
+    }
+
+    /// Combines what the command has returned with what the hooks have seen.
+    fn finish<T>(self, result: Result<T, Error>) -> Result<Result<T, Error>, String> {
+        let work = self.work();
+        match (self.fault.or(self.corruption), &result) {
+            (Some(fault), _) => return Err(fault),
+            _ if self.has_invalid_schema => {}
+            (None, Err(error @ Error::Sqlite(_))) if error.sqlite_code().is_some_and(is_fault) => {
+                return Err(error.to_string());
+            }
+            _ => {}
+        }
+        if work > 0.5 && self.refusal.is_none() {
+            tracing::warn!(
+                "a command has used {:.0}% of the limits on its work. Split such commands: near the limits, nodes can \
+                 disagree on whether to refuse one",
+                work * 100.0
+            );
+        }
+        Ok(match (self.refusal, result.map_err(Error::into_refusal)) {
+            // The returned error has SQLite's text, but the command may have replaced it with another one.
+            (Some(first), Err(Error::Refused { reason, detail })) if matches!(&first, Error::Refused { reason: expected, .. } if *expected == reason) => {
+                Err(Error::Refused { reason, detail })
+            }
+            (Some(first), _) => Err(first),
+            (None, Err(error)) => Err(self.authorizer.explain(error)),
+            (None, Ok(value)) => Ok(value),
+        })
+    }
+}
+
+fn with_running<T>(call: impl FnOnce(&mut Running) -> T) -> Option<T> {
+    let called = RUNNING.try_with(|running| running.try_borrow_mut().ok()?.as_mut().map(call));
+    called.ok().flatten()
+}
+
+/// Runs the code of a command. The inner error is an [`Error::Refused`], and the outer one a fault of this node.
+pub(crate) fn run<T>(
+    inputs: Inputs,
+    code: impl FnOnce() -> Result<T, Error>,
+) -> Result<(Result<T, Error>, Effects), String> {
+    RUNNING.set(Some(Running {
+        inputs,
+        has_heap_limit: ffi::has_heap_limit(),
+        ..Running::default()
+    }));
+    let result = catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref().map(String::as_str));
+        let detail = format!(
+            "the command panicked: {}",
+            text.unwrap_or("without a message")
+        );
+        Err(Error::refuse("the command panicked").with_detail(detail))
+    });
+    let running = RUNNING
+        .take()
+        .ok_or("a command has used another node's database")?;
+    let effects = Effects {
+        may_have_changed_schema: running.authorizer.may_have_changed_schema,
+        lost_transaction: running.lost_transaction,
+    };
+    Ok((running.finish(result)?, effects))
+}
+
+/// Runs the crate's own statements inside a command.
+pub(crate) fn trusted<T>(call: impl FnOnce() -> T) -> T {
+    let before = with_running(|running| std::mem::replace(&mut running.is_trusted, true));
+    let result = call();
+    with_running(|running| running.is_trusted = before == Some(true));
+    result
+}
+
+/// Whether the running command will be refused, or will stop the node, whatever it returns.
+pub(crate) fn has_failed() -> bool {
+    with_running(|running| {
+        running.refusal.is_some() || running.fault.is_some() || running.corruption.is_some()
+    }) == Some(true)
+}
+
+pub(crate) fn may_have_changed_schema() -> bool {
+    with_running(|running| running.authorizer.may_have_changed_schema) == Some(true)
+}
+
+/// Returns the time of day of the running command, or `None` if this thread runs none.
+pub(crate) fn unix_time_ms() -> Option<u64> {
+    with_running(|running| running.inputs.unix_time_ms)
+}
+
+pub(crate) fn fill_with_random_bytes(bytes: &mut [u8]) {
+    with_running(|running| running.inputs.random.fill(bytes));
+}
+
+/// Whether only a node's own disk causes this extended result code.
+///
+/// A statement can cause `FULL` with `AUTOINCREMENT`, `NOMEM` with a value of 2 GiB, and `BUSY` with a savepoint. The
+/// hooks recognise a full disk and a lack of memory at their source, and the batch already holds the lock.
+pub(crate) fn is_fault(code: i32) -> bool {
+    use codes::{
+        SQLITE_CANTOPEN, SQLITE_CORRUPT, SQLITE_IOERR, SQLITE_NOLFS, SQLITE_NOTADB, SQLITE_PERM,
+        SQLITE_PROTOCOL, SQLITE_READONLY,
+    };
+    // A wrong trigger on a full-text index causes `CORRUPT_VTAB` on every node.
+    code != codes::SQLITE_CORRUPT_VTAB
+        && matches!(
+            code & 0xff,
+            SQLITE_IOERR
+                | SQLITE_CORRUPT
+                | SQLITE_NOTADB
+                | SQLITE_CANTOPEN
+                | SQLITE_READONLY
+                | SQLITE_PROTOCOL
+                | SQLITE_PERM
+                | SQLITE_NOLFS
+        )
+}
+
+/// Receives SQLite's error log, which has every error of a statement, even if the command ignores it.
+pub(crate) fn on_log(code: i32, message: &str) {
+    with_running(|running| {
+        running.last_code = code;
+        let describe = || format!("SQLite error {code}: {message}");
+        if code == codes::SQLITE_CORRUPT {
+            if running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA) {
+                (running.has_invalid_schema, running.lost_transaction) = (true, true);
+                running.corruption = None;
+                running.refusal.get_or_insert_with(invalid_schema);
+            }
+            if running.has_invalid_schema {
+                return;
+            } else if message.starts_with("database corruption at") {
+                // The next message tells whether this is about the new schema.
+                return running.corruption = Some(describe());
+            }
+        }
+        let lacks_memory = code == codes::SQLITE_NOMEM
+            && (message.starts_with("failed ") || running.has_heap_limit);
+        if is_fault(code) || lacks_memory {
+            running.fault.get_or_insert_with(describe);
+        }
+    });
+}
+
+/// Returns the refusal of a command whose schema SQLite cannot read back, such as an index with the name `if`. SQLite
+/// reports that as corruption, and allows no further write in the transaction. If the schema is still invalid after
+/// the rollback, the file is damaged, and the node stops.
+pub(crate) fn invalid_schema() -> Error {
+    Error::refuse("SQLite cannot read the changed schema back. If a name is a keyword, quote it")
+}
+
+/// Receives the size and the result of each write to a file.
+pub(crate) fn on_write(bytes: u64, code: i32) {
+    with_running(|running| {
+        running.written_bytes += bytes;
+        if code != SQLITE_OK {
+            let error = codes::Error::new(code);
+            running
+                .fault
+                .get_or_insert_with(|| format!("cannot write to the database: {error}"));
+        }
+    });
+}
+
+/// Installs the hooks on the connection that applies commands, and checks that the global ones work.
+pub(crate) fn install(db: &mut Connection) -> Result<(), raft_actor::Fatal> {
+    db.authorizer(Some(|request: AuthContext<'_>| {
+        let authorize = |running: &mut Running| match running.is_trusted {
+            true => Authorization::Allow,
+            false => running
+                .authorizer
+                .authorize(running.inputs.access, &request),
+        };
+        with_running(authorize).unwrap_or(Authorization::Allow)
+    }))?;
+    let interrupts = || with_running(Running::on_progress) == Some(true);
+    db.progress_handler(STEPS_PER_CHECK.into(), Some(interrupts))?;
+    // After a lost transaction, each further statement of the command would commit by itself.
+    db.commit_hook(Some(|| with_running(|_| ()).is_some()))?;
+    db.rollback_hook(Some(|| {
+        with_running(|running| {
+            running.lost_transaction = true;
+            running
+                .refusal
+                .get_or_insert_with(|| Error::from_code(running.last_code));
+        });
+    }))?;
+    db.update_hook(Some(|action, _: &str, _: &str, rowid| {
+        if rowid == i64::MAX && action != Action::SQLITE_DELETE {
+            with_running(|running| {
+                running.refusal.get_or_insert(Error::refuse(HIGHEST_ROWID));
+            });
+        }
+    }))?;
+
+    let (works, _) =
+        run(Inputs::default(), || {
+            let fails = db.query_row("SELECT date(0, 'unixepoch', 'localtime')", [], |_| Ok(()));
+            Ok(fails.is_err()
+                && with_running(|running| running.last_code) == Some(codes::SQLITE_ERROR))
+        })?;
+    match works? {
+        true => Ok(()),
+        false => Err("this crate needs SQLite's error log and its test interface, but other code has replaced the \
+                      log, or SQLite was built with SQLITE_UNTESTABLE"
+            .into()),
+    }
+}

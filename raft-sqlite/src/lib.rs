@@ -1,0 +1,62 @@
+//! Replicated SQLite. Whatever SQL a command contains, every node applies it or every node refuses it, and the cluster
+//! keeps running. `docs/sqlite.md` in the repository is the manual, and says where this promise ends.
+//!
+//! ```
+//! use raft_sqlite::{Db, Migration};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> anyhow::Result<()> {
+//! # let cluster = raft_actor::testing::TestCluster::new(1)?;
+//! # let config = cluster.config(raft_actor::NodeId(1));
+//! let db = Db::start(config).await?;
+//! let users = "CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT UNIQUE, since DEFAULT CURRENT_TIMESTAMP)";
+//! db.migrate(&[Migration::new("users", users)]).await?;
+//!
+//! db.execute("INSERT INTO users (name) VALUES (?1)", ["ann"]).await?;
+//! let names: Vec<String> = db.query("SELECT name FROM users", [], |row| row.get(0)).await?;
+//! assert_eq!(names, ["ann"]);
+//! # Ok(db.raft().shutdown().await?)
+//! # }
+//! ```
+//!
+//! Start with [`Db`]. For commands that are Rust code, implement [`Application`].
+//!
+//! # How it works
+//!
+//! The log contains statements, and each node runs them in its own database. The crate never parses or rewrites SQL.
+//! Instead, it controls what SQLite can see while a command runs: the clock, the random numbers and the state of the
+//! connection are the same on every node, and whatever could differ is denied. Each command runs in a savepoint, so a
+//! refusal changes nothing. Only a fault of one node's own disk or memory stops that node.
+
+mod application;
+mod authorizer;
+mod clock;
+mod command;
+mod copy;
+mod db;
+mod error;
+mod ffi;
+mod functions;
+mod guard;
+mod machine;
+mod migration;
+mod params;
+mod pool;
+mod schema;
+mod statement;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use application::{Application, Context, SqlOnly};
+pub use copy::write_first_state;
+pub use db::Db;
+pub use error::Error;
+pub use machine::{Options, Sqlite};
+pub use migration::Migration;
+pub use params::Params;
+pub use pool::Reader;
+/// The version of `rusqlite` that this crate uses.
+pub use rusqlite;
+pub use rusqlite::Connection;
+pub use statement::{Executed, Statement};

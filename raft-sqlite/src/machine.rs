@@ -1,0 +1,405 @@
+//! The state machine. It applies a batch of commands in one transaction of the [writer](crate::writer).
+//!
+//! The state folder contains the database `db`, and the folder `copies` for snapshots and temporary files.
+//!
+//! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole
+//! transaction, the batch repeats them, so that only that command is refused.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_actor::{
+    ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, SnapshotWriter,
+    damaged_database,
+};
+
+use crate::authorizer::Access;
+use crate::clock::Stamp;
+use crate::command::{self, Prefix, Sql};
+use crate::pool::Pool;
+use crate::writer::{Outcome, Writer};
+use crate::{Application, Context, Error, Reader, SqlOnly, copy, ffi, migration, statement};
+
+const DATABASE: &str = "db";
+const COPIES: &str = "copies";
+/// A node remembers its explanations for this many refusals, each with at most [`MAX_DETAIL_CHARS`].
+const MAX_DETAILS: usize = 10_000;
+const MAX_DETAIL_CHARS: usize = 1000;
+
+/// How a node opens its database.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    initial_schema: String,
+}
+
+impl Options {
+    /// Returns the default options.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets statements that run once before the first command, in the empty database or on the first state. Use this
+    /// for `raft_actor::testing::check`, and for a log that has no migrations because it is older than this crate.
+    ///
+    /// **Never change this text** once a cluster has started with it: an emptied node would replay the log on another
+    /// schema. Use [migrations](crate::Db::migrate) instead.
+    #[must_use]
+    pub fn initial_schema(mut self, sql: impl Into<String>) -> Self {
+        self.initial_schema = sql.into();
+        self
+    }
+}
+
+/// The state machine of the application `A`. [`Db::with`](crate::Db::with) creates it inside an `OnDisk`.
+///
+/// Name `OnDisk<Sqlite<A>>` where raft-actor asks for the type of a state machine, as in `Api::of` and `Raft::of`.
+pub struct Sqlite<A = SqlOnly> {
+    pub(crate) pool: Arc<Pool>,
+    writer: Writer,
+    folder: PathBuf,
+    /// The version of the application that the cluster uses.
+    version: u32,
+    /// This node's explanations for the last refusals, in the order of the log.
+    details: VecDeque<(LogIndex, String)>,
+    /// Whether an error of `next_deadline` was logged, and no call has succeeded since.
+    has_deadline_error: bool,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A> Sqlite<A> {
+    /// Returns a handle for queries on another thread, for example for `Api::blocking_queries`.
+    #[must_use]
+    pub fn reader(&self) -> Reader {
+        Reader(Arc::clone(&self.pool))
+    }
+
+    pub(crate) fn file(&self) -> PathBuf {
+        self.folder.join(DATABASE)
+    }
+
+    pub(crate) fn detail(&self, index: LogIndex) -> Option<String> {
+        let found = self
+            .details
+            .binary_search_by_key(&index, |(index, _)| *index);
+        Some(self.details[found.ok()?].1.clone())
+    }
+
+    /// Remembers the detail of a refusal, and returns the part that is replicated.
+    fn record_refusal(&mut self, index: LogIndex, refusal: Error) -> ApplyError {
+        let Error::Refused { reason, detail } = refusal else {
+            return ApplyError::fatal(refusal);
+        };
+        if let Some(detail) = detail {
+            tracing::debug!(%index, "refused a command: {detail}");
+            if self.details.len() == MAX_DETAILS {
+                self.details.pop_front();
+            }
+            self.details
+                .push_back((index, detail.chars().take(MAX_DETAIL_CHARS).collect()));
+        }
+        ApplyError::new(reason)
+    }
+}
+
+impl<A: Application> Sqlite<A> {
+    pub(crate) fn open_with(folder: &Path, options: &Options) -> Result<Self, Fatal> {
+        let folder = std::path::absolute(folder)?;
+        let (file, copies) = (folder.join(DATABASE), folder.join(COPIES));
+        // If a copy cannot be deleted now, the next start tries again.
+        let _ = fs::remove_dir_all(&copies);
+        fs::create_dir_all(&copies)?;
+        ffi::set_temporary_folder(&copies);
+        let writer = Writer::open(&file, A::setup, &options.initial_schema)?;
+        tracing::info!(
+            "opened {} with SQLite {}",
+            file.display(),
+            rusqlite::version()
+        );
+        Ok(Self {
+            pool: Arc::new(Pool::new(file, copies, A::setup)),
+            writer,
+            folder,
+            version: 0,
+            details: VecDeque::new(),
+            has_deadline_error: false,
+            application: PhantomData,
+        })
+    }
+}
+
+impl<A> Drop for Sqlite<A> {
+    fn drop(&mut self) {
+        self.pool.close();
+    }
+}
+
+impl<A> std::fmt::Debug for Sqlite<A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Sqlite").field(&self.folder).finish()
+    }
+}
+
+/// What changes the database at one log entry.
+enum Work<A: Application> {
+    Typed(A::Command),
+    Sql(Sql),
+    Timer,
+    VersionSwitch { from: u32 },
+}
+
+/// What a [`Work`] returns.
+enum Response<A: Application> {
+    Typed(A::Response),
+    Encoded(Vec<u8>),
+}
+
+struct Job<A: Application> {
+    at: Context,
+    stamp: Option<Stamp>,
+    work: Work<A>,
+}
+
+impl<A: Application> Job<A> {
+    fn run(&self, writer: &mut Writer) -> Result<Outcome<Response<A>>, Fatal> {
+        let access = match self.work {
+            Work::Sql(Sql::Migrations(_)) | Work::VersionSwitch { .. } => Access::Migration,
+            _ => Access::Command,
+        };
+        writer.run(self.at, self.stamp.as_ref(), access, |db, at| {
+            Ok(Response::Encoded(match &self.work {
+                Work::Typed(command) => return A::apply(db, at, command).map(Response::Typed),
+                Work::Sql(Sql::Statements(all)) => {
+                    command::encode(&statement::execute_all(db, all)?)?
+                }
+                Work::Sql(Sql::Migrations(all)) => {
+                    command::encode(&migration::apply_all(db, all)?)?
+                }
+                Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
+                Work::VersionSwitch { from } => {
+                    A::version_changed(db, *from, at.version).map(|()| Vec::new())?
+                }
+            }))
+        })
+    }
+}
+
+/// The transaction for one batch of commands.
+#[doc(hidden)]
+pub struct Batch<'a, A: Application> {
+    machine: &'a mut Sqlite<A>,
+    applied: Vec<Job<A>>,
+    /// The stamp of the typed command at this index.
+    stamp: Option<(LogIndex, Stamp)>,
+}
+
+impl<A: Application> Batch<'_, A> {
+    fn run(
+        &mut self,
+        entry: EntryContext,
+        stamp: Option<Stamp>,
+        work: Work<A>,
+    ) -> Result<Result<Response<A>, Error>, Fatal> {
+        let EntryContext {
+            index,
+            term,
+            log_time_ms,
+        } = entry;
+        let at = Context {
+            index,
+            term,
+            log_time_ms,
+            unix_time_ms: 0,
+            version: self.machine.version,
+        };
+        let job = Job { at, stamp, work };
+        let outcome = job.run(&mut self.machine.writer)?;
+        if matches!(outcome, Outcome::Applied(_)) {
+            self.applied.push(job);
+        }
+        self.settle(outcome)
+    }
+
+    /// Repeats the applied commands if the transaction was lost.
+    fn settle<T>(&mut self, outcome: Outcome<T>) -> Result<Result<T, Error>, Fatal> {
+        let (refusal, lost_transaction) = match outcome {
+            Outcome::Applied(value) => return Ok(Ok(value)),
+            Outcome::Refused {
+                refusal,
+                lost_transaction,
+            } => (refusal, lost_transaction),
+        };
+        if lost_transaction {
+            self.machine.writer.restart()?;
+            for job in &self.applied {
+                if let Outcome::Refused { refusal, .. } = job.run(&mut self.machine.writer)? {
+                    let index = job.at.index;
+                    return Err(format!(
+                        "entry {index} was applied, but its repetition was {refusal}"
+                    )
+                    .into());
+                }
+            }
+        }
+        Ok(Err(refusal))
+    }
+}
+
+impl<A: Application> Drop for Batch<'_, A> {
+    fn drop(&mut self) {
+        if !self.machine.writer.db.is_autocommit() {
+            // After an error, the next `begin` fails and stops the node.
+            let _ = self.machine.writer.roll_back();
+        }
+    }
+}
+
+impl<A: Application> DiskStateMachine for Sqlite<A> {
+    type Command = A::Command;
+    type Response = A::Response;
+    type Transaction<'a> = Batch<'a, A>;
+
+    fn open(folder: &Path) -> Result<Self, Fatal> {
+        Self::open_with(folder, &Options::new())
+    }
+
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        self.writer.records(from)
+    }
+
+    fn begin(&mut self, sync: bool) -> Result<Batch<'_, A>, Fatal> {
+        ffi::set_temporary_folder(&self.pool.temporary_folder);
+        self.writer.begin(sync)?;
+        Ok(Batch {
+            machine: self,
+            applied: Vec::new(),
+            stamp: None,
+        })
+    }
+
+    fn apply(
+        batch: &mut Batch<'_, A>,
+        at: EntryContext,
+        command: A::Command,
+    ) -> Result<Result<A::Response, ApplyError>, Fatal> {
+        let stamp = batch.stamp.take().filter(|(index, _)| *index == at.index);
+        match batch.run(at, stamp.map(|(_, stamp)| stamp), Work::Typed(command))? {
+            Ok(Response::Typed(response)) => Ok(Ok(response)),
+            Ok(Response::Encoded(_)) => Err("a typed command has no typed response".into()),
+            Err(refusal) => Ok(Err(batch.machine.record_refusal(at.index, refusal))),
+        }
+    }
+
+    fn apply_prefix(
+        batch: &mut Batch<'_, A>,
+        at: EntryContext,
+        prefix: &[u8],
+        has_command: bool,
+    ) -> Result<Result<Vec<u8>, ApplyError>, Fatal> {
+        let prefix = command::decode::<Prefix>(prefix).ok();
+        let prefix = prefix.filter(|it| {
+            it.sql.is_none() == has_command && batch.machine.version >= A::first_version()
+        });
+        match prefix {
+            None => Ok(Err(ApplyError::unknown_command())),
+            Some(Prefix { stamp, sql: None }) => {
+                batch.stamp = Some((at.index, stamp));
+                Ok(Ok(Vec::new()))
+            }
+            Some(Prefix {
+                stamp,
+                sql: Some(sql),
+            }) => match batch.run(at, Some(stamp), Work::Sql(sql))? {
+                Ok(Response::Encoded(response)) => Ok(Ok(response)),
+                Ok(Response::Typed(_)) => Err("plain SQL has no encoded response".into()),
+                Err(refusal) => Ok(Err(batch.machine.record_refusal(at.index, refusal))),
+            },
+        }
+    }
+
+    fn commit(batch: Batch<'_, A>, record: &Record) -> Result<(), Fatal> {
+        batch.machine.writer.commit(record)?;
+        batch.machine.pool.limit_wal();
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        let (pinned, copies) = (copy::open_pinned(&self.file())?, self.folder.join(COPIES));
+        Ok(Box::new(move |to| {
+            copy::write_snapshot(pinned, A::setup, &copies, to)
+        }))
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        if ffi::has_moved(&self.writer.db) || !self.pool.wal.try_exists()? {
+            let file = self.file();
+            return Err(damaged_database(format!(
+                "{} or its WAL was deleted or replaced",
+                file.display()
+            )));
+        }
+        Ok(())
+    }
+
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        let copy = copy::prepare_first_state(file, A::setup, &self.folder.join(COPIES), &[])?;
+        Ok(Box::new(move |to| {
+            io::copy(&mut copy.reopen()?, to).map(drop)
+        }))
+    }
+
+    fn restore(empty: &Path, _version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
+        copy::restore(&empty.join(DATABASE), from)
+    }
+
+    fn next_deadline(batch: &mut Batch<'_, A>) -> Result<Option<u64>, Fatal> {
+        let outcome = batch.machine.writer.query(A::next_deadline)?;
+        let deadline = batch.settle(outcome)?;
+        match &deadline {
+            Ok(_) => batch.machine.has_deadline_error = false,
+            // Before the first migration, an error is normal.
+            Err(_) if batch.applied.is_empty() || batch.machine.has_deadline_error => {}
+            Err(error) => {
+                tracing::warn!("no timer fires, because `next_deadline` was {error}");
+                batch.machine.has_deadline_error = true;
+            }
+        }
+        Ok(deadline.unwrap_or(None))
+    }
+
+    fn on_deadline(batch: &mut Batch<'_, A>, at: EntryContext) -> Result<(), Fatal> {
+        if let Err(error) = batch.run(at, None, Work::Timer)? {
+            tracing::warn!(index = %at.index, "the timer fires again later, because `on_deadline` was {error}");
+        }
+        Ok(())
+    }
+
+    fn supported_version() -> u32 {
+        A::supported_version()
+    }
+
+    fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    fn version_changed(batch: &mut Batch<'_, A>, from: u32, to: u32) -> Result<(), Fatal> {
+        batch.machine.version = to;
+        // A switch has no entry context. The version makes its random numbers unique.
+        let at = EntryContext {
+            index: LogIndex::ZERO,
+            term: raft_actor::Term(to.into()),
+            log_time_ms: 0,
+        };
+        if let Err(error) = batch.run(at, None, Work::VersionSwitch { from })? {
+            tracing::error!(
+                "the cluster has switched to version {to}, but `version_changed` was {error}"
+            );
+        }
+        Ok(())
+    }
+}

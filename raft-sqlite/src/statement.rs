@@ -1,0 +1,182 @@
+//! Plain SQL statements with their parameters, and their results.
+
+use rusqlite::types::{FromSql, FromSqlError};
+use rusqlite::{Connection, Rows, params_from_iter};
+use serde::{Deserialize, Serialize};
+
+use crate::params::{self, Value};
+use crate::{Error, Params};
+
+/// The limit for the rows that one command returns. Each value counts with [`BYTES_PER_VALUE`] besides its content.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+const BYTES_PER_VALUE: usize = 8;
+
+/// One SQL statement with its parameters, for [`Db::transaction`](crate::Db::transaction).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Statement {
+    sql: String,
+    params: Vec<Value>,
+    expected_changes: Option<u64>,
+    /// Why a parameter could not be converted.
+    #[serde(skip)]
+    error: Option<String>,
+}
+
+impl Statement {
+    /// Creates a statement. If a parameter cannot be converted, the call that uses the statement fails.
+    #[must_use]
+    pub fn new(sql: impl Into<String>, params: impl Params) -> Self {
+        let (params, error) = match params::to_values(&params) {
+            Ok(values) => (values, None),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
+        Self {
+            sql: sql.into(),
+            params,
+            expected_changes: None,
+            error,
+        }
+    }
+
+    /// Refuses the whole transaction unless this statement inserts, updates or deletes exactly `count` rows. With a
+    /// `WHERE` clause, this makes a transaction conditional.
+    #[must_use]
+    pub fn expect_changes(mut self, count: u64) -> Self {
+        self.expected_changes = Some(count);
+        self
+    }
+
+    pub(crate) fn check_params(&self) -> Result<(), Error> {
+        match self.error.clone() {
+            Some(error) => Err(rusqlite::Error::ToSqlConversionFailure(error.into()).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Prepares the statement, and passes its rows to `read`.
+    pub(crate) fn query<T>(
+        &self,
+        db: &Connection,
+        read: impl FnOnce(Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.check_params()?;
+        check_text(&self.sql)?;
+        let mut statement = db.prepare_cached(&self.sql)?;
+        read(statement.query(params_from_iter(self.params.iter().map(Value::as_ref)))?)
+    }
+
+    fn execute(&self, db: &Connection, response_bytes: &mut usize) -> Result<Executed, Error> {
+        let changes_before = db.total_changes();
+        let rows = self.query(db, |mut rows| {
+            let (columns, is_explain) =
+                (rows.as_ref()).map_or((0, 0), |it| (it.column_count(), it.is_explain()));
+            if is_explain != 0 {
+                return Err(Error::refuse(
+                    "the result of EXPLAIN differs between nodes, so only a read may use it",
+                ));
+            }
+            let mut all = Vec::new();
+            while let Some(row) = rows.next()? {
+                let values = (0..columns).map(|column| row.get_ref(column).map(Value::new));
+                let values = values.collect::<Result<Vec<_>, _>>()?;
+                *response_bytes += values.iter().map(size_bytes).sum::<usize>();
+                if *response_bytes > MAX_RESPONSE_BYTES {
+                    return Err(Error::refuse(
+                        "a command can return at most 1 MiB of rows: read them with a query",
+                    ));
+                }
+                all.push(values);
+            }
+            Ok(all)
+        })?;
+        // After a statement that is no INSERT, UPDATE or DELETE, `changes` still has the count of an earlier one.
+        let changes = if db.total_changes() == changes_before {
+            0
+        } else {
+            db.changes()
+        };
+        let last_insert_rowid = db.last_insert_rowid();
+        Ok(Executed {
+            changes,
+            last_insert_rowid,
+            rows,
+        })
+    }
+}
+
+/// SQLite would silently ignore everything after a NUL character.
+pub(crate) fn check_text(sql: &str) -> Result<(), Error> {
+    match sql.contains('\0') {
+        true => Err(Error::refuse(
+            "the SQL contains a NUL character: pass such text as a parameter",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn size_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(bytes) | Value::Blob(bytes) => BYTES_PER_VALUE + bytes.len(),
+        _ => BYTES_PER_VALUE,
+    }
+}
+
+/// Runs the statements of one command.
+pub(crate) fn execute_all(
+    db: &Connection,
+    statements: &[Statement],
+) -> Result<Vec<Executed>, Error> {
+    let mut response_bytes = 0;
+    let execute = |(number, statement): (usize, &Statement)| {
+        let executed = statement.execute(db, &mut response_bytes);
+        let executed = executed.map_err(|error| match statements.len() {
+            1 => error,
+            _ => error.at(&format!("statement {number}")),
+        })?;
+        match statement.expected_changes {
+            Some(expected) if expected != executed.changes => Err(Error::refuse(format!(
+                "statement {number} changed {} rows instead of {expected}",
+                executed.changes
+            ))),
+            _ => Ok(executed),
+        }
+    };
+    (1..).zip(statements).map(execute).collect()
+}
+
+/// The result of one statement.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Executed {
+    /// How many rows the statement has inserted, updated or deleted, without those of triggers and foreign keys.
+    pub changes: u64,
+    /// The rowid of the last row that this transaction has inserted so far, or 0.
+    pub last_insert_rowid: i64,
+    rows: Vec<Vec<Value>>,
+}
+
+impl Executed {
+    /// Returns the number of rows that the statement has returned, for example with `RETURNING`.
+    #[must_use]
+    pub fn row_count(&self) -> usize {
+        self.rows.len()
+    }
+
+    /// Returns a value that the statement has returned. Rows and columns count from 0.
+    ///
+    /// # Errors
+    /// There is no such row or column, or the value cannot be converted to `T`.
+    pub fn get<T: FromSql>(&self, row: usize, column: usize) -> rusqlite::Result<T> {
+        let row = self
+            .rows
+            .get(row)
+            .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
+        let value = row
+            .get(column)
+            .ok_or(rusqlite::Error::InvalidColumnIndex(column))?
+            .as_ref();
+        T::column_result(value).map_err(|error: FromSqlError| {
+            rusqlite::Error::FromSqlConversionFailure(column, value.data_type(), error.into())
+        })
+    }
+}

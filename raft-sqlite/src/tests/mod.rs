@@ -1,0 +1,51 @@
+//! Tests of the promise, with replicas that have no cluster, and of the API, with real nodes.
+
+mod cluster;
+mod faults;
+mod files;
+mod generated;
+mod replica;
+mod scenarios;
+
+use crate::{Application, Connection, Context, Error};
+
+/// A typed command whose lines are statements. `try:` before a line ignores its error, and `unwrap:` panics on it.
+struct Script;
+
+impl Application for Script {
+    type Command = Vec<String>;
+    /// What each line has returned, and then `last_insert_rowid` and `changes`.
+    type Response = (Vec<String>, i64, u64);
+
+    fn apply(db: &Connection, _: Context, lines: &Vec<String>) -> Result<Self::Response, Error> {
+        let mut returned = Vec::new();
+        for line in lines {
+            returned.push(match line.split_once(':') {
+                Some(("try", sql)) => rows(db, sql).unwrap_or_default(),
+                Some(("unwrap", sql)) => rows(db, sql).unwrap(),
+                _ => rows(db, line)?,
+            });
+        }
+        Ok((returned, db.last_insert_rowid(), db.changes()))
+    }
+}
+
+/// Runs a statement, and returns its rows in the form `1|a, 2|b`.
+fn rows(db: &Connection, sql: &str) -> Result<String, Error> {
+    use rusqlite::types::ValueRef;
+    let mut statement = db.prepare_cached(sql)?;
+    let columns = statement.column_count();
+    let text = |value: ValueRef<'_>| match value {
+        ValueRef::Null => "NULL".to_owned(),
+        ValueRef::Integer(number) => number.to_string(),
+        ValueRef::Real(number) => format!("{number:?}"),
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => bytes.escape_ascii().to_string(),
+    };
+    let (mut rows, mut all) = (statement.query([])?, Vec::new());
+    while let Some(row) = rows.next()? {
+        all.push(
+            Vec::from_iter((0..columns).map(|column| text(row.get_ref_unwrap(column)))).join("|"),
+        );
+    }
+    Ok(all.join(", "))
+}

@@ -1,0 +1,203 @@
+//! Applies the same commands to replicas that batch, restart and restore differently, and compares them.
+
+use raft_actor::{DiskStateMachine, EntryContext, LogIndex, Record, Term};
+use tempfile::TempDir;
+
+use super::{Script, rows};
+use crate::clock::Stamp;
+use crate::command::{self, Prefix, Sql};
+use crate::machine::Batch;
+use crate::{Migration, Sqlite, Statement, schema};
+
+pub(super) type Machine = Sqlite<Script>;
+/// The response, or the replicated text of the refusal.
+pub(super) type Answer = Result<String, String>;
+
+/// 2026-07-01 12:00:00 UTC.
+const START_MS: u64 = 1_782_907_200_000;
+
+#[derive(Clone, Debug)]
+pub(super) enum Command {
+    Statements(Vec<Statement>),
+    /// The lines of a [`Script`], with or without a stamp.
+    Script(Vec<String>, bool),
+    Migrations(Vec<String>),
+}
+
+impl Command {
+    pub(super) fn sql(sql: &str) -> Self {
+        Self::Statements(vec![Statement::new(sql, [])])
+    }
+
+    /// Applies the command as the node would. Returns an error if the node would stop.
+    pub(super) fn apply(
+        &self,
+        batch: &mut Batch<'_, Script>,
+        index: u64,
+    ) -> Result<Answer, raft_actor::Fatal> {
+        let at = EntryContext {
+            index: LogIndex(index),
+            term: Term(1),
+            log_time_ms: index * 10,
+        };
+        let stamp = Stamp {
+            unix_time_ms: START_MS + index * 300,
+            secret: Some([index as u8; 32]),
+        };
+        let mut prefix = |sql: Option<Sql>| {
+            let has_command = sql.is_none();
+            let applied = Machine::apply_prefix(
+                batch,
+                at,
+                &command::encode(&Prefix { stamp, sql })?,
+                has_command,
+            );
+            applied.map(|answer| answer.map(|bytes| bytes.escape_ascii().to_string()))
+        };
+        let answer = match self {
+            Self::Statements(all) => prefix(Some(Sql::Statements(all.clone())))?,
+            Self::Migrations(all) => {
+                let all = all
+                    .iter()
+                    .map(|sql| Migration::new("script", sql).proposed(false));
+                prefix(Some(Sql::Migrations(all.collect())))?
+            }
+            Self::Script(lines, is_stamped) => {
+                if *is_stamped {
+                    prefix(None)?.unwrap();
+                }
+                Machine::apply(batch, at, lines.clone())?.map(|response| format!("{response:?}"))
+            }
+        };
+        Machine::next_deadline(batch)?;
+        Ok(answer.map_err(|refusal| refusal.reason().to_owned()))
+    }
+}
+
+/// What a replica does after a command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum After {
+    Continue,
+    Commit,
+    Restart,
+    Restore,
+}
+
+pub(super) struct Replica {
+    pub(super) machine: Machine,
+    pub(super) folder: TempDir,
+}
+
+impl Replica {
+    pub(super) fn new() -> Self {
+        Self::open(tempfile::tempdir().unwrap())
+    }
+
+    fn open(folder: TempDir) -> Self {
+        Self {
+            machine: Machine::open(folder.path()).unwrap(),
+            folder,
+        }
+    }
+
+    pub(super) fn restart(self) -> Self {
+        drop(self.machine);
+        Self::open(self.folder)
+    }
+
+    fn restore(self) -> Self {
+        let (mut bytes, folder) = (Vec::new(), tempfile::tempdir().unwrap());
+        self.machine.snapshot().unwrap()(&mut bytes).unwrap();
+        Machine::restore(folder.path(), 0, &mut bytes.as_slice()).unwrap();
+        Self::open(folder)
+    }
+
+    /// Applies commands in one batch. The first one has the index `first`.
+    pub(super) fn apply(&mut self, first: u64, commands: &[Command]) -> Vec<Answer> {
+        let mut batch = self.machine.begin(false).unwrap();
+        let apply = |(index, command): (u64, &Command)| {
+            (command.apply(&mut batch, index))
+                .unwrap_or_else(|error| panic!("{command:?} stops the node: {error}"))
+        };
+        let answers = (first..).zip(commands).map(apply).collect();
+        let mut record = Record::default();
+        (record.key, record.value) = (
+            first + commands.len() as u64 - 1,
+            first.to_be_bytes().into(),
+        );
+        Machine::commit(batch, &record).unwrap();
+        answers
+    }
+
+    /// Applies all commands to a new replica.
+    pub(super) fn run(
+        commands: &[Command],
+        mut after: impl FnMut() -> After,
+    ) -> (Self, Vec<Answer>) {
+        let (mut replica, mut answers) = (Self::new(), Vec::new());
+        for end in 1..=commands.len() {
+            let after = after();
+            if after != After::Continue || end == commands.len() {
+                let start = answers.len();
+                answers.extend(replica.apply(start as u64 + 1, &commands[start..end]));
+            }
+            replica = match after {
+                After::Restart => replica.restart(),
+                After::Restore => replica.restore(),
+                After::Continue | After::Commit => replica,
+            };
+        }
+        (replica, answers)
+    }
+
+    pub(super) fn query(&self, sql: &str) -> Result<String, crate::Error> {
+        self.machine.reader().read(|db| rows(db, sql))
+    }
+
+    /// Returns everything that is replicated: the schema, and the rows with their rowids.
+    pub(super) fn dump(&self) -> Vec<String> {
+        let tables = self
+            .machine
+            .reader()
+            .read(|db| Ok(schema::tables(db)?))
+            .unwrap();
+        let mut dump = vec![
+            self.query("SELECT rowid, type, name, sql FROM sqlite_schema")
+                .unwrap(),
+            self.query("SELECT * FROM pragma_user_version, pragma_application_id")
+                .unwrap(),
+        ];
+        for (name, _) in tables.iter().filter(|(name, _)| name != "raft_records") {
+            let name = schema::quote(name);
+            let rows = self.query(&format!("SELECT _rowid_, * FROM {name} ORDER BY 1"));
+            // A generated column can fail.
+            let rows = rows.or_else(|_| self.query(&format!("SELECT * FROM {name}")));
+            dump.push(format!(
+                "{name}: {}",
+                rows.unwrap_or_else(|error| error.to_string())
+            ));
+        }
+        dump
+    }
+}
+
+/// Fails unless the replicas have given the same answers, and have the same state.
+pub(super) fn assert_equal(
+    commands: &[Command],
+    first: &(Replica, Vec<Answer>),
+    other: &(Replica, Vec<Answer>),
+) {
+    for (index, (expected, found)) in first.1.iter().zip(&other.1).enumerate() {
+        assert_eq!(
+            expected, found,
+            "the answers to command {index} differ: {:?}",
+            commands[index]
+        );
+    }
+    for (expected, found) in first.0.dump().iter().zip(&other.0.dump()) {
+        assert!(
+            expected == found,
+            "the replicas differ:\n{expected:.2000}\n{found:.2000}"
+        );
+    }
+}

@@ -1,0 +1,301 @@
+//! The only connection that writes. It runs each command in a savepoint, under the [guard](crate::guard).
+//!
+//! Invariant: at the start of a command, the connection is in the same state on every node, however the commands were
+//! divided into batches, and whenever the node has last started.
+
+use std::path::Path;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use raft_actor::{Fatal, Record};
+use rusqlite::config::DbConfig;
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, OpenFlags};
+
+use crate::authorizer::Access;
+use crate::clock::{Clock, Stamp};
+use crate::functions::Random;
+use crate::guard::Inputs;
+use crate::{Context, Error, ffi, functions, guard, migration, schema};
+
+/// The size limit for a value or a row in a command.
+pub(crate) const MAX_VALUE_BYTES: i32 = 16 << 20;
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// While it waits for a lock, the writer logs a warning after this many attempts, and then ten times less often.
+const ATTEMPTS_BEFORE_WARNING: i32 = 500;
+
+/// `fullfsync` is for macOS. With the size limit, the WAL shrinks whenever SQLite restarts it.
+const SETUP: &str = "
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = FULL;
+    PRAGMA fullfsync = ON;
+    PRAGMA journal_size_limit = 25165824;
+    PRAGMA wal_autocheckpoint = 4000;
+    PRAGMA cache_size = -32768;
+    PRAGMA temp_store = FILE;
+    PRAGMA foreign_keys = ON;";
+
+/// Runs one of the crate's own cached statements. The authorizer does not see a statement that comes from the cache, so
+/// the text has a comment that no command knows.
+macro_rules! own {
+    ($db:expr, $sql:literal) => {{
+        static SQL: LazyLock<String> =
+            LazyLock::new(|| format!("{}/*{:x}*/", $sql, getrandom::u64().unwrap_or_default()));
+        $db.prepare_cached(&SQL)
+    }};
+}
+
+/// The result of a command on this node.
+pub(crate) enum Outcome<T> {
+    Applied(T),
+    Refused {
+        refusal: Error,
+        /// Whether the earlier commands of the batch were rolled back too. The caller must then [`Writer::restart`]
+        /// the transaction, and repeat them.
+        lost_transaction: bool,
+    },
+}
+
+pub(crate) struct Writer {
+    pub(crate) db: Connection,
+    clock: Clock,
+    /// Whether SQLite currently syncs each commit.
+    syncs: bool,
+}
+
+/// Waits without a limit for another program's lock. Giving up would stop the node.
+fn wait_for_lock(attempts: i32) -> bool {
+    if attempts % (10 * ATTEMPTS_BEFORE_WARNING) == ATTEMPTS_BEFORE_WARNING {
+        tracing::warn!(
+            "waiting for another program's lock on the database: end that program's transaction"
+        );
+    }
+    std::thread::sleep(LOCK_POLL_INTERVAL);
+    true
+}
+
+impl Writer {
+    pub(crate) fn open(
+        file: &Path,
+        setup: fn(&Connection) -> rusqlite::Result<()>,
+        initial_schema: &str,
+    ) -> Result<Self, Fatal> {
+        let mut db = ffi::open(
+            file,
+            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
+        )?;
+        db.busy_handler(Some(wait_for_lock))?;
+        db.set_prepared_statement_cache_capacity(128);
+        db.execute_batch(SETUP)?;
+        // This protects the schema and the internal tables of virtual tables.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        functions::install(&db)?;
+        setup(&db)?;
+        guard::install(&mut db)?;
+        let clock = Clock::load(&db)?;
+        let mut writer = Self {
+            db,
+            clock,
+            syncs: true,
+        };
+        if !schema::has_table(&writer.db, "raft_records")? {
+            writer.initialise(initial_schema)?;
+        }
+        schema::reload(&writer.db)?;
+        Ok(writer)
+    }
+
+    /// Creates the table for records and the initial schema, in a new database or a first state.
+    fn initialise(&mut self, initial_schema: &str) -> Result<(), Fatal> {
+        self.begin(true)?;
+        self.db.execute_batch(
+            "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
+        )?;
+        let create = |db: &Connection, _| migration::run_script(db, initial_schema);
+        match self.run(Context::default(), None, Access::Migration, create)? {
+            Outcome::Applied(()) => Ok(self.db.execute_batch("COMMIT")?),
+            Outcome::Refused { refusal, .. } => {
+                Err(format!("the initial schema was {refusal}").into())
+            }
+        }
+    }
+
+    pub(crate) fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        let mut select = own!(
+            self.db,
+            "SELECT value FROM main.raft_records WHERE key >= ?1 ORDER BY key LIMIT 16"
+        )?;
+        let values = select.query_map([i64::try_from(from)?], |row| row.get(0))?;
+        Ok(values.collect::<Result<_, _>>()?)
+    }
+
+    pub(crate) fn begin(&mut self, sync: bool) -> Result<(), Fatal> {
+        if sync != self.syncs {
+            let level = if sync { "FULL" } else { "NORMAL" };
+            self.db.pragma_update(None, "synchronous", level)?;
+            self.syncs = sync;
+        }
+        // SQLite does not wait for a lock if a transaction has read before it writes.
+        own!(self.db, "BEGIN IMMEDIATE")?.raw_execute()?;
+        Ok(())
+    }
+
+    pub(crate) fn commit(&mut self, record: &Record) -> Result<(), Fatal> {
+        own!(
+            self.db,
+            "INSERT OR REPLACE INTO main.raft_records VALUES (?1, ?2)"
+        )?
+        .execute((i64::try_from(record.key)?, &record.value))?;
+        for key in &record.obsolete {
+            own!(self.db, "DELETE FROM main.raft_records WHERE key = ?1")?
+                .execute([i64::try_from(*key)?])?;
+        }
+        own!(self.db, "COMMIT")?.raw_execute()?;
+        Ok(())
+    }
+
+    /// Ends the transaction, if there is one, and forgets what it has changed.
+    pub(crate) fn roll_back(&mut self) -> Result<(), Fatal> {
+        if !self.db.is_autocommit() {
+            self.db.execute_batch("ROLLBACK")?;
+        }
+        schema::reload(&self.db)?;
+        self.clock = Clock::load(&self.db)?;
+        Ok(())
+    }
+
+    /// Begins the transaction again, without its commands.
+    pub(crate) fn restart(&mut self) -> Result<(), Fatal> {
+        self.roll_back()?;
+        self.begin(self.syncs)
+    }
+
+    /// Runs a command, and undoes it if it is refused. `code` receives `at` with the time of day.
+    pub(crate) fn run<T>(
+        &mut self,
+        mut at: Context,
+        stamp: Option<&Stamp>,
+        access: Access,
+        code: impl FnOnce(&Connection, Context) -> Result<T, Error>,
+    ) -> Result<Outcome<T>, Fatal> {
+        let (db, old_clock) = (&self.db, self.clock);
+        let clock = stamp.map_or(old_clock, |stamp| {
+            old_clock.corrected(stamp, at.log_time_ms)
+        });
+        at.unix_time_ms = stamp.map_or(clock.unix_time_ms(at.log_time_ms), |stamp| {
+            stamp.unix_time_ms
+        });
+        own!(db, "SAVEPOINT raft_command")?.raw_execute()?;
+        if clock != old_clock {
+            clock.store(db)?;
+        }
+        // This sets `changes()` to 0, and loads the schema if a rollback has discarded it.
+        own!(db, "DELETE FROM main.raft_records WHERE 0")?.raw_execute()?;
+        ffi::clear_last_insert_rowid(db);
+        let inputs = Inputs {
+            access,
+            unix_time_ms: at.unix_time_ms,
+            random: Random::new(clock.secret.unwrap_or_default(), &at),
+        };
+        let run = || {
+            run_guarded(db, inputs, || {
+                let value = code(db, at)?;
+                guard::trusted(|| release(db, clock.secret.is_some())).map(|()| value)
+            })
+        };
+        let (result, effects) = match access {
+            Access::Command => run()?,
+            Access::Migration => schema::without_foreign_keys(db, run)??,
+        };
+        let outcome = match result {
+            Ok(value) => {
+                self.clock = clock;
+                Outcome::Applied(value)
+            }
+            Err(refusal) => Outcome::Refused {
+                refusal,
+                // If the undo fails because of the disk, the restart fails too.
+                lost_transaction: effects.lost_transaction || undo(db).is_err(),
+            },
+        };
+        if effects.may_have_changed_schema
+            || clock.secret != old_clock.secret
+            || access == Access::Migration
+        {
+            db.set_db_config(DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, false)?;
+            match schema::reload(db) {
+                Err(error) if error.to_string().contains(guard::INVALID_SCHEMA) => {
+                    let refusal = match outcome {
+                        Outcome::Applied(_) => guard::invalid_schema(),
+                        Outcome::Refused { refusal, .. } => refusal,
+                    };
+                    return Ok(Outcome::Refused {
+                        refusal,
+                        lost_transaction: true,
+                    });
+                }
+                reloaded => reloaded?,
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Runs code that must not write. This needs no savepoint, but a write costs the whole transaction.
+    pub(crate) fn query<T>(
+        &self,
+        code: impl FnOnce(&Connection) -> Result<T, Error>,
+    ) -> Result<Outcome<T>, Fatal> {
+        let (db, changes) = (&self.db, self.db.total_changes());
+        let (result, effects) = run_guarded(db, Inputs::default(), || code(db))?;
+        let lost_transaction = effects.lost_transaction
+            || effects.may_have_changed_schema
+            || db.total_changes() != changes;
+        let result = if lost_transaction {
+            Err(Error::refuse("it must not write"))
+        } else {
+            result
+        };
+        Ok(result.map_or_else(
+            |refusal| Outcome::Refused {
+                refusal,
+                lost_transaction,
+            },
+            Outcome::Applied,
+        ))
+    }
+}
+
+fn run_guarded<T>(
+    db: &Connection,
+    inputs: Inputs,
+    code: impl FnOnce() -> Result<T, Error>,
+) -> Result<(Result<T, Error>, guard::Effects), Fatal> {
+    ffi::reset_step_counts(db);
+    // A record can be larger than this limit.
+    let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
+    let result = guard::run(inputs, code);
+    db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
+    Ok(result?)
+}
+
+/// Checks what only a commit would check, and releases the savepoint. That makes virtual tables write their buffers.
+fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
+    if guard::has_failed() {
+        return Err(Error::refuse("the command has failed"));
+    }
+    if ffi::violates_deferred_key(db) {
+        let refusal = Error::from_code(rusqlite::ffi::SQLITE_CONSTRAINT_FOREIGNKEY);
+        return Err(refusal
+            .with_detail("a deferred FOREIGN KEY constraint failed at the end of the command"));
+    }
+    if guard::may_have_changed_schema() {
+        schema::finish_change(db, has_meta)?;
+    }
+    own!(db, "RELEASE raft_command")?.raw_execute()?;
+    Ok(())
+}
+
+fn undo(db: &Connection) -> rusqlite::Result<()> {
+    own!(db, "ROLLBACK TO raft_command")?.raw_execute()?;
+    own!(db, "RELEASE raft_command")?.raw_execute().map(drop)
+}
