@@ -61,7 +61,7 @@ mod documents {
     #[doc = include_str!("../../../docs/http.md")]
     struct HttpDoctests;
     #[doc = include_str!("../../../docs/sqlite.md")]
-    mod sqlite {}
+    struct SqliteDoctests;
     #[doc = include_str!("../../../docs/database.md")]
     struct DatabaseDoctests;
 }
