@@ -278,7 +278,7 @@ fn run_guarded<T>(
     Ok(result?)
 }
 
-/// Checks what only a commit would check, and releases the savepoint. That makes virtual tables write their buffers.
+/// Checks what only a commit would check, and releases the savepoint.
 fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
     if guard::has_failed() {
         return Err(Error::refuse("the command has failed"));
@@ -288,6 +288,8 @@ fn release(db: &Connection, has_meta: bool) -> Result<(), Error> {
         return Err(refusal
             .with_detail("a deferred FOREIGN KEY constraint failed at the end of the command"));
     }
+    // A new savepoint makes virtual tables write their buffers, which a reload of the schema would lose.
+    own!(db, "SAVEPOINT raft_flush")?.raw_execute()?;
     if guard::may_have_changed_schema() {
         schema::finish_change(db, has_meta)?;
     }

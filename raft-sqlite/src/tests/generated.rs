@@ -143,14 +143,12 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
 }
 
 /// Returns how many commands were applied and refused.
-fn check_seed(seed: u64) -> (usize, usize) {
-    let mut rng = Rng::with_seed(seed);
-    let commands = generate(&mut rng);
-    let first = Replica::run(&commands, || After::Continue);
+fn check(commands: &[Command], mut rng: Rng) -> (usize, usize) {
+    let first = Replica::run(commands, || After::Continue);
     assert_equal(
-        &commands,
+        commands,
         &first,
-        &Replica::run(&commands, || After::Commit),
+        &Replica::run(commands, || After::Commit),
     );
     let mixed = || match rng.u8(..16) {
         0 => After::Restore,
@@ -158,7 +156,7 @@ fn check_seed(seed: u64) -> (usize, usize) {
         4..8 => After::Commit,
         _ => After::Continue,
     };
-    assert_equal(&commands, &first, &Replica::run(&commands, mixed));
+    assert_equal(commands, &first, &Replica::run(commands, mixed));
 
     // A refusal changes nothing.
     let mut replica = Replica::new();
@@ -177,6 +175,21 @@ fn check_seed(seed: u64) -> (usize, usize) {
     (applied, commands.len() - applied)
 }
 
+fn check_seed(seed: u64) -> (usize, usize) {
+    let mut commands = generate(&mut Rng::with_seed(seed));
+    let try_check = |commands: &[Command]| catch_unwind(|| check(commands, Rng::with_seed(seed)));
+    try_check(&commands).unwrap_or_else(|_| {
+        for position in (0..commands.len()).rev() {
+            let removed = commands.remove(position);
+            if try_check(&commands).is_ok() {
+                commands.insert(position, removed);
+            }
+        }
+        let list = String::from_iter(commands.iter().map(|command| format!("\n{command:?}")));
+        panic!("repeat this with SQL_SEED={seed}. These commands are enough:{list}")
+    })
+}
+
 #[test]
 fn replicas_agree_on_generated_sql() {
     let number = |name| {
@@ -192,8 +205,7 @@ fn replicas_agree_on_generated_sql() {
     };
     let (mut count, mut applied, mut refused) = (0, 0, 0);
     for seed in seeds.take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
-        let counts = catch_unwind(|| check_seed(seed))
-            .unwrap_or_else(|_| panic!("repeat this with SQL_SEED={seed}"));
+        let counts = check_seed(seed);
         (count, applied, refused) = (count + 1, applied + counts.0, refused + counts.1);
     }
     println!("{count} seeds: {applied} commands applied, {refused} refused");
