@@ -1,13 +1,11 @@
 //! Code that several examples share: free ports for their nodes, child processes, parts of an HTTP server, and what
-//! differs between systems. [`sqlite`] and `rocks` turn these databases into state machines, and can be copied into
-//! other programs.
+//! differs between systems. `rocks` turns RocksDB into a state machine, and can be copied into other programs.
 
 mod http;
 mod platform;
 mod processes;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
-pub mod sqlite;
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use actix::Addr;
 use anyhow::Result;
 use examples::rocks::{self, Rocks};
-use examples::sqlite::{self, Sqlite};
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, OnDisk, RaftActor,
     SimpleStateMachine,
 };
 use raft_http::Api;
-use rusqlite::{Connection, OptionalExtension as _};
+use raft_sqlite::rusqlite::OptionalExtension as _;
+use raft_sqlite::{Connection, Context, Db, Error, Options};
 use serde::{Deserialize, Serialize};
 
 /// The state machine of the nodes.
@@ -51,7 +51,10 @@ impl State {
             Self::None => Ok(RaftActor::join(config, members).await?),
             Self::Map => start_with(config, members, Map::default()).await,
             Self::PersistentMap => start_with(config, members, PersistentMap::default()).await,
-            Self::Sqlite => start_with(config, members, OnDisk::<Sqlite<Table>>::new()).await,
+            Self::Sqlite => {
+                let options = Options::new().initial_schema(SCHEMA);
+                start_with(config, members, Db::<Table>::with(options)).await
+            }
             Self::Rocksdb => start_with(config, members, OnDisk::<Rocks<Table>>::new()).await,
         }
     }
@@ -108,24 +111,24 @@ impl SimpleStateMachine for PersistentMap {
     }
 }
 
+const SCHEMA: &str = "CREATE TABLE items (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID";
+
 struct Table;
 
-impl sqlite::Application for Table {
+impl raft_sqlite::Application for Table {
     type Command = (String, String);
     type Response = Option<String>;
 
-    const SCHEMA: &'static str = "CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID";
-
     fn apply(
         db: &Connection,
-        _: EntryContext,
-        (key, value): Self::Command,
-    ) -> Result<Result<Self::Response, ApplyError>, Fatal> {
+        _: Context,
+        (key, value): &Self::Command,
+    ) -> Result<Self::Response, Error> {
         let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
-        let previous = select.query_row([&key], |row| row.get(0)).optional()?;
+        let previous = select.query_row([key], |row| row.get(0)).optional()?;
         let upsert = "INSERT INTO items VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
         db.prepare_cached(upsert)?.execute([key, value])?;
-        Ok(Ok(previous))
+        Ok(previous)
     }
 }
 

@@ -2,20 +2,19 @@
 //!
 //! The counters belong to the process, which runs only one such node.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use actix::Addr;
 use anyhow::Result;
-use examples::sqlite::{Application, Sqlite};
 use futures_util::future::try_join_all;
 use processes::CommandGenerator;
 use raft_actor::{
     ApplyError, DiskStateMachine, EntryContext, Fatal, Propose, RaftActor, Record, SnapshotWriter,
 };
-use rusqlite::{Connection, Transaction};
+use raft_sqlite::{Application, Connection, Context, Error, Sqlite, rusqlite};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -23,8 +22,10 @@ use serde_bytes::ByteBuf;
 /// Three million rows of this size make a database of slightly more than 1 GiB.
 const ROW_BYTES: usize = 350;
 const CLIENTS: u64 = 1_000;
-/// The size of SQLite's page cache. It is the default, and [`Rows::SCHEMA`] sets it.
+/// The size of SQLite's page cache. It is so small that even the smallest measured database fills it.
 const CACHE_KIB: u64 = 2_000;
+const SCHEMA: &str =
+    "CREATE TABLE IF NOT EXISTS items (id INTEGER PRIMARY KEY, value BLOB NOT NULL)";
 
 static SNAPSHOTS: AtomicU64 = AtomicU64::new(0);
 static DATABASE_NS: AtomicU64 = AtomicU64::new(0);
@@ -88,22 +89,19 @@ pub(crate) async fn propose_rows(raft: &Addr<RaftActor>, count: u64) -> Result<(
     Ok(())
 }
 
-struct Rows;
+pub(crate) struct Rows;
 
 impl Application for Rows {
     type Command = ByteBuf;
     type Response = i64;
 
-    const SCHEMA: &'static str = "PRAGMA cache_size = -2000;
-        CREATE TABLE IF NOT EXISTS items (id INTEGER PRIMARY KEY, value BLOB NOT NULL)";
-
-    fn apply(
-        db: &Connection,
-        _: EntryContext,
-        row: ByteBuf,
-    ) -> Result<Result<i64, ApplyError>, Fatal> {
+    fn apply(db: &Connection, _: Context, row: &ByteBuf) -> Result<i64, Error> {
         let mut insert = db.prepare_cached("INSERT INTO items (value) VALUES (?1)")?;
-        Ok(Ok(insert.insert([row.as_slice()])?))
+        Ok(insert.insert([row.as_slice()])?)
+    }
+
+    fn setup(db: &Connection) -> rusqlite::Result<()> {
+        db.pragma_update(None, "cache_size", -CACHE_KIB.cast_signed())
     }
 }
 
@@ -113,30 +111,35 @@ pub(crate) struct MeteredSqlite(Sqlite<Rows>);
 impl DiskStateMachine for MeteredSqlite {
     type Command = ByteBuf;
     type Response = i64;
-    type Transaction<'a> = Transaction<'a>;
+    type Transaction<'a> = <Sqlite<Rows> as DiskStateMachine>::Transaction<'a>;
 
     fn open(folder: &Path) -> Result<Self, Fatal> {
         BEFORE_OPEN_NS.store(read_ns(ClockId::ProcessCPUTime), Relaxed);
-        metered(|| Sqlite::open(folder)).map(Self)
+        metered(|| {
+            let machine = Sqlite::open(folder)?;
+            // `open` takes no options, and so no initial schema.
+            Connection::open(folder.join("db"))?.execute_batch(SCHEMA)?;
+            Ok(Self(machine))
+        })
     }
 
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
         metered(|| self.0.records(from))
     }
 
-    fn begin(&mut self, sync: bool) -> Result<Transaction<'_>, Fatal> {
+    fn begin(&mut self, sync: bool) -> Result<Self::Transaction<'_>, Fatal> {
         metered(|| self.0.begin(sync))
     }
 
     fn apply(
-        tx: &mut Transaction<'_>,
+        tx: &mut Self::Transaction<'_>,
         at: EntryContext,
         row: ByteBuf,
     ) -> Result<Result<i64, ApplyError>, Fatal> {
         metered(|| Sqlite::<Rows>::apply(tx, at, row))
     }
 
-    fn commit(tx: Transaction<'_>, record: &Record) -> Result<(), Fatal> {
+    fn commit(tx: Self::Transaction<'_>, record: &Record) -> Result<(), Fatal> {
         metered(|| Sqlite::<Rows>::commit(tx, record))
     }
 
@@ -147,5 +150,30 @@ impl DiskStateMachine for MeteredSqlite {
 
     fn restore(empty: &Path, version: u32, from: &mut dyn Read) -> Result<(), Fatal> {
         Sqlite::<Rows>::restore(empty, version, from)
+    }
+
+    fn snapshot_space(database_bytes: u64) -> u64 {
+        Sqlite::<Rows>::snapshot_space(database_bytes)
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        self.0.check_files()
+    }
+
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        self.0.first_state(file)
+    }
+
+    fn apply_prefix(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        prefix: &[u8],
+        has_command: bool,
+    ) -> Result<Result<Vec<u8>, ApplyError>, Fatal> {
+        metered(|| Sqlite::<Rows>::apply_prefix(tx, at, prefix, has_command))
+    }
+
+    fn set_version(&mut self, version: u32) {
+        self.0.set_version(version);
     }
 }

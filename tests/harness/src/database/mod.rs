@@ -1,4 +1,4 @@
-//! Tests clusters whose state is in SQLite or RocksDB, through the modules that users copy from the examples.
+//! Tests clusters whose state is in SQLite or RocksDB, through raft-actor-sqlite and the example `rocks.rs`.
 //!
 //! - [`faults`]: nodes are killed and lose power, also while they restore a snapshot.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.

@@ -10,12 +10,12 @@ use std::path::Path;
 use actix::Addr;
 use anyhow::{Result, anyhow};
 use examples::rocks::{self, Rocks};
-use examples::sqlite::{self, Sqlite};
 use raft_actor::{
-    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, OnDisk, RaftActor, Read,
-    Record, SnapshotWriter,
+    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, LogIndex, OnDisk, RaftActor,
+    Read, Record, SnapshotWriter,
 };
-use rusqlite::{Connection, OptionalExtension as _};
+use raft_sqlite::rusqlite::OptionalExtension as _;
+use raft_sqlite::{Connection, Context, Db, Error, Options, Reader, Sqlite};
 
 use super::machine::{Command, ExactlyOnceCheck, FnvHasher, Response, generate_chunk};
 use super::program::{Database, ReplicaArgs, start_node};
@@ -23,23 +23,39 @@ use super::protocol::{Reply, Request};
 
 const COUNTER_KEY: &str = "counter";
 const MARK_PREFIX: &str = "mark/";
+/// The logs of released replicas have no migrations, so this is an initial schema.
+const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value BLOB NOT NULL)";
 
 type Rows = BTreeMap<String, Vec<u8>>;
-type Outcome = Result<Result<Response, ApplyError>, Fatal>;
+type Outcome<E> = Result<Result<Response, ApplyError>, E>;
 
 /// Starts a node whose state is in `database`.
 pub(super) async fn start(arguments: &ReplicaArgs, database: Database) -> Result<Addr<RaftActor>> {
-    let ignores_sync = arguments.ignore_sync;
-    match database {
-        Database::Sqlite => start_node(arguments, on_disk::<Sqlite<Items>>(ignores_sync)).await,
-        Database::Rocksdb => start_node(arguments, on_disk::<Rocks<Items>>(ignores_sync)).await,
+    match (database, arguments.ignore_sync) {
+        (Database::Sqlite, false) => {
+            let options = Options::new().initial_schema(SCHEMA);
+            start_node(arguments, Db::<Items>::with(options)).await
+        }
+        (Database::Sqlite, true) => {
+            let open = |folder: &Path| {
+                let machine = NeverSyncs::<Sqlite<Items>>::open(folder)?;
+                // `open` takes no options, and so no initial schema.
+                Connection::open(folder.join("db"))?.execute_batch(SCHEMA)?;
+                Ok(machine)
+            };
+            start_node(arguments, OnDisk::with(open)).await
+        }
+        (Database::Rocksdb, false) => start_node(arguments, OnDisk::<Rocks<Items>>::new()).await,
+        (Database::Rocksdb, true) => {
+            start_node(arguments, OnDisk::<NeverSyncs<Rocks<Items>>>::new()).await
+        }
     }
 }
 
 /// Answers a request that reads the state. Returns `None` for other requests.
 pub(super) async fn read(
     raft: &Addr<RaftActor>,
-    database: Database,
+    arguments: &ReplicaArgs,
     request: &Request,
 ) -> Option<Result<Reply>> {
     let consistency = match request {
@@ -47,9 +63,12 @@ pub(super) async fn read(
         Request::Counter { .. } | Request::BulkHash | Request::Marks { .. } => Consistency::Stale,
         _ => return None,
     };
-    let rows = match database {
-        Database::Sqlite => read_rows(raft, consistency, sqlite_rows).await,
-        Database::Rocksdb => read_rows(raft, consistency, rocks_rows).await,
+    let rows = match arguments.database? {
+        Database::Sqlite => read_sqlite(raft, arguments, consistency, sqlite_rows).await,
+        Database::Rocksdb => {
+            let rows = read_machine(raft, arguments, consistency, rocks_rows).await;
+            rows.and_then(|rows| rows.map_err(|error| anyhow!(error)))
+        }
     };
     Some(rows.map(|rows| match request {
         Request::Counter { .. } => Reply::Value(decode_counter(rows.get(COUNTER_KEY))),
@@ -71,14 +90,31 @@ pub(super) async fn read(
     }))
 }
 
-async fn read_rows<M: DiskStateMachine>(
+async fn read_machine<M: DiskStateMachine, T: Send + 'static>(
     raft: &Addr<RaftActor>,
+    arguments: &ReplicaArgs,
     consistency: Consistency,
-    rows: fn(&M) -> Result<Rows, Fatal>,
-) -> Result<Rows> {
-    let read = Read::new(move |machine: &SyncSwitch<M>| rows(&machine.inner));
-    let rows = raft.send(read.consistency(consistency)).await??.value;
-    rows.map_err(|error| anyhow!(error))
+    read: fn(&M) -> T,
+) -> Result<T> {
+    if arguments.ignore_sync {
+        let read = Read::new(move |machine: &NeverSyncs<M>| read(&machine.inner));
+        return Ok(raft.send(read.consistency(consistency)).await??.value);
+    }
+    Ok(raft
+        .send(Read::new(read).consistency(consistency))
+        .await??
+        .value)
+}
+
+async fn read_sqlite<T: Send + 'static>(
+    raft: &Addr<RaftActor>,
+    arguments: &ReplicaArgs,
+    consistency: Consistency,
+    read: impl FnOnce(&Connection) -> Result<T, Error> + Send + 'static,
+) -> Result<T> {
+    let reader: Reader =
+        read_machine(raft, arguments, consistency, Sqlite::<Items>::reader).await?;
+    Ok(tokio::task::spawn_blocking(move || reader.read(read)).await??)
 }
 
 fn decode_counter(value: Option<&Vec<u8>>) -> u64 {
@@ -86,13 +122,13 @@ fn decode_counter(value: Option<&Vec<u8>>) -> u64 {
     bytes.map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-fn apply(
-    get: impl Fn(&str) -> Result<Option<Vec<u8>>, Fatal>,
-    put: impl Fn(&str, &[u8]) -> Result<(), Fatal>,
-    at: EntryContext,
-    command: Command,
-) -> Outcome {
-    match command {
+fn apply<E>(
+    get: impl Fn(&str) -> Result<Option<Vec<u8>>, E>,
+    put: impl Fn(&str, &[u8]) -> Result<(), E>,
+    index: LogIndex,
+    command: &Command,
+) -> Outcome<E> {
+    match *command {
         Command::Add(amount) => {
             let sum = decode_counter(get(COUNTER_KEY)?.as_ref()).wrapping_add(amount);
             put(COUNTER_KEY, &sum.to_be_bytes())?;
@@ -101,7 +137,7 @@ fn apply(
         Command::Mark(number) => {
             let key = format!("{MARK_PREFIX}{number}");
             let mut indexes = get(&key)?.unwrap_or_default();
-            indexes.extend(at.index.0.to_be_bytes());
+            indexes.extend(index.0.to_be_bytes());
             put(&key, &indexes)?;
         }
         Command::Fill { chunks, seed } => {
@@ -120,15 +156,12 @@ fn apply(
 /// The application, for both databases.
 struct Items;
 
-impl sqlite::Application for Items {
+impl raft_sqlite::Application for Items {
     type Command = Command;
     type Response = Response;
 
-    const SCHEMA: &'static str =
-        "CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value BLOB NOT NULL)";
-
-    fn apply(db: &Connection, at: EntryContext, command: Command) -> Outcome {
-        let get = |key: &str| {
+    fn apply(db: &Connection, at: Context, command: &Command) -> Result<Response, Error> {
+        let get = |key: &str| -> Result<_, Error> {
             let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
             Ok(select.query_row([key], |row| row.get(0)).optional()?)
         };
@@ -137,12 +170,12 @@ impl sqlite::Application for Items {
             insert.execute((key, value))?;
             Ok(())
         };
-        apply(get, put, at, command)
+        apply(get, put, at.index, command)?.map_err(|refusal| Error::refuse(refusal.reason()))
     }
 }
 
-fn sqlite_rows(machine: &Sqlite<Items>) -> Result<Rows, Fatal> {
-    let mut select = machine.connection().prepare("SELECT * FROM items")?;
+fn sqlite_rows(db: &Connection) -> Result<Rows, Error> {
+    let mut select = db.prepare("SELECT * FROM items")?;
     let rows = select.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok(rows.collect::<Result<_, _>>()?)
 }
@@ -151,9 +184,9 @@ impl rocks::Application for Items {
     type Command = Command;
     type Response = Response;
 
-    fn apply(tx: &rocks::Transaction<'_>, at: EntryContext, command: Command) -> Outcome {
+    fn apply(tx: &rocks::Transaction<'_>, at: EntryContext, command: Command) -> Outcome<Fatal> {
         let put = |key: &str, value: &[u8]| Ok(tx.put(key, value)?);
-        apply(|key| Ok(tx.get(key)?), put, at, command)
+        apply(|key| Ok(tx.get(key)?), put, at.index, &command)
     }
 }
 
@@ -166,39 +199,26 @@ fn rocks_rows(machine: &Rocks<Items>) -> Result<Rows, Fatal> {
     Ok(rows)
 }
 
-/// A state machine that can be made to ignore `sync`, to show that the power losses detect this fault.
-struct SyncSwitch<M> {
+/// A state machine that ignores `sync`, to show that the power losses detect this fault.
+struct NeverSyncs<M> {
     inner: M,
-    ignores_sync: bool,
 }
 
-fn on_disk<M: DiskStateMachine>(ignores_sync: bool) -> OnDisk<SyncSwitch<M>> {
-    OnDisk::with(move |folder: &Path| {
-        Ok(SyncSwitch {
-            ignores_sync,
-            ..SyncSwitch::open(folder)?
-        })
-    })
-}
-
-impl<M: DiskStateMachine> DiskStateMachine for SyncSwitch<M> {
+impl<M: DiskStateMachine> DiskStateMachine for NeverSyncs<M> {
     type Command = M::Command;
     type Response = M::Response;
     type Transaction<'a> = M::Transaction<'a>;
 
     fn open(folder: &Path) -> Result<Self, Fatal> {
-        Ok(Self {
-            inner: M::open(folder)?,
-            ignores_sync: false,
-        })
+        M::open(folder).map(|inner| Self { inner })
     }
 
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
         self.inner.records(from)
     }
 
-    fn begin(&mut self, sync: bool) -> Result<Self::Transaction<'_>, Fatal> {
-        self.inner.begin(sync && !self.ignores_sync)
+    fn begin(&mut self, _sync: bool) -> Result<Self::Transaction<'_>, Fatal> {
+        self.inner.begin(false)
     }
 
     fn apply(
@@ -219,5 +239,30 @@ impl<M: DiskStateMachine> DiskStateMachine for SyncSwitch<M> {
 
     fn restore(empty: &Path, version: u32, from: &mut dyn io::Read) -> Result<(), Fatal> {
         M::restore(empty, version, from)
+    }
+
+    fn snapshot_space(database_bytes: u64) -> u64 {
+        M::snapshot_space(database_bytes)
+    }
+
+    fn check_files(&self) -> io::Result<()> {
+        self.inner.check_files()
+    }
+
+    fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
+        self.inner.first_state(file)
+    }
+
+    fn apply_prefix(
+        tx: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        prefix: &[u8],
+        has_command: bool,
+    ) -> Result<Result<Vec<u8>, ApplyError>, Fatal> {
+        M::apply_prefix(tx, at, prefix, has_command)
+    }
+
+    fn set_version(&mut self, version: u32) {
+        self.inner.set_version(version);
     }
 }

@@ -124,7 +124,7 @@ pub struct ReplicaArgs {
 /// A database in which a replica can keep its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Database {
-    /// SQLite, through `examples::sqlite`.
+    /// SQLite, through raft-actor-sqlite.
     Sqlite,
     /// RocksDB, through `examples::rocks`.
     Rocksdb,
@@ -155,7 +155,7 @@ const EXIT_DELAY: Duration = Duration::from_millis(100);
 struct Replica {
     raft: Addr<RaftActor>,
     #[cfg(feature = "rocksdb")]
-    database: Option<Database>,
+    arguments: ReplicaArgs,
     corrupt_next_response: Arc<AtomicBool>,
     subscriptions: RefCell<HashMap<String, ActiveSubscription>>,
 }
@@ -300,7 +300,7 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
     let replica = Rc::new(Replica {
         raft: raft.clone(),
         #[cfg(feature = "rocksdb")]
-        database: arguments.database,
+        arguments: arguments.clone(),
         corrupt_next_response,
         subscriptions: RefCell::default(),
     });
@@ -385,9 +385,7 @@ type ReplyResult = Result<Reply, ErrorReply>;
 impl Replica {
     async fn handle_request(&self, ask: Request) -> ReplyResult {
         #[cfg(feature = "rocksdb")]
-        if let Some(database) = self.database
-            && let Some(read) = super::database::read(&self.raft, database, &ask).await
-        {
+        if let Some(read) = super::database::read(&self.raft, &self.arguments, &ask).await {
             return read.map_err(refusal);
         }
         match ask {
