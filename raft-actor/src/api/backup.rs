@@ -3,6 +3,7 @@
 //! Invariant: a separate thread reads the data folder, as another process would. The node's actors take no part in that.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
@@ -11,13 +12,20 @@ use tokio::sync::oneshot;
 use crate::group::event::Event;
 use crate::message::reply::Reply;
 use crate::node::Node;
-use crate::{Consistency, Raft, RaftActor, ReadError, ReadIndex, SnapshotError};
+use crate::{Consistency, LogIndex, Raft, RaftActor, ReadError, ReadIndex, SnapshotError};
+
+/// If the state machine is blocked for this long, a stale backup does not wait for a new snapshot.
+const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens a backup of this node's data folder, which you can then write to a file or a connection. The response comes
-/// when the whole log has been read and checked. If the state is in a database, the node first takes a snapshot.
+/// when the whole log has been read and checked.
 ///
 /// The backup contains every command that any node had acknowledged before this request. With [`Consistency::Stale`],
 /// it contains what this node has on its disk, and needs no leader.
+///
+/// A node with a state machine first takes a snapshot of these commands, as far as it has applied them, unless it
+/// already has one. If that fails, or if a stale backup finds the state machine blocked, the backup has the previous
+/// snapshot and the log. That is not possible if the previous snapshot is only the checkpoint of a database.
 #[derive(Clone, Copy, Debug, Default, Message)]
 #[rtype(result = "Result<BackupStream, BackupError>")]
 #[non_exhaustive]
@@ -72,26 +80,32 @@ impl Handler<OpenBackup> for RaftActor {
         Box::pin(async move {
             let dir = dir.await.map_err(|_| ReadError::NodeEnded)?;
             let dir = dir.ok_or(BackupError::NoDataFolder)?;
-            if message.consistency != Consistency::Stale {
-                // A node applies only entries that are synced to its own disk.
-                let applied = actor.send(ReadIndex::new().consistency(message.consistency));
-                applied.await.unwrap_or(Err(ReadError::NodeEnded))?;
-            }
+            // A node applies only entries that are synced to its own disk.
+            let applied = actor.send(ReadIndex::new().consistency(message.consistency));
+            let index = if message.consistency == Consistency::Stale {
+                match tokio::time::timeout(BLOCKED_MACHINE_TIMEOUT, applied).await {
+                    Ok(Ok(Ok(index))) => index,
+                    _ => LogIndex::ZERO,
+                }
+            } else {
+                applied.await.unwrap_or(Err(ReadError::NodeEnded))?
+            };
             let (sender, prepared) = oneshot::channel();
-            node.do_send(Event::PrepareBackup(Reply::for_caller(
-                Some(sender),
-                || Err(SnapshotError::NodeEnded),
-            )));
-            // A node that has ended may still have the whole state in its folder.
-            if let Ok(Err(error @ SnapshotError::Write(_))) = prepared.await {
-                return Err(BackupError::Snapshot(error));
-            }
+            let reply = Reply::for_caller(Some(sender), || Err(SnapshotError::NodeEnded));
+            node.do_send(Event::PrepareBackup(index, reply));
+            // Even if the snapshot has failed or the node has ended, the folder may have the whole state.
+            let prepared = prepared.await;
             let (sender, opened) = oneshot::channel();
             let thread = std::thread::Builder::new().name("raft-backup".to_owned());
             let started = thread.spawn(move || drop(sender.send(BackupStream::open(&dir))));
             started.map_err(|_| ReadError::Busy)?;
             let opened = opened.await.map_err(|_| ReadError::NodeEnded)?;
-            opened.map_err(|error| BackupError::Folder(Box::new(error)))
+            opened.map_err(|error| match (error, prepared) {
+                (OfflineError::Checkpoint { .. }, Ok(Err(error @ SnapshotError::Write(_)))) => {
+                    BackupError::Snapshot(error)
+                }
+                (error, _) => BackupError::Folder(Box::new(error)),
+            })
         })
     }
 }

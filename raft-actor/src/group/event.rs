@@ -83,8 +83,12 @@ pub(crate) enum Event {
     AllowUpgrade,
     /// The application has requested a snapshot. The reply is the last entry that the snapshot covers.
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
-    /// A backup needs the whole state in the snapshot and the log. The reply is `NothingNew` if it already is there.
-    PrepareBackup(Reply<Result<raft_core::LogId, SnapshotError>>),
+    /// A backup needs the whole state in the snapshot and the log, and a state machine's snapshot should cover this index.
+    /// The reply is `NothingNew` if that is already the case.
+    PrepareBackup(
+        raft_core::LogIndex,
+        Reply<Result<raft_core::LogId, SnapshotError>>,
+    ),
     /// The application has made a request that only the leader can answer. The `Duration` is its timeout.
     LeaderRequest(Op, Duration, Requester),
     /// The application has invited a node to join the cluster. The reply is the id of the new member.

@@ -57,14 +57,16 @@ impl SnapshotSchedule {
 
 impl<P: Ports> Group<P> {
     /// Makes sure that the snapshot and the log contain the whole state, and that the snapshot covers `index`.
+    /// Without a state machine, the log is the application's data, so no snapshot is taken.
     pub(crate) fn request_full_snapshot(
         &mut self,
         index: LogIndex,
         caller: Option<Reply<Result<LogId, SnapshotError>>>,
     ) {
         let schedule = &mut self.snapshots;
+        let is_wanted = self.incoming_snapshots.has_machine && index > LogIndex::ZERO;
         let refusal = match self.view.life.running() {
-            _ if !schedule.is_on_disk => SnapshotError::NothingNew,
+            _ if !schedule.is_on_disk && !is_wanted => SnapshotError::NothingNew,
             None => SnapshotError::NodeEnded,
             Some(_) => {
                 schedule.checkpoints.wanted_index =

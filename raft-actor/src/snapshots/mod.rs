@@ -235,7 +235,9 @@ impl SnapshotSchedule {
 
     fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
         self.stage = SnapshotStage::Idle;
-        if self.kind == SnapshotKind::Full {
+        // If a backup has asked for later entries in the meantime, all callers wait for the next snapshot.
+        let is_outdated = |last: &LogId| Some(last.index) < self.checkpoints.wanted_index;
+        if self.kind == SnapshotKind::Full && !result.as_ref().is_ok_and(is_outdated) {
             self.checkpoints.wanted_index = None;
             for answer in self.waiting_callers.drain(..) {
                 answer.send(result.clone());
@@ -256,7 +258,7 @@ impl<P: Ports> Group<P> {
         if self.view.life.running().is_none() {
             return;
         }
-        let is_paused = self.snapshots.is_on_disk && self.serve_snapshot_requests();
+        let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
         let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
         let (schedule, now) = (&self.snapshots, self.view.now.instant);
         // A checkpoint needs a further commit, which may depend on the follower that waits.

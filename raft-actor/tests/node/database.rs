@@ -474,6 +474,13 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
         backup.write_to(&fs::File::create(&file).unwrap()).unwrap();
     }
     assert_eq!(probe.calls().snapshots, 1);
+    // A later command needs a new snapshot. If that fails, the previous one and the log have the whole state.
+    raft.apply::<Disk>(&Add(0)).await.unwrap();
+    for (fails_in, snapshots) in [("snapshot", 1), ("", 2)] {
+        probe.calls().fails_in = fails_in;
+        raft.open_backup(Consistency::Linearizable).await.unwrap();
+        assert_eq!(probe.calls().snapshots, snapshots);
+    }
     raft.shutdown().await.unwrap();
 
     let config = compacting(cluster.config(NODE_1)).snapshot_pause(Duration::from_secs(1));
