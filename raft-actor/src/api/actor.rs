@@ -192,13 +192,25 @@ forward! {
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
 
+/// How often a request for warnings that waits for the applier checks whether the database is locked.
+const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 impl Handler<GetHealthWarnings> for RaftActor {
     type Result = ResponseFuture<<GetHealthWarnings as Message>::Result>;
 
     fn handle(&mut self, message: GetHealthWarnings, _: &mut Self::Context) -> Self::Result {
-        let own = self.published_state.warnings.borrow().clone();
-        let sent = self.delivery.send(message);
-        Box::pin(async move { sent.await.map(|it| [it, own].concat()).unwrap_or_default() })
+        let (state, delivery) = (Rc::clone(&self.published_state), self.delivery.clone());
+        Box::pin(async move {
+            let own = || state.warnings.borrow().clone();
+            let mut sent = std::pin::pin!(async { delivery.send(message).await });
+            // The applier cannot answer while it waits for a lock.
+            while !own().contains(&crate::HealthWarning::DatabaseLocked) {
+                if let Ok(answer) = tokio::time::timeout(LOCK_CHECK_INTERVAL, &mut sent).await {
+                    return answer.map(|it| [it, own()].concat()).unwrap_or_default();
+                }
+            }
+            own()
+        })
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct BacklogCounters {
     other_growth_bytes: AtomicU64,
     /// How often the applier has begun a piece of work. If this stops growing, the applier's thread is blocked.
     activity: AtomicU64,
+    /// The index of the entry for which the applier is beginning a transaction, or 0.
+    beginning_index: AtomicU64,
     pub(crate) log_sizes: LogSizes,
 }
 
@@ -39,6 +41,7 @@ impl BacklogCounters {
             applied_bytes: AtomicU64::new(0),
             other_growth_bytes: AtomicU64::new(0),
             activity: AtomicU64::new(0),
+            beginning_index: AtomicU64::new(0),
             log_sizes: LogSizes::default(),
         }
     }
@@ -50,6 +53,10 @@ impl BacklogCounters {
 
     pub(super) fn record_activity(&self) {
         self.activity.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_beginning_index(&self, index: LogIndex) {
+        self.beginning_index.store(index.0, Ordering::Relaxed);
     }
 
     pub(crate) fn add_growth(&self, bytes: u64) {
@@ -115,6 +122,11 @@ impl Backlog {
     /// A number that keeps growing while the applier's thread is not blocked, even if there is nothing to apply.
     pub(crate) fn applier_activity(&self) -> u64 {
         self.counters.activity.load(Ordering::Relaxed)
+    }
+
+    /// The index of the entry for which the applier is beginning a transaction, or 0.
+    pub(crate) fn beginning_index(&self) -> u64 {
+        self.counters.beginning_index.load(Ordering::Relaxed)
     }
 
     pub(crate) fn log_sizes(&self) -> &LogSizes {

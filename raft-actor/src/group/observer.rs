@@ -24,8 +24,8 @@ use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, 
 
 /// How often gauges are updated.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A warning is logged when a disk write is still pending after this many metric samples (one second). Samples are
-/// counted instead of time, so that a pause of the process causes no warning.
+/// A disk write or the beginning of a transaction causes a warning if it is still pending after this many metric samples
+/// (one second). Samples are counted instead of time, so that a pause of the process causes no warning.
 const SLOW_WRITE_SAMPLES: u32 = 10;
 
 /// The state that [`RaftActor`](crate::RaftActor) can read without sending a message to the node.
@@ -124,6 +124,8 @@ pub(crate) struct StatusPublisher {
     pending_writes: VecDeque<(WriteId, Instant)>,
     /// The oldest pending disk write, and the number of metric samples during which it has been pending.
     oldest_write: (WriteId, u32),
+    /// The entry for which the applier is beginning a transaction or 0, and the number of samples that have seen it.
+    beginning: (u64, u32),
     pub(crate) leaderless_monitor: LeaderlessMonitor,
 }
 
@@ -141,6 +143,7 @@ impl StatusPublisher {
             tolerance_monitor: ToleranceMonitor::default(),
             pending_writes: VecDeque::new(),
             oldest_write: Default::default(),
+            beginning: (0, 0),
             leaderless_monitor: LeaderlessMonitor::default(),
         }
     }
@@ -186,6 +189,14 @@ impl StatusPublisher {
                 "this node's disk has not finished a write: until it does, the node acknowledges nothing"
             );
         }
+    }
+
+    /// Returns a warning if the applier has been beginning the transaction for entry `index` for too long.
+    fn lock_warning(&mut self, index: u64) -> Option<HealthWarning> {
+        let (previous, samples) = self.beginning;
+        let samples = if index == previous { samples } else { 0 };
+        self.beginning = (index, samples.saturating_add(1));
+        (index > 0 && samples >= SLOW_WRITE_SAMPLES).then_some(HealthWarning::DatabaseLocked)
     }
 
     /// Records the latency of the writes up to `through`, which became durable at `since`.
@@ -279,6 +290,7 @@ impl<P: Ports> Group<P> {
             .observer
             .leaderless_monitor
             .check(&self.view, folder, peer_addresses);
+        let lock_warning = self.observer.lock_warning(self.backlog.beginning_index());
         let shared = &self.observer.shared;
         *shared.missing_leader.borrow_mut() = missing;
         let space = self
@@ -289,6 +301,7 @@ impl<P: Ports> Group<P> {
             .metrics
             .update_space(space.map(|(space, _)| space));
         let warnings = [
+            lock_warning,
             self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),

@@ -119,7 +119,8 @@ impl Health {
 /// Asks for problems that do not stop the node but need an operator's attention. The response is empty if there are
 /// none, and also after the node has failed.
 ///
-/// The thread that applies commands sends the response, so a slow command delays it.
+/// The thread that applies commands sends the response, so a slow command delays it. While the database is
+/// [locked](HealthWarning::DatabaseLocked), the response comes at once, but lacks [`HealthWarning::ReplicasDiffer`].
 ///
 /// ```
 /// # use actix::prelude::*;
@@ -239,6 +240,14 @@ pub enum HealthWarning {
         /// The free space at the last offer.
         free_bytes: u64,
     },
+    /// [`DiskStateMachine::begin`](crate::DiskStateMachine::begin) has not returned for about a second. The node keeps
+    /// voting and storing entries, but applies none, so it soon is not ready. It continues when `begin` returns.
+    #[error(
+        "this node applies no commands, because it cannot begin a transaction. Another program has probably locked \
+         its database: end that program's transaction"
+    )]
+    #[non_exhaustive]
+    DatabaseLocked,
 }
 
 fn describe_database_damage(can_rebuild: bool, can_be_replaced: bool) -> &'static str {

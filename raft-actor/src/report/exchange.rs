@@ -161,8 +161,6 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
-        let own = self.observer.shared.warnings.borrow().clone();
-        resources.warnings.extend(own);
         resources.checked_ago = self.healing.checked_at.map(|at| self.view.now.instant - at);
         self.reporter.measuring_since = None;
         self.reporter.resources = Some((self.view.now.instant, resources));

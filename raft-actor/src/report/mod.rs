@@ -68,7 +68,8 @@ pub struct ClusterReport {
     pub missing_leader: Option<MissingLeader>,
     /// The versions that the cluster uses, and the members that prevent a switch to newer ones.
     pub versions: VersionStatus,
-    /// This node's warnings, disk usage and subscribers. It is `None` until they have been measured once.
+    /// This node's warnings, disk usage and subscribers. It is `None` until they have been measured once, or
+    /// there is a warning.
     pub resources: Option<NodeResources>,
     /// The highest index that a member knows to be committed.
     pub commit: LogIndex,

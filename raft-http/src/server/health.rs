@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
-use raft_actor::{Health, NotReady};
+use raft_actor::{Health, HealthWarning, NotReady};
 use utoipa_axum::routes;
 
 use super::node::{Node, Shared};
@@ -71,7 +71,18 @@ async fn livez(State(shared): State<Arc<Shared>>) -> Result<&'static str, Proble
 /// Whether the node knows a leader and has recent data
 #[utoipa::path(get, path = "/readyz", responses((status = 200, description = "The node is ready", body = String)))]
 async fn readyz(node: Node) -> Result<&'static str, Problem> {
-    check_ready(&node).await.map(|_| "ready\n")
+    let Err(mut problem) = check_ready(&node).await else {
+        return Ok("ready\n");
+    };
+    if problem.code == Code::NotReady
+        && let Ok(Ok(report)) = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.local_report()).await
+        && let warnings = report.resources.unwrap_or_default().warnings
+        && let Some(lock) =
+            (warnings.iter()).find(|it| matches!(it, HealthWarning::DatabaseLocked { .. }))
+    {
+        problem.detail += &format!(": {lock}");
+    }
+    Err(problem)
 }
 
 /// Whether the node is the leader, and ready

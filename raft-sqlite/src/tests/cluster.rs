@@ -171,15 +171,51 @@ async fn reads_do_not_delay_writes_and_a_dropped_read_frees_its_place() {
 
 #[tokio::test]
 async fn the_writer_waits_for_an_outside_lock() {
-    let (_cluster, nodes) = start_with_users(1).await;
-    let outside = Connection::open(nodes[0].file().await.unwrap()).unwrap();
+    const INSERT: &str = "INSERT INTO users DEFAULT VALUES";
+    let (cluster, nodes) = start_with_users(3).await;
+    let leader = cluster.leader().await.unwrap().0 as usize;
+    let (locked, other) = (&nodes[leader - 1], &nodes[leader % 3]);
+    let outside = Connection::open(locked.file().await.unwrap()).unwrap();
+    let has_warning = async || {
+        let report = locked.raft().local_report().await.unwrap();
+        let warnings = report.resources.unwrap_or_default().warnings;
+        matches!(
+            warnings[..],
+            [raft_actor::HealthWarning::DatabaseLocked { .. }]
+        )
+    };
+
     outside.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let mut insert = std::pin::pin!(nodes[0].execute("INSERT INTO users DEFAULT VALUES", []));
-    tokio::time::timeout(Duration::from_secs(6), &mut insert)
+    other.execute(INSERT, []).await.unwrap();
+    let mut count = std::pin::pin!(select(locked, "SELECT count(*) FROM users"));
+    // This is longer than rusqlite's default timeout for locks.
+    tokio::time::timeout(Duration::from_secs(6), &mut count)
         .await
         .unwrap_err();
-    drop(outside);
-    assert_eq!(insert.await.unwrap().changes, 1);
+    wait_until("the warning", has_warning).await;
+    let warnings = locked.raft().health_warnings().await.unwrap();
+    assert!(
+        warnings[0]
+            .to_string()
+            .contains("end that program's transaction")
+    );
+    other.execute(INSERT, []).await.unwrap();
+    assert_eq!(select(other, "SELECT count(*) FROM users").await, "2");
+    assert_eq!(other.raft().health_warnings().await.unwrap(), []);
+
+    outside.execute_batch("ROLLBACK").unwrap();
+    assert_ne!(count.await, "0");
+    wait_until("the end of the warning", async || !has_warning().await).await;
+    assert_eq!(select(locked, "SELECT count(*) FROM users").await, "2");
+
+    outside.execute_batch("BEGIN IMMEDIATE").unwrap();
+    other.execute(INSERT, []).await.unwrap();
+    wait_until("the warning", has_warning).await;
+    let stopped = locked.raft().shutdown().await;
+    assert!(
+        matches!(stopped, Err(raft_actor::NodeFailure::StateMachineBusy(_))),
+        "{stopped:?}"
+    );
 }
 
 #[tokio::test]

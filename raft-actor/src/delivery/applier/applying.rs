@@ -31,6 +31,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let (began, mut settled) = (self.ports.now(), Vec::new());
         if let Err(failure) = self.apply_batch(began, &mut settled) {
+            self.backlog.set_beginning_index(LogIndex::ZERO);
             self.fail(failure);
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
@@ -71,7 +72,10 @@ impl<P: ApplierPorts> Applier<P> {
         let checkpoint = self
             .is_checkpoint_wanted
             .then(|| replica.capture_checkpoint());
+        let first = replica.last_applied().index.next();
+        self.backlog.set_beginning_index(first);
         replica.apply_batch(checkpoint.is_some(), |replica, batch| {
+            self.backlog.set_beginning_index(LogIndex::ZERO);
             loop {
                 // If the state machine needs a larger stack, that stack is allocated once for the whole run.
                 stack::with_machine_stack(|| self.apply(replica, batch, &run, began, settled))?;

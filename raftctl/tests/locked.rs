@@ -1,0 +1,95 @@
+//! What operators see while a node waits for a lock on its database.
+#![allow(
+    clippy::unwrap_used,
+    reason = "a test may fail by panicking, its helpers too"
+)]
+
+mod common;
+
+use std::io::{Read, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use common::told;
+use processes::wait_for;
+use raft_actor::testing::TestCluster;
+use raft_actor::{
+    ApplyError, DiskStateMachine, EntryContext, Fatal, NodeId, OnDisk, Raft, Record, SnapshotWriter,
+};
+
+static LOCK: Mutex<()> = Mutex::new(());
+
+/// A database without data, whose transactions wait for [`LOCK`].
+struct Empty;
+
+impl DiskStateMachine for Empty {
+    type Command = ();
+    type Response = ();
+    type Transaction<'a> = ();
+
+    fn open(_: &Path) -> Result<Self, Fatal> {
+        Ok(Self)
+    }
+
+    fn records(&self, _: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        Ok(Vec::new())
+    }
+
+    fn begin(&mut self, _: bool) -> Result<(), Fatal> {
+        drop(LOCK.lock());
+        Ok(())
+    }
+
+    fn apply((): &mut (), _: EntryContext, (): ()) -> Result<Result<(), ApplyError>, Fatal> {
+        Ok(Ok(()))
+    }
+
+    fn commit((): (), _: &Record) -> Result<(), Fatal> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        Err("this test takes no snapshot".into())
+    }
+
+    fn restore(_: &Path, _: u32, _: &mut dyn Read) -> Result<(), Fatal> {
+        Ok(())
+    }
+}
+
+#[test]
+fn the_status_and_readyz_name_a_locked_database() {
+    let (runtime, places) = (
+        tokio::runtime::Runtime::new().unwrap(),
+        TestCluster::new(1).unwrap(),
+    );
+    let start = Raft::start_with(places.config(NodeId(1)), OnDisk::with(Empty::open));
+    let raft = runtime.block_on(start).unwrap();
+    let serve = raft_http::serve("127.0.0.1:0", &raft, raft_http::Api::new());
+    let server = runtime.block_on(serve).unwrap();
+    let apply = |raft: Raft| async move { raft.apply::<OnDisk<Empty>>(&()).await };
+    runtime.block_on(apply(raft.clone())).unwrap();
+    let texts = || {
+        let mut stream = TcpStream::connect(server.addresses()[0]).unwrap();
+        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+        let ready = std::io::read_to_string(stream).unwrap();
+        [ready, told(&["--node", server.url(), "status"]).1]
+    };
+    let wait_until = |has_warning| {
+        let is_right =
+            |text: &String| text.contains("end that program's transaction") == has_warning;
+        let found = wait_for(Duration::from_secs(60), || {
+            texts().iter().all(is_right).then_some(())
+        });
+        assert!(found.is_some(), "{:?}", texts());
+    };
+
+    let lock = LOCK.lock();
+    runtime.spawn(apply(raft.clone()));
+    wait_until(true);
+    drop(lock);
+    wait_until(false);
+    runtime.block_on(raft.shutdown()).unwrap();
+}
