@@ -134,6 +134,11 @@ pub use raft_net::LogRateLimiter;
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
 pub use report::ClusterReport;
+#[doc(hidden)]
+pub use {
+    machine::disk::prefix::split as split_prefix,
+    snapshots::file::{SnapshotRest, skip_to_state},
+};
 
 // The items of these modules can also be imported from the root, but are not listed there.
 #[doc(no_inline)]

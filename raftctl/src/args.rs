@@ -54,7 +54,7 @@ pub(crate) enum Command {
     /// A download contains every command that was acknowledged before it. FILE must not exist, and appears only when it
     /// is complete, checked and synced.
     ///
-    /// Every entry is checked while it is copied. Use the copy to read the data, for `snapshot export` and, as a last
+    /// Every entry is checked while it is copied. Use the copy to read the data, for `extract` and, as a last
     /// resort, for `recover`. Never start it as the node while other members of the cluster run: it lacks the votes and
     /// the entries that the node has acknowledged since.
     #[command(
@@ -66,6 +66,11 @@ pub(crate) enum Command {
     /// Use this when all nodes are lost, or to make a copy of a cluster. Run it for one node only, on any machine. The
     /// other nodes then join that node with empty folders.
     Restore(RestoreArgs),
+    /// Write the state machine's own bytes from a backup, a snapshot or a data folder to a file.
+    ///
+    /// With SQLite, that is an ordinary database file. A new cluster accepts the file as --first-state. The file has the
+    /// state of the snapshot, and the command warns if the source has later commands.
+    Extract(ExtractArgs),
     /// Convert the data folder of a stopped node to the other store: from RocksDB to segments, or back.
     ///
     /// Everything is checked and copied to the folder TO. The node then runs on TO as the same member, and DIR is
@@ -210,7 +215,8 @@ pub(crate) struct ExportArgs {
     /// The file to write, or - for the standard output.
     #[arg(long, value_name = "FILE")]
     pub(crate) to: PathBuf,
-    /// Write only the state, as the state machine has written it. Such a file cannot be imported.
+    /// Omit the checksums. Such a file cannot be imported. It begins with the library's own data, so use `raftctl
+    /// extract` to get the state as the state machine has written it.
     #[arg(long)]
     pub(crate) raw: bool,
     /// Replace an existing file.
@@ -247,6 +253,14 @@ pub(crate) struct RestoreArgs {
     pub(crate) file: PathBuf,
     /// The new data folder. It must be empty or not exist, and can be a mount point.
     pub(crate) dir: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ExtractArgs {
+    /// A backup file or folder, a data folder, a snapshot file, or an exported snapshot. It is not changed.
+    pub(crate) source: PathBuf,
+    /// The file to write. It must not exist.
+    pub(crate) file: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]

@@ -10,7 +10,7 @@ use crate::text;
 
 /// The advice printed after a backup: how to use the copy, and how not to.
 const PURPOSE: &str = "\
-Use it to read the data, for `raftctl snapshot export`, and for `raftctl restore`.
+Use it to read the data, for `raftctl extract` or `raftctl snapshot export`, and for `raftctl restore`.
 Never start it as the node while other members of the cluster run: it lacks the votes and the entries that the node has
 acknowledged since. The other members refuse the copy only if they have been running since the node last connected to them.";
 

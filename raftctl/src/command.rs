@@ -15,10 +15,22 @@ pub(crate) struct Command<'a>(ValueRef<'a>);
 impl<'a> Command<'a> {
     /// Returns `None` if `data` is text, or is not exactly one MessagePack value. Text takes precedence because short
     /// input is ambiguous: the text `5` is also the MessagePack number 53.
-    pub(crate) fn decode(mut data: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(data: &'a [u8]) -> Option<Self> {
+        if let Some((prefix, typed)) = raft_actor::split_prefix(data) {
+            // The prefix of raft-actor-sqlite is a time stamp and the SQL, unless a typed command follows.
+            let (Self(ValueRef::Array(mut fields)), []) = (Self::decode_value(prefix)?, typed)
+            else {
+                return Self::decode_value(typed);
+            };
+            return fields.pop().map(Self);
+        }
         if str::from_utf8(data).is_ok_and(|text| !text.starts_with(char::is_control)) {
             return None;
         }
+        Self::decode_value(data)
+    }
+
+    fn decode_value(mut data: &'a [u8]) -> Option<Self> {
         // The decoder counts each level twice.
         let value = read_value_ref_with_max_depth(&mut data, 2 * MAX_DEPTH).ok()?;
         data.is_empty().then_some(Self(value))
@@ -76,5 +88,18 @@ fn is_key(value: &ValueRef<'_>) -> bool {
     match value {
         ValueRef::String(text) => text.is_str(),
         value => matches!(value, ValueRef::Integer(_)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_with_a_prefix_shows_its_sql_or_its_typed_command() {
+        let json = |data: &[u8]| serde_json::to_string(&Command::decode(data)).unwrap();
+        assert_eq!(json(b"\xc1p\0\0\0\x05\x92\x07\xa2ab"), r#""ab""#);
+        assert_eq!(json(b"\xc1p\0\0\0\x03\x92\x07\xc0\x35"), "53");
+        assert_eq!(json(b"\xc1p\0\0\0\x09\x92"), "null");
     }
 }

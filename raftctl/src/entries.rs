@@ -119,7 +119,7 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
 }
 
 /// Returns the proposal id, if any, and the command of an entry, or `None` if the entry contains no command.
-fn command(entry: &Entry) -> Option<(Option<ProposalId>, bytes::Bytes)> {
+pub(crate) fn command(entry: &Entry) -> Option<(Option<ProposalId>, bytes::Bytes)> {
     match (entry.kind, LogEntryData::decode(&entry.data)?) {
         (EntryKind::Command, (_, LogEntryData::Command { id, command })) => Some((id, command)),
         _ => None,

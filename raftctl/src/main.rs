@@ -18,6 +18,7 @@ mod cert;
 mod command;
 mod convert;
 mod entries;
+mod extract;
 mod interrupt;
 mod log;
 mod member_arg;
@@ -107,6 +108,7 @@ fn run(command: Command, nodes: &NodeArgs, out: &mut Out) -> anyhow::Result<Exit
         Command::Backup(BackupArgs {
             path, to: Some(to), ..
         }) => with_cleanup(&to, || backup::backup(&path, &to, out)),
+        Command::Extract(args) => with_cleanup(&args.file, || extract::extract(&args, out)),
         Command::Repair(args) => with_cleanup(&args.to, || repair::repair(&args, out)),
         Command::Restore(args) => with_cleanup(&args.dir, || restore::restore(&args, out)),
         Command::Convert(args) => with_cleanup(&args.to, || convert::convert(&args, out)),
@@ -134,6 +136,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     }
     if error.is::<cert::Exists>()
         || error.is::<member_arg::UnknownAddress>()
+        || error.is::<extract::Exists>()
         || error.is::<TlsNameError>()
         || error.is::<entries::EmptyRange>()
     {

@@ -12,6 +12,9 @@ use crate::text::{self, size};
 
 pub(crate) fn export(args: &ExportArgs, out: &mut Out) -> anyhow::Result<Exit> {
     let form = if args.raw {
+        eprintln!(
+            "raftctl: a raw export begins with the library's own data: `raftctl extract` writes only the state machine's"
+        );
         ExportFormat::Raw
     } else {
         ExportFormat::Framed

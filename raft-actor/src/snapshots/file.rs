@@ -210,6 +210,49 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) machine_reader: Option<SnapshotContentReader>,
 }
 
+/// Reads the header and the ledger. Returns the ledger, the byte "content" and the cluster.
+fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> {
+    let mut header = [0; HEADER_LEN];
+    from.read_exact(&mut header)?;
+    let mut header = header.as_slice();
+    let (version, content) = (header.get_u8(), header.get_u8());
+    let (cluster, len) = (header.get_u128(), header.get_u64());
+    if version != FORMAT_VERSION || content > CHECKPOINT || len > MAX_LEDGER_BYTES {
+        return Err(io::Error::other(
+            "this program does not support its version",
+        ));
+    }
+    let mut ledger = Vec::new();
+    if from.take(len).read_to_end(&mut ledger)? as u64 != len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let ledger = Ledger::decode(&ledger).map_err(io::Error::other)?;
+    Ok((ledger, content, cluster))
+}
+
+/// What follows the ledger in a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub enum SnapshotRest {
+    /// The data of the state machine, as of this entry.
+    State(LogId),
+    /// Nothing, because the program has no state machine.
+    NoMachine,
+    /// Nothing, because the snapshot is a checkpoint.
+    Checkpoint,
+}
+
+/// Reads the content of a snapshot up to the data of the state machine.
+///
+/// # Errors
+/// `from` has failed, or its content is incomplete or has an unknown format.
+pub fn skip_to_state(from: &mut dyn Read) -> io::Result<SnapshotRest> {
+    Ok(match read_start(from)? {
+        (_, 0, _) => SnapshotRest::NoMachine,
+        (_, CHECKPOINT, _) => SnapshotRest::Checkpoint,
+        (ledger, ..) => SnapshotRest::State(ledger.last_applied()),
+    })
+}
+
 /// Opens the snapshot whose last entry is `last`, and reads its ledger of sessions and proposal outcomes.
 ///
 /// # Errors
@@ -222,25 +265,7 @@ pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnaps
         chunk: Bytes::new(),
         unread_bytes: None,
     };
-    let ledger = |reading: &mut SnapshotContentReader| -> io::Result<(Vec<u8>, u8, u128)> {
-        let mut header = [0; HEADER_LEN];
-        reading.read_exact(&mut header)?;
-        let mut header = header.as_slice();
-        let (version, content) = (header.get_u8(), header.get_u8());
-        let (cluster, len) = (header.get_u128(), header.get_u64());
-        if version != FORMAT_VERSION || content > CHECKPOINT || len > MAX_LEDGER_BYTES {
-            return Err(io::Error::other(
-                "this program does not support its version",
-            ));
-        }
-        let mut ledger = Vec::new();
-        if reading.take(len).read_to_end(&mut ledger)? as u64 != len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok((ledger, content, cluster))
-    };
-    let (bytes, content, cluster) = ledger(&mut reading).map_err(|error| error.to_string())?;
-    let ledger = Ledger::decode(&bytes).map_err(|error| error.to_string())?;
+    let (ledger, content, cluster) = read_start(&mut reading).map_err(|error| error.to_string())?;
     if ledger.last_applied() != last && substitute_id(ledger.last_applied().index) != last {
         let applied = ledger.last_applied();
         return Err(format!("its bookkeeping ends at another entry, {applied}"));

@@ -25,7 +25,8 @@ use crate::{
 pub enum ExportFormat {
     /// The snapshot with its header and checksums, which [`Import`](super::Import) can read.
     Framed,
-    /// Only the bytes of the state machine's state.
+    /// The content of the snapshot without checksums: the library's own data, and then the state machine's. `raftctl
+    /// extract` writes only the state machine's data.
     Raw,
 }
 
@@ -139,8 +140,8 @@ pub(super) fn write(
 }
 
 /// A file with a temporary name, next to its final path. Dropping this value deletes the file, unless it was renamed.
-struct TemporaryFile {
-    file: File,
+pub(super) struct TemporaryFile {
+    pub(super) file: File,
     path: PathBuf,
 }
 
@@ -151,7 +152,7 @@ pub(super) fn temporary_path(target: &Path) -> PathBuf {
 }
 
 impl TemporaryFile {
-    fn create(target: &Path) -> Result<Self, StorageError> {
+    pub(super) fn create(target: &Path) -> Result<Self, StorageError> {
         create_parents(target)?;
         let path = temporary_path(target);
         let file = private_file_options().truncate(true).open(&path);
@@ -159,7 +160,7 @@ impl TemporaryFile {
         Ok(Self { file, path })
     }
 
-    fn rename_to(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
+    pub(super) fn rename_to(self, target: &Path, replace: bool) -> Result<(), OfflineError> {
         platform::sync_all(&self.file, &self.path).map_err(StorageError::io("sync", &self.path))?;
         let renamed = if replace {
             platform::rename(&self.path, target)

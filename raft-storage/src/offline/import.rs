@@ -159,7 +159,7 @@ impl Import {
 }
 
 /// Returns why an exported file cannot be imported, with advice that fits such a file.
-fn import_error(file: &Path, error: StorageError) -> OfflineError {
+pub(super) fn import_error(file: &Path, error: StorageError) -> OfflineError {
     let StorageError::Damaged { item, damage, .. } = error else {
         return error.into();
     };

@@ -29,6 +29,7 @@ mod convert;
 mod deprecated;
 mod error;
 mod export;
+mod extract;
 mod import;
 mod recover;
 mod repair;
@@ -47,6 +48,8 @@ pub use deprecated::{
 };
 pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
+#[doc(hidden)]
+pub use extract::extract;
 pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
 pub use repair::{RepairReport, repair};

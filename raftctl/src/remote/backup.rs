@@ -71,7 +71,8 @@ pub(super) async fn backup(
     let synced = raft_storage::platform::sync_folder(folder);
     synced.with_context(|| format!("{name} is complete, but its folder cannot be synced"))?;
     let purpose = format!(
-        "To restore it: raftctl restore {name} DIR. To only read it, unpack it: raftctl backup {name} DIR"
+        "To restore it: raftctl restore {name} DIR. To only read it, unpack it: raftctl backup {name} DIR. To get the \
+         state machine's data: raftctl extract {name} FILE"
     );
     crate::backup::print_summary(file, &summary, &purpose, out)
 }

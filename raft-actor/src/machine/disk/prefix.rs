@@ -16,7 +16,8 @@ use crate::Propose;
 const MARKER: &[u8; 2] = b"\xc1p";
 
 /// Returns the prefix of a command and the rest, if it has a prefix.
-pub(crate) fn split(command: &[u8]) -> Option<(&[u8], &[u8])> {
+#[must_use]
+pub fn split(command: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = command.strip_prefix(MARKER)?.split_first_chunk()?;
     rest.split_at_checked(u32::from_be_bytes(*len) as usize)
 }

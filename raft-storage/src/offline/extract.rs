@@ -1,0 +1,56 @@
+//! Creates a file from the snapshot in a data folder, a backup file or a snapshot file. The caller interprets the
+//! snapshot's content.
+
+use std::{fs::File, path::Path};
+
+use raft_core::LogIndex;
+
+use super::{
+    OfflineError,
+    backup::{TemporaryFolder, check_outside_data_folders},
+    backup_file::{is_backup_file, unpack},
+    consistent::read_folder_with_snapshot,
+    export::TemporaryFile,
+    import::import_error,
+};
+use crate::{
+    SnapshotSource, folder::store::content::for_each_entry, snapshot::reader::SnapshotReader,
+};
+
+/// Creates the file `to`, which `fill` writes. `fill` receives the snapshot in `from`, or `None` if that is a file of an
+/// unknown kind. Before that, `later` receives each log entry after the snapshot.
+///
+/// # Errors
+/// See [`OfflineError`], and the errors of `fill`. An existing file is not replaced, and an incomplete one is deleted.
+pub fn extract<T, E: From<OfflineError>>(
+    from: &Path,
+    to: &Path,
+    later: impl FnMut(raft_core::Entry) -> bool,
+    fill: impl FnOnce(Option<&dyn SnapshotSource>, &File) -> Result<T, E>,
+) -> Result<T, E> {
+    let mut unpacked = None;
+    let open = || {
+        check_outside_data_folders(from, to)?;
+        if is_backup_file(from) {
+            unpack(from, &unpacked.insert(TemporaryFolder::create(to)?).dir)?;
+        } else if from.is_file() {
+            return match SnapshotReader::open(from).map_err(|error| import_error(from, error)) {
+                Err(OfflineError::NotASnapshot { .. }) => Ok(None),
+                opened => Ok(Some(opened?.into())),
+            };
+        }
+        let source = read_folder_with_snapshot(unpacked.as_ref().map_or(from, |it| &it.dir))?;
+        let ((db, found, _), dir) = (source.database()?, from.to_owned());
+        let snapshot = (source.snapshot.clone()).ok_or(OfflineError::NoSnapshot { dir })?;
+        let first = snapshot.info().meta.last.index.next();
+        if first <= found.outline.last().index {
+            for_each_entry(&**db, first, LogIndex::MAX, later)?;
+        }
+        Ok(Some(snapshot))
+    };
+    let (snapshot, file) = (open()?, TemporaryFile::create(to));
+    let file = file.map_err(OfflineError::from)?;
+    let filled = fill(snapshot.as_deref().map(|it| it as _), &file.file)?;
+    file.rename_to(to, false)?;
+    Ok(filled)
+}

@@ -1,0 +1,181 @@
+//! `raftctl extract`: writes the state machine's own bytes from a backup, a snapshot or a data folder.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Write as _};
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail};
+use bytes::{Buf as _, Bytes};
+use raft_actor::{SnapshotRest, skip_to_state};
+use raft_core::LogId;
+use raft_storage::offline::{self, OfflineError};
+use raft_storage::{CHUNK_BYTES, SnapshotSource, StateFolders};
+use serde_json::json;
+
+use crate::args::ExtractArgs;
+use crate::out::{Exit, Out};
+use crate::{entries, text};
+
+const NO_MACHINE: &str = "its data is the log: print it with `raftctl log entries DIR --data`. To get such a folder from \
+                          a backup file, run `raftctl backup FILE DIR`";
+
+/// The file to write already exists.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} already exists: use another file name")]
+pub(crate) struct Exists(String);
+
+/// What was written.
+struct Extracted {
+    last: LogId,
+    bytes: u64,
+    /// `false` for a raw export, which has no checksums.
+    is_verified: bool,
+}
+
+pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit> {
+    let (source, file) = (args.source.display(), args.file.display());
+    if args.file.symlink_metadata().is_ok() {
+        bail!(Exists(file.to_string()));
+    }
+    let mut later_commands = 0_u64;
+    let count = |entry| {
+        later_commands += u64::from(entries::command(&entry).is_some());
+        true
+    };
+    let extracted = offline::extract(&args.source, &args.file, count, |snapshot, to| {
+        copy_state(args, snapshot, to)
+    });
+    let extracted = extracted.map_err(|error| explain(error, args))?;
+
+    let mut warnings = Vec::new();
+    if later_commands > 0 {
+        warnings.push(format!(
+            "{file} lacks later commands: the log of {source} has {later_commands} after the snapshot. To include \
+             them, {}",
+            snapshot_advice(&args.source)
+        ));
+    }
+    if !extracted.is_verified {
+        warnings.push(format!(
+            "{source} is a raw export, which has no checksums: it may be damaged or incomplete"
+        ));
+    }
+    out.json(|| {
+        json!({
+            "file": file.to_string(),
+            "bytes": extracted.bytes,
+            "last": text::json_id(extracted.last),
+            "later_commands": later_commands,
+            "verified": extracted.is_verified,
+            "warnings": warnings,
+        })
+    })?;
+    let (last, size) = (text::entry(extracted.last), text::size(extracted.bytes));
+    out.line(format!(
+        "extracted the state through {last} to {file}, {size}"
+    ))?;
+    out.finish()?;
+    for warning in warnings {
+        eprintln!("raftctl: warning: {warning}");
+    }
+    Ok(Exit::Good)
+}
+
+/// Copies the state machine's data from `snapshot`. Without one, the source must be a raw export.
+fn copy_state(
+    args: &ExtractArgs,
+    snapshot: Option<&dyn SnapshotSource>,
+    to: &File,
+) -> anyhow::Result<Extracted> {
+    let source = args.source.display();
+    let (mut from, failure): (Box<dyn Read>, _) = match snapshot {
+        Some(snapshot) => (
+            Box::new(ChunkReader::new(snapshot)),
+            format!("cannot read the snapshot in {source}"),
+        ),
+        None => (
+            Box::new(File::open(&args.source)?),
+            format!("{source} is not a backup, a snapshot or an export that raftctl can read"),
+        ),
+    };
+    let last = match skip_to_state(&mut from).context(failure)? {
+        SnapshotRest::State(last) => last,
+        SnapshotRest::NoMachine => {
+            bail!("{source} comes from a program without a state machine, so {NO_MACHINE}")
+        }
+        SnapshotRest::Checkpoint => return Err(only_checkpoint(&args.source)),
+    };
+    let mut to = BufWriter::with_capacity(CHUNK_BYTES, to);
+    let copied = io::copy(&mut from, &mut to).and_then(|bytes| to.flush().map(|()| bytes));
+    Ok(Extracted {
+        last,
+        bytes: copied
+            .with_context(|| format!("cannot copy the state to {}", args.file.display()))?,
+        is_verified: snapshot.is_some(),
+    })
+}
+
+/// Rewords the errors whose advice applies to other commands.
+fn explain(error: anyhow::Error, args: &ExtractArgs) -> anyhow::Error {
+    let source = args.source.display();
+    match error.downcast_ref() {
+        Some(OfflineError::Exists { .. }) => Exists(args.file.display().to_string()).into(),
+        Some(OfflineError::Checkpoint { .. }) => only_checkpoint(&args.source),
+        Some(OfflineError::NoSnapshot { .. }) => anyhow!(
+            "{source} has no snapshot. To get one, {}. If the program has no state machine, {NO_MACHINE}",
+            snapshot_advice(&args.source)
+        ),
+        _ => error,
+    }
+}
+
+fn only_checkpoint(source: &Path) -> anyhow::Error {
+    anyhow!(
+        "{} has only a checkpoint, which lacks the state. To get a full snapshot, {}",
+        source.display(),
+        snapshot_advice(source)
+    )
+}
+
+/// Says how to get the current state, as the end of a sentence.
+fn snapshot_advice(source: &Path) -> String {
+    let advice = "start the node, download a backup with `raftctl --node URL backup NEW`, and extract that. Without \
+                  HTTP, call `Raft::take_snapshot`, stop the node, and extract its folder. If you have only a backup, \
+                  first make it a node with `raftctl restore BACKUP DIR`";
+    let Ok(Some(folder)) = StateFolders::new(source).current() else {
+        return advice.to_owned();
+    };
+    format!(
+        "{advice}. Or copy the node's database in {0} with its own tools; for SQLite: `sqlite3 -readonly {0}/db \
+         '.backup FILE'`",
+        folder.display()
+    )
+}
+
+/// Reads the content of a snapshot. The storage checks each chunk.
+struct ChunkReader<'s> {
+    snapshot: &'s dyn SnapshotSource,
+    unread: std::ops::Range<u64>,
+    chunk: Bytes,
+}
+
+impl<'s> ChunkReader<'s> {
+    fn new(snapshot: &'s dyn SnapshotSource) -> Self {
+        Self {
+            snapshot,
+            unread: 0..snapshot.info().chunks(),
+            chunk: Bytes::new(),
+        }
+    }
+}
+
+impl Read for ChunkReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty()
+            && let Some(number) = self.unread.next()
+        {
+            self.chunk = self.snapshot.read_chunk(number).map_err(io::Error::other)?;
+        }
+        (&mut self.chunk).reader().read(buffer)
+    }
+}
