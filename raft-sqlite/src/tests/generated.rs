@@ -145,11 +145,7 @@ fn generate(rng: &mut Rng) -> Vec<Command> {
 /// Returns how many commands were applied and refused.
 fn check(commands: &[Command], mut rng: Rng) -> (usize, usize) {
     let first = Replica::run(commands, || After::Continue);
-    assert_equal(
-        commands,
-        &first,
-        &Replica::run(commands, || After::Commit),
-    );
+    assert_equal(commands, &first, &Replica::run(commands, || After::Commit));
     let mixed = || match rng.u8(..16) {
         0 => After::Restore,
         1..4 => After::Restart,
