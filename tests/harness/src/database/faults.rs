@@ -1,7 +1,8 @@
 //! Kills nodes and cuts their power under load, while checkpoints, full snapshots and restores are frequent.
 //!
 //! Each node has its own simulated disk. A fault hits one node, all nodes at once, or a node that is restoring a
-//! snapshot. One proposal is recorded before each fault, and its retries must return the first response.
+//! snapshot. One proposal is recorded before each fault, and its retries must return the first response. With SQLite,
+//! further faults hit nodes that are applying a migration.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::{lock, wait_for};
 
+use super::migrations::{self, Migrations};
 use super::{
     RESTORED, TOOK_CHECKPOINT, TOOK_FULL_SNAPSHOT, count_in_log, has_applied, tables, wait_applied,
     wait_compacted,
@@ -31,7 +33,7 @@ use crate::report::Report;
 const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000";
 /// A power loss comes within this many calls that change or sync the disk.
 const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
-/// How many times a fault is aimed at a restore again, if no fault of its kind has hit one yet.
+/// How many times a fault is aimed at a restore or a migration again, if no fault of its kind has hit one yet.
 const MAX_EXTRA_ROUNDS: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +52,12 @@ enum Target {
 /// The rounds of each kind of fault cycle through these targets.
 const TARGETS: [Target; 3] = [Target::AllNodes, Target::RestoringNode, Target::OneNode];
 
-/// The number of rounds with one kind of fault, and how many of them interrupted a restore.
+/// The number of rounds with one kind of fault, and how many of them interrupted a restore or a migration.
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultCount {
     all: u64,
     in_restore: u64,
+    in_migration: u64,
 }
 
 pub(super) fn run(
@@ -89,6 +92,8 @@ pub(super) fn run(
     };
     let seed = report.seed;
     test.record_proposal(Command::Fill { chunks: 1, seed })?;
+    let has_sql = database == Database::Sqlite;
+    let mut migrations = has_sql.then(|| Migrations::start(&replicas)).transpose()?;
     let (kills, losses) = report.full_or_quick((100, 30), (3, 3));
     let stats = with_exactly_once_load(&replicas, &mut random, |_, random| {
         for round in 0..kills + losses {
@@ -108,6 +113,15 @@ pub(super) fn run(
                     test.run_round(report, fault, Target::RestoringNode, random)?;
                 }
             }
+            let Some(migrations) = &mut migrations else {
+                continue;
+            };
+            let rounds = report.full_or_quick(10, 1);
+            for round in 0..rounds + MAX_EXTRA_ROUNDS {
+                if round < rounds || test.counts[fault as usize].in_migration == 0 {
+                    test.interrupt_migration(report, migrations, fault, random)?;
+                }
+            }
         }
         Ok(())
     })?;
@@ -120,6 +134,9 @@ pub(super) fn run(
             counter == added,
             "the counter is {counter:?}, not {added:?}"
         );
+    }
+    if let Some(migrations) = &migrations {
+        migrations.check_rows()?;
     }
     tables::compare_and_stop(report, &replicas, database)?;
 
@@ -134,6 +151,15 @@ pub(super) fn run(
         "count",
         1,
     );
+    if has_sql {
+        figures.add_at_least("kills_in_migrations", killed.in_migration, "count", 1);
+        figures.add_at_least(
+            "power_losses_in_migrations",
+            lost_power.in_migration,
+            "count",
+            1,
+        );
+    }
     for (name, line) in [
         ("checkpoints", TOOK_CHECKPOINT),
         ("full_snapshots", TOOK_FULL_SNAPSHOT),
@@ -221,6 +247,58 @@ impl FaultTest<'_> {
         }
         let mut victims = self.nodes[victims].iter();
         victims.try_for_each(|node| self.expect_first_responses(&node.slot, newest))
+    }
+
+    /// Injects one fault into one node or all nodes, in the middle of a new migration or around its commit.
+    fn interrupt_migration(
+        &mut self,
+        report: &Report,
+        migrations: &mut Migrations<'_>,
+        fault: Fault,
+        random: &mut Random,
+    ) -> Result<()> {
+        let count = &mut self.counts[fault as usize];
+        // Until a fault has hit the middle of a migration, it is aimed there, and at all nodes.
+        let is_first = count.in_migration == 0;
+        let one = random.below(3) as usize;
+        let victims = if is_first || random.below(2) == 0 {
+            0..3
+        } else {
+            one..one + 1
+        };
+        let caller = migrations.begin_next(&self.nodes[one].slot)?;
+        if is_first || random.below(2) == 0 {
+            for node in &self.nodes[victims.clone()] {
+                if fault == Fault::PowerLoss {
+                    lock(&node.disk).power_off();
+                }
+                node.slot.kill()?;
+            }
+        } else {
+            thread::sleep(migrations::PAUSE);
+            inject(fault, &self.nodes[victims.clone()], random)?;
+        }
+        let in_migration = migrations.is_paused(&self.nodes[one].slot);
+        count.all += 1;
+        count.in_migration += u64::from(in_migration);
+        let moment = if in_migration {
+            "during"
+        } else {
+            "at the end of"
+        };
+        let mut what = format!("{fault:?} {}, {moment} a migration", count.all);
+        for node in &mut self.nodes[victims] {
+            what += &format!("; {}", node.slot);
+            if fault == Fault::PowerLoss {
+                what += &format!(" ({})", node.lose_unsynced_data(random)?);
+            }
+            self.replicas.start(&node.slot, &[])?;
+        }
+        report.print_progress(&what);
+        caller
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        migrations.finish()
     }
 
     /// Keeps `node` offline until it needs a snapshot, and starts it. Returns as soon as the node restores one, with the

@@ -1,10 +1,16 @@
 //! Tests clusters whose state is in SQLite or RocksDB, through raft-actor-sqlite and the example `rocks.rs`.
 //!
 //! - [`faults`]: nodes are killed and lose power, also while they restore a snapshot.
+//! - [`migrations`]: the migrations and plain SQL that these faults interrupt, with SQLite.
+//! - [`read_only`]: SQLite needs no folder other than the data folder.
+//! - [`full_disk`]: a full disk stops one node, even if the command ignores SQLite's error.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
 //! - [`tables`]: compares the application's tables at the end of each scenario.
 
 mod faults;
+mod full_disk;
+mod migrations;
+mod read_only;
 mod tables;
 mod transfer;
 
@@ -19,8 +25,8 @@ use crate::report::{self, RunOptions};
 
 /// The log lines that the scenarios count.
 pub(crate) const TOOK_CHECKPOINT: &str = "took a checkpoint in";
-const TOOK_FULL_SNAPSHOT: &str = "took a snapshot in";
-const RESTORED: &str = "restored a snapshot in";
+pub(crate) const TOOK_FULL_SNAPSHOT: &str = "took a snapshot in";
+pub(crate) const RESTORED: &str = "restored a snapshot in";
 
 /// A test scenario of `harness database`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -31,6 +37,10 @@ pub(crate) enum Scenario {
     Emptied,
     /// A new node joins an idle cluster.
     Late,
+    /// Only SQLite: the nodes have a read-only root and no /tmp.
+    ReadOnly,
+    /// Only SQLite: a command ignores that one node's disk is full.
+    FullDisk,
 }
 
 pub(crate) fn run_database_tests(
@@ -43,6 +53,14 @@ pub(crate) fn run_database_tests(
     let databases = database.map_or(Database::value_variants().to_vec(), |one| vec![one]);
     let mut passed = true;
     for database in databases {
+        let mut parts = parts.clone();
+        if database != Database::Sqlite {
+            parts.retain(|part| !matches!(part, Scenario::ReadOnly | Scenario::FullDisk));
+        }
+        if parts.is_empty() {
+            println!("SKIPPED: this part does not exist for {}", database.name());
+            continue;
+        }
         let name = format!("database_{}", database.name());
         passed &= report::run(&name, options, |report| {
             let _sweeper = mounts::start_unmounter(&report.dir())?;
@@ -58,6 +76,8 @@ pub(crate) fn run_database_tests(
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
                 Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),
+                Scenario::ReadOnly => read_only::run(report),
+                Scenario::FullDisk => full_disk::run(report),
             })
         })?;
     }

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use processes::command;
 
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
 use crate::replicas::machine::FnvHasher;
 use crate::replicas::program::Database;
-use crate::replicas::protocol::Request;
+use crate::replicas::protocol::{Reply, Request};
 use crate::replicas::slot::Slot;
 use crate::report::Report;
 
@@ -45,6 +45,32 @@ pub(super) fn compare_and_stop(
     );
     report.print_progress(&format!("sqlite3 finds the same {rows} rows on all nodes"));
     Ok(())
+}
+
+/// Runs a query in SQLite on one node. Its result must be a single text.
+pub(super) fn query(replicas: &Replicas, slot: &Slot, sql: &str) -> Result<String> {
+    match replicas.retry_request(slot, &Request::Query(sql.to_owned()))? {
+        Reply::Text(text) => Ok(text),
+        other => bail!("{slot} answers a query with {other:?}"),
+    }
+}
+
+/// Checks that a query in SQLite has the result `expected` on all running nodes.
+pub(super) fn expect_on_all(replicas: &Replicas, sql: &str, expected: &str) -> Result<()> {
+    for slot in replicas.running() {
+        let text = query(replicas, &slot, sql)?;
+        ensure!(
+            text == expected,
+            "on {slot}, the result of {sql} is {text:.500}, not {expected:.500}"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a query in SQLite has the same result on all running nodes.
+pub(super) fn expect_equal(replicas: &Replicas, sql: &str) -> Result<()> {
+    let leader = replicas.wait_leader()?;
+    expect_on_all(replicas, sql, &query(replicas, &leader, sql)?)
 }
 
 /// Checks the integrity of a stopped node's database, and returns the number and the hash of the application's rows.

@@ -6,16 +6,19 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use actix::Addr;
 use anyhow::{Result, anyhow};
 use examples::rocks::{self, Rocks};
 use raft_actor::{
-    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, LogIndex, OnDisk, RaftActor,
-    Read, Record, SnapshotWriter,
+    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, LogIndex, OnDisk, Raft,
+    RaftActor, Read, Record, SnapshotWriter,
 };
-use raft_sqlite::rusqlite::OptionalExtension as _;
-use raft_sqlite::{Connection, Context, Db, Error, Options, Reader, Sqlite};
+use raft_sqlite::rusqlite::functions::FunctionFlags;
+use raft_sqlite::rusqlite::{self, OptionalExtension as _};
+use raft_sqlite::{Connection, Context, Db, Error, Migration, Options, Reader, Sqlite};
 
 use super::machine::{Command, ExactlyOnceCheck, FnvHasher, Response, generate_chunk};
 use super::program::{Database, ReplicaArgs, start_node};
@@ -52,8 +55,45 @@ pub(super) async fn start(arguments: &ReplicaArgs, database: Database) -> Result
     }
 }
 
-/// Answers a request that reads the state. Returns `None` for other requests.
-pub(super) async fn read(
+/// Answers a request that needs the database. Returns `None` for other requests.
+pub(super) async fn answer(
+    raft: &Addr<RaftActor>,
+    arguments: &ReplicaArgs,
+    request: &Request,
+) -> Option<Result<Reply>> {
+    if arguments.database == Some(Database::Sqlite)
+        && let Some(reply) = answer_sql(raft, arguments, request).await.transpose()
+    {
+        return Some(reply);
+    }
+    answer_read(raft, arguments, request).await
+}
+
+async fn answer_sql(
+    raft: &Addr<RaftActor>,
+    arguments: &ReplicaArgs,
+    request: &Request,
+) -> Result<Option<Reply>> {
+    let db = async || Raft::from_addr(raft.clone()).await.map(Db::<Items>::new);
+    Ok(Some(match request {
+        Request::Execute(sql) => Reply::Value(db().await?.execute(sql, ()).await?.changes),
+        Request::Migrate(scripts) => {
+            let numbered = scripts.iter().enumerate();
+            let migrations: Vec<_> = numbered
+                .map(|(n, sql)| Migration::new(n.to_string(), sql))
+                .collect();
+            Reply::Value(db().await?.migrate(&migrations).await? as u64)
+        }
+        Request::Query(sql) => {
+            let sql = sql.clone();
+            let query = move |db: &Connection| Ok(db.query_row(&sql, [], |row| row.get(0))?);
+            Reply::Text(read_sqlite(raft, arguments, Consistency::Linearizable, query).await?)
+        }
+        _ => return Ok(None),
+    }))
+}
+
+async fn answer_read(
     raft: &Addr<RaftActor>,
     arguments: &ReplicaArgs,
     request: &Request,
@@ -145,7 +185,7 @@ fn apply<E>(
                 put(&format!("chunk/{n}"), &generate_chunk(seed, n))?;
             }
         }
-        Command::Note(_) => {}
+        Command::Note(_) | Command::SqlIgnoringErrors(_) => {}
         Command::Write { .. } | Command::Cas { .. } => {
             return Ok(Err(ApplyError::new("a database has no registers")));
         }
@@ -161,6 +201,11 @@ impl raft_sqlite::Application for Items {
     type Response = Response;
 
     fn apply(db: &Connection, at: Context, command: &Command) -> Result<Response, Error> {
+        if let Command::SqlIgnoringErrors(sql) = command
+            && let Err(error) = db.execute_batch(sql)
+        {
+            eprintln!("replica: ignores the error: {error}");
+        }
         let get = |key: &str| -> Result<_, Error> {
             let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
             Ok(select.query_row([key], |row| row.get(0)).optional()?)
@@ -171,6 +216,19 @@ impl raft_sqlite::Application for Items {
             Ok(())
         };
         apply(get, put, at.index, command)?.map_err(|refusal| Error::refuse(refusal.reason()))
+    }
+
+    /// Adds the function `pause(name, ms)`, which lets a test stop the node in the middle of a command.
+    fn setup(db: &Connection) -> rusqlite::Result<()> {
+        // With a small cache, a command of 1 MiB writes to the disk before its commit.
+        db.pragma_update(None, "cache_size", -256)?;
+        db.create_scalar_function("pause", 2, FunctionFlags::SQLITE_UTF8, |call| {
+            let (name, ms): (String, u32) = (call.get(0)?, call.get(1)?);
+            eprintln!("replica: {name} pauses");
+            thread::sleep(Duration::from_millis(ms.into()));
+            eprintln!("replica: {name} continues");
+            Ok(ms)
+        })
     }
 }
 

@@ -50,6 +50,8 @@ pub enum Command {
     /// Marks this number as seen. The state machine counts how often each number was marked, which reveals lost and
     /// duplicated commands.
     Mark(u64),
+    /// Runs this SQL, and ignores its error. It has an effect only if the state is in SQLite.
+    SqlIgnoringErrors(String),
 }
 
 /// The state machine's response to a command.
@@ -170,7 +172,7 @@ impl StateMachine for Machine {
                     .extend((0..chunks).map(|n| generate_chunk(seed, n)));
                 Response::Done
             }
-            Command::Note(_) => Response::Done,
+            Command::Note(_) | Command::SqlIgnoringErrors(_) => Response::Done,
             Command::Mark(number) => {
                 *self.count_by_number.entry(number).or_default() += 1;
                 Response::Done

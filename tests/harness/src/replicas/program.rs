@@ -385,8 +385,8 @@ type ReplyResult = Result<Reply, ErrorReply>;
 impl Replica {
     async fn handle_request(&self, ask: Request) -> ReplyResult {
         #[cfg(feature = "rocksdb")]
-        if let Some(read) = super::database::read(&self.raft, &self.arguments, &ask).await {
-            return read.map_err(refusal);
+        if let Some(reply) = super::database::answer(&self.raft, &self.arguments, &ask).await {
+            return reply.map_err(refusal);
         }
         match ask {
             Request::OpenSession => {
@@ -478,6 +478,9 @@ impl Replica {
             Request::AllowUpgrade => {
                 self.raft.send(AllowUpgrade).await?;
                 Ok(Reply::Done)
+            }
+            Request::Execute(_) | Request::Migrate(_) | Request::Query(_) => {
+                Err(refusal("this request needs --database sqlite"))
             }
             Request::DieAt { step } => set_kill_step(&step).map(|()| Reply::Done).map_err(refusal),
             Request::Shutdown => {

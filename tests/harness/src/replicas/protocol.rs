@@ -120,6 +120,12 @@ pub enum Request {
     LibraryVersion,
     /// Allows the node to switch the cluster to newer versions.
     AllowUpgrade,
+    /// Runs one statement in SQLite on all nodes, and returns the number of changed rows.
+    Execute(String),
+    /// Applies the scripts that SQLite does not have yet as migrations, and returns their number.
+    Migrate(Vec<String>),
+    /// Runs a linearizable query in SQLite, whose result must be a single text.
+    Query(String),
 }
 
 /// How a proposal is identified, so that a retry is not applied twice.
@@ -154,6 +160,8 @@ pub enum Reply {
     },
     /// A number, such as the value of a register, an index or a hash.
     Value(u64),
+    /// The result of a query.
+    Text(String),
     /// The node's status.
     Status(Status),
     /// The node's metrics, keyed by name and labels.

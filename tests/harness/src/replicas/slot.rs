@@ -1,6 +1,7 @@
 //! The harness's handle to one replica: its addresses, its folder, its process (if running) and a connection to that
 //! process.
 
+use std::ffi::OsString;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use crate::programs;
 
 /// The Raft port and the control port of a replica that has its own network namespace, where ports cannot collide.
 const NAMESPACE_PORTS: [u16; 2] = [7001, 7002];
+/// The replicas use these time zones in turn. In this notation, they need no time zone database.
+const TIME_ZONES: [&str; 3] = ["UTC0", "WEST+8", "EAST-5:30"];
 
 /// The addresses and the folder of one replica, which stay the same when its process restarts.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub struct Slot {
     pub(super) cluster_args: Vec<String>,
     /// The binary to run if the replica uses a released version, or `None` if it uses the current version.
     released_binary: Mutex<Option<PathBuf>>,
+    /// The command line that precedes the replica's own.
+    launcher: Mutex<Vec<OsString>>,
     process: Mutex<Option<Process>>,
 }
 
@@ -61,6 +66,7 @@ impl Slot {
             namespace_number: host.map(|(host, _)| host),
             cluster_args: Vec::new(),
             released_binary: Mutex::default(),
+            launcher: Mutex::default(),
             process: Mutex::default(),
         })
     }
@@ -75,6 +81,7 @@ impl Slot {
             .arg("--data")
             .arg(&self.data_dir)
             .args(["--control", &self.control_address.to_string()])
+            .env("TZ", TIME_ZONES[self.number as usize % TIME_ZONES.len()])
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         *process = Some(Process::logging_to(
@@ -91,16 +98,20 @@ impl Slot {
             Some(program) => (program, None),
             None => (programs::harness_path()?, Some("replica")),
         };
-        let mut command = match self.namespace_number {
-            None => command(program),
-            Some(host) => {
-                let mut command = command("ip");
-                command.args(Hosts::netns_exec_args(host)).arg(program);
-                command
-            }
-        };
-        command.args(subcommand);
+        let mut line = lock(&self.launcher).clone();
+        if let Some(host) = self.namespace_number {
+            line.push("ip".into());
+            line.extend(Hosts::netns_exec_args(host).into_iter().map(OsString::from));
+        }
+        line.push(program.into());
+        let mut command = command(&line[0]);
+        command.args(&line[1..]).args(subcommand);
         Ok(command)
+    }
+
+    /// Makes later starts run this command line, followed by the replica's own. The launcher must `exec` the replica.
+    pub fn set_launcher(&self, line: Vec<OsString>) {
+        *lock(&self.launcher) = line;
     }
 
     /// Selects the binary for the next start, to upgrade or roll back the node. `None` selects the current version.
