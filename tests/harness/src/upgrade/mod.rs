@@ -3,6 +3,7 @@
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
 //! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. With
 //!   the fourth release, this is repeated with the state in SQLite and in RocksDB.
+//! - [`bank`]: the fourth release's `bank`, which has its own state machine, moves to raft-actor-sqlite.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
 //! - [`converted`]: that folder is converted to segments, and back.
 //! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
@@ -11,6 +12,7 @@
 //!
 //! `scripts/released` builds the released programs.
 
+mod bank;
 mod chat;
 mod checkpoint;
 mod converted;
@@ -178,6 +180,7 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
                 for database in [Database::Sqlite, Database::Rocksdb] {
                     state::test_state_machine_upgrade(&run, report, Some(database))?;
                 }
+                bank::test_bank_upgrade(&run, report)?;
             }
         }
         folder
