@@ -75,7 +75,7 @@ chat: store ## run node ID=1, 2 or 3 of a chat in this terminal
 check: setup-lint ## check the format, run clippy and the libraries' quick tests; needs no RocksDB
 	cargo fmt --all --check
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
-	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --no-default-features --quiet \
+	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features --quiet \
 		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test paper --test rules --test scripts
 
 .PHONY: test
@@ -132,7 +132,7 @@ fmt: setup-lint ## format the code
 .PHONY: doc
 doc: rocksdb ## build the API documentation
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --no-deps --lib --features raft-actor/cli,raft-actor-http/cli \
-		$(LIBRARIES) --package raft-actor-http
+		$(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite
 
 # ONLY=small,slow selects the groups whose names contain these words. An unknown word lists all groups.
 .PHONY: bench
@@ -286,10 +286,10 @@ docs-check: programs
 recipes: programs
 	PROGRAMS=$(PROGRAMS) scripts/recipes $(if $(QUICK),--quick)
 
-# Tests programs that depend on the crates as packages and through git.
+# Tests programs that depend on the crates as packages and through git. The long form also builds sqlx and diesel.
 .PHONY: package
 package: programs
-	HARNESS=$(HARNESS) scripts/package
+	HARNESS=$(HARNESS) scripts/package $(if $(QUICK),--quick)
 
 .PHONY: platforms
 platforms: ## check the code for macOS, Windows, arm64 and musl, and run it in emulators

@@ -78,4 +78,4 @@ jobs:
           scripts/tests --locked --no-fail-fast --no-default-features
           --features raft-actor/cli,raft-actor-http/server,raft-actor-http/client
           --package raft-actor-core --package raft-actor-storage --package raft-actor-net
-          --package raft-actor --package raft-actor-http
+          --package raft-actor --package raft-actor-http --package raft-actor-sqlite
