@@ -48,6 +48,7 @@ pub(crate) enum Access {
 pub(crate) struct Authorizer {
     /// Whether a statement was prepared that changes the schema, or something else that a connection caches.
     pub(crate) may_have_changed_schema: bool,
+    pub(crate) has_altered_table: bool,
     /// Whether the previous request was SQLite's own update of a root page, as in `DROP TABLE`.
     is_moving_root_page: bool,
     last_denial: Option<String>,
@@ -90,6 +91,7 @@ impl Authorizer {
         use AuthAction::*;
         let is_temporary = request.database_name == Some("temp");
         let is_moving_root_page = std::mem::take(&mut self.is_moving_root_page);
+        self.has_altered_table |= matches!(request.action, AlterTable { .. });
         let (names, changes_schema) = match request.action {
             Select | Recursive | Function { .. } | Reindex { .. } => {
                 return Ok(Authorization::Allow);

@@ -173,22 +173,25 @@ pub fn write_first_state(
 ) -> Result<(), Error> {
     let database = database.as_ref();
     write_new_file(file.as_ref(), |folder| {
-        let copy = prepare_first_state(database, |_| Ok(()), folder, applied);
+        let copy = prepare_first_state(database, None, folder, applied);
         Ok(copy.map_err(|error| format!("cannot copy {}: {error}", database.display()))?)
     })
 }
 
-/// Copies an existing database into `folder`, and checks that it can be replicated.
+/// Copies an existing database into `folder`, and checks that it can be replicated. The indexes can only be checked
+/// with the application's `setup`.
 pub(crate) fn prepare_first_state(
     database: &Path,
-    setup: Setup,
+    setup: Option<Setup>,
     folder: &Path,
     applied: &[Migration],
 ) -> Result<NamedTempFile, Fatal> {
     // Every page size is a multiple of 512. SQLite would accept an empty file, and fill an incomplete page with zeros.
     let len = fs::metadata(database)?.len();
     let copy = match len > 0 && len.is_multiple_of(512) {
-        true => copy_existing(database, folder).and_then(|copy| copy.check(setup)),
+        true => {
+            copy_existing(database, folder).and_then(|copy| copy.check(setup.unwrap_or(|_| Ok(()))))
+        }
         false => Err("it is empty, truncated or not a SQLite database".into()),
     };
     let copy = copy.map_err(|error| match is_corruption(&error) {
@@ -202,7 +205,7 @@ pub(crate) fn prepare_first_state(
     ) {
         return Err("it is truncated".into());
     }
-    for (table, _) in schema::tables(db)? {
+    for table in schema::tables(db)? {
         let sql = format!(
             "SELECT 1 FROM {} WHERE _rowid_ = {}",
             schema::quote(&table),
@@ -216,12 +219,17 @@ pub(crate) fn prepare_first_state(
             return Err(format!("in the table {table}, {}", guard::HIGHEST_ROWID).into());
         }
     }
-    if let Some(table) = schema::count_orphans(db)?.deferred_table {
-        return Err(format!(
-            "the table {table} has a deferred foreign key, and rows that violate a foreign key. Correct the rows that \
-             `PRAGMA foreign_key_check` lists"
-        )
-        .into());
+    schema::check_no_automerge(db)?;
+    // All nodes get this file, so an index that does not match its table would stop all of them.
+    if setup.is_some() {
+        let mut check = db.prepare("PRAGMA integrity_check(1)")?;
+        let result: String = check.query_row([], |row| row.get(0))?;
+        if result != "ok" {
+            return Err(format!(
+                "it is damaged: {result}. If only an index is affected, run REINDEX"
+            )
+            .into());
+        }
     }
     if !applied.is_empty() {
         db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;

@@ -193,6 +193,10 @@ pub(crate) fn may_have_changed_schema() -> bool {
     with_running(|running| running.authorizer.may_have_changed_schema) == Some(true)
 }
 
+pub(crate) fn has_altered_table() -> bool {
+    with_running(|running| running.authorizer.has_altered_table) == Some(true)
+}
+
 /// Returns the time of day of the running command, or `None` if this thread runs none.
 pub(crate) fn unix_time_ms() -> Option<u64> {
     with_running(|running| running.inputs.unix_time_ms)
@@ -231,8 +235,10 @@ pub(crate) fn on_log(code: i32, message: &str) {
     with_running(|running| {
         running.last_code = code;
         let describe = || format!("SQLite error {code}: {message}");
-        if code == codes::SQLITE_CORRUPT {
-            if running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA) {
+        if matches!(code, codes::SQLITE_CORRUPT | codes::SQLITE_CORRUPT_INDEX) {
+            if running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA)
+                || running.authorizer.has_altered_table && code == codes::SQLITE_CORRUPT_INDEX
+            {
                 (running.has_invalid_schema, running.lost_transaction) = (true, true);
                 running.corruption = None;
                 running.refusal.get_or_insert_with(invalid_schema);
@@ -252,11 +258,14 @@ pub(crate) fn on_log(code: i32, message: &str) {
     });
 }
 
-/// Returns the refusal of a command whose schema SQLite cannot read back, such as an index with the name `if`. SQLite
-/// reports that as corruption, and allows no further write in the transaction. If the schema is still invalid after
-/// the rollback, the file is damaged, and the node stops.
+/// Returns the refusal of a command whose schema SQLite cannot read back, such as an index with the name `if`, or whose
+/// new column invalidates an index. SQLite reports that as corruption, and allows no further write in the transaction.
+/// If the schema is still invalid after the rollback, the file is damaged, and the node stops.
 pub(crate) fn invalid_schema() -> Error {
-    Error::refuse("SQLite cannot read the changed schema back. If a name is a keyword, quote it")
+    Error::refuse(
+        "the changed schema is not valid. Quote names that are keywords, and do not give a new column a name that an \
+         index or a generated column uses as a value",
+    )
 }
 
 /// Receives the size and the result of each write to a file.
@@ -295,11 +304,16 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), raft_actor::Fatal> {
                 .get_or_insert_with(|| Error::from_code(running.last_code));
         });
     }))?;
-    db.update_hook(Some(|action, _: &str, _: &str, rowid| {
-        if rowid == i64::MAX && action != Action::SQLITE_DELETE {
+    db.update_hook(Some(|action, _: &str, table: &str, rowid| {
+        // SQLite's own inserts into `sqlite_sequence` do not call this hook, so they need room.
+        let is_highest = rowid == i64::MAX || table == "sqlite_sequence" && rowid > i64::MAX / 2;
+        if is_highest && action != Action::SQLITE_DELETE {
             with_running(|running| {
                 running.refusal.get_or_insert(Error::refuse(HIGHEST_ROWID));
             });
+        } else if rowid == 2 && table.ends_with("_stat") {
+            // FTS3 and FTS4 store their setting `automerge` in this row.
+            with_running(|running| running.authorizer.may_have_changed_schema = true);
         }
     }))?;
 

@@ -347,7 +347,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
-        let copy = copy::prepare_first_state(file, A::setup, &self.folder.join(COPIES), &[])?;
+        let copy = copy::prepare_first_state(file, Some(A::setup), &self.folder.join(COPIES), &[])?;
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
         }))

@@ -172,10 +172,7 @@ pub(crate) fn apply_all(db: &Connection, migrations: &[ProposedMigration]) -> Re
     }
     // One migration may break keys that a later one repairs.
     let after = schema::count_orphans(db)?;
-    match after
-        .deferred_table
-        .or(after.last_table.filter(|_| after.count > before.count))
-    {
+    match after.last_table.filter(|_| after.count > before.count) {
         Some(table) => Err(Error::refuse(format!(
             "the migrations leave rows that violate a foreign key, for example in the table {table}. Foreign keys are \
              off in a migration, so delete or update the child rows explicitly"

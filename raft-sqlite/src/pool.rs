@@ -4,7 +4,7 @@
 //! too large, the pool *drains*: new reads wait until the running ones have ended and the WAL is truncated. If that
 //! takes too long, the pool gives up, and allows twice the time when the WAL has grown by half.
 //!
-//! Invariant: the writer never waits for a read.
+//! Invariant: the writer never waits for a query. It waits only for the truncation itself.
 
 use std::fs;
 use std::path::PathBuf;

@@ -12,6 +12,15 @@ const RANDOM_COLUMN: &str = r#"SELECT name FROM main.sqlite_schema
 const RESERVED_PARENT: &str = r#"SELECT s.name FROM main.sqlite_schema s, pragma_foreign_key_list(s.name, 'main') k
     WHERE s.type = 'table' AND lower(k."table") IN ('raft_records', 'raft_meta', 'raft_migrations')"#;
 
+/// Finds a table that was renamed to `raft_migrations`.
+const FOREIGN_MIGRATIONS: &str = "SELECT name FROM main.sqlite_schema
+    WHERE lower(name) = 'raft_migrations' AND sql NOT LIKE '%checksum BLOB NOT NULL)'";
+/// Finds the tables that have a generated column, a partial index or an index on an expression.
+const TABLES_WITH_EXPRESSIONS: &str = "SELECT s.name FROM main.sqlite_schema s WHERE s.type = 'table' AND s.rootpage > 0
+    AND (EXISTS (SELECT 1 FROM pragma_table_xinfo(s.name, 'main') WHERE hidden > 1)
+        OR EXISTS (SELECT 1 FROM pragma_index_list(s.name, 'main') i, pragma_index_xinfo(i.name, 'main') c
+            WHERE i.partial OR c.cid = -2))";
+
 pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -21,12 +30,12 @@ pub(crate) fn has_table(db: &Connection, name: &str) -> rusqlite::Result<bool> {
         .exists([name])
 }
 
-/// Returns the name and the definition of each table that is not virtual.
-pub(crate) fn tables(db: &Connection) -> rusqlite::Result<Vec<(String, String)>> {
-    let sql = "SELECT name, sql FROM main.sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name";
-    db.prepare(sql)?
-        .query_map([], |row| row.try_into())?
-        .collect()
+/// Returns the names of the tables that are not virtual.
+pub(crate) fn tables(db: &Connection) -> rusqlite::Result<Vec<String>> {
+    names(
+        db,
+        "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND rootpage > 0 ORDER BY name",
+    )
 }
 
 /// Makes the connection read the schema again, so that it is in the same state as a new connection.
@@ -70,12 +79,69 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
         )));
     }
     // The authorizer does not see the new name in `ALTER TABLE … RENAME TO`.
-    if find(RESERVED_PARENT)?.is_some() || !has_meta && has_table(db, "raft_meta")? {
+    if find(RESERVED_PARENT)?
+        .or(find(FOREIGN_MIGRATIONS)?)
+        .is_some()
+        || !has_meta && has_table(db, "raft_meta")?
+    {
         return Err(Error::refuse(
             "raft_records, raft_meta and raft_migrations belong to raft-actor-sqlite",
         ));
     }
+    check_no_automerge(db)?;
+    match guard::has_altered_table() {
+        true => check_expressions(db),
+        false => Ok(()),
+    }
+}
+
+/// Refuses the setting `automerge` of FTS3 and FTS4. It works during the commit, so it depends on the batches.
+pub(crate) fn check_no_automerge(db: &Connection) -> Result<(), Error> {
+    let sql = "SELECT s.name FROM main.sqlite_schema v, main.sqlite_schema s
+        WHERE v.rootpage = 0 AND v.sql LIKE '%USING%fts%' AND s.name = v.name || '_stat' AND s.sql LIKE '%value BLOB)'";
+    for name in names(db, sql)? {
+        if db
+            .prepare(&format!(
+                "SELECT 1 FROM main.{} WHERE id = 2 AND value != 0",
+                quote(&name)
+            ))?
+            .exists([])?
+        {
+            return Err(Error::refuse(format!(
+                "{name}: `automerge` of FTS3 and FTS4 would differ between nodes. Set it to 0, and use `merge=X,Y` or FTS5"
+            )));
+        }
+    }
     Ok(())
+}
+
+/// Refuses a new column that changes the meaning of an existing expression, as in `WHERE state != "deleted"`. SQLite
+/// would later report the index as corrupt.
+fn check_expressions(db: &Connection) -> Result<(), Error> {
+    for table in names(db, TABLES_WITH_EXPRESSIONS)? {
+        let mut check = db.prepare(&format!("PRAGMA main.integrity_check({})", quote(&table)))?;
+        for problem in check.query_map([], |row| row.get::<_, String>(0))? {
+            match problem? {
+                problem if problem == "ok" || problem.starts_with("CHECK constraint") => {}
+                // The pages themselves are damaged, which is a fault of this node.
+                problem if problem.starts_with("***") => {
+                    guard::on_log(rusqlite::ffi::SQLITE_CORRUPT, &problem)
+                }
+                _ => return Err(guard::invalid_schema()),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn names(db: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
+    db.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
+}
+
+/// Whether the schema may have a deferred foreign key.
+pub(crate) fn may_defer_keys(db: &Connection) -> rusqlite::Result<bool> {
+    db.prepare("SELECT 1 FROM main.sqlite_schema WHERE sql LIKE '%DEFERRED%'")?
+        .exists([])
 }
 
 /// The rows that violate a foreign key.
@@ -83,15 +149,12 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
 pub(crate) struct Orphans {
     pub(crate) count: u64,
     pub(crate) last_table: Option<String>,
-    /// A table with such rows that may have a deferred key. The database must have none: a command that repaired such
-    /// a row could make SQLite's count of violations negative, and the commit of its batch would fail.
-    pub(crate) deferred_table: Option<String>,
 }
 
 pub(crate) fn count_orphans(db: &Connection) -> rusqlite::Result<Orphans> {
     guard::trusted(|| {
         let mut orphans = Orphans::default();
-        for (name, definition) in tables(db)? {
+        for name in tables(db)? {
             let sql = "SELECT count(*) FROM pragma_foreign_key_check(?1, 'main')";
             let count = match db.query_row(sql, [&name], |row| row.get::<_, i64>(0)) {
                 // A key whose parent column is not unique cannot be checked.
@@ -100,9 +163,6 @@ pub(crate) fn count_orphans(db: &Connection) -> rusqlite::Result<Orphans> {
             };
             if count > 0 {
                 orphans.count += count.cast_unsigned();
-                if definition.to_ascii_uppercase().contains("DEFERRED") {
-                    orphans.deferred_table = Some(name.clone());
-                }
                 orphans.last_table = Some(name);
             }
         }

@@ -1,5 +1,6 @@
 //! Plain SQL statements with their parameters, and their results.
 
+use rusqlite::types::ToSqlOutput;
 use rusqlite::types::{FromSql, FromSqlError};
 use rusqlite::{Connection, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
@@ -62,7 +63,9 @@ impl Statement {
         self.check_params()?;
         check_text(&self.sql)?;
         let mut statement = db.prepare_cached(&self.sql)?;
-        read(statement.query(params_from_iter(self.params.iter().map(Value::as_ref)))?)
+        // Before rusqlite 0.44, a `ValueRef` cannot be a parameter by itself.
+        let params = self.params.iter().map(Value::as_ref);
+        read(statement.query(params_from_iter(params.map(ToSqlOutput::Borrowed)))?)
     }
 
     fn execute(&self, db: &Connection, response_bytes: &mut usize) -> Result<Executed, Error> {

@@ -59,6 +59,8 @@ pub(crate) enum Outcome<T> {
 pub(crate) struct Writer {
     pub(crate) db: Connection,
     clock: Clock,
+    /// Whether the schema may have a deferred foreign key, now or before a rollback.
+    may_defer_keys: bool,
     /// Whether SQLite currently syncs each commit.
     syncs: bool,
 }
@@ -96,12 +98,14 @@ impl Writer {
         let mut writer = Self {
             db,
             clock,
+            may_defer_keys: false,
             syncs: true,
         };
         if !schema::has_table(&writer.db, "raft_records")? {
             writer.initialise(initial_schema)?;
         }
         schema::reload(&writer.db)?;
+        writer.may_defer_keys = schema::may_defer_keys(&writer.db)?;
         Ok(writer)
     }
 
@@ -236,6 +240,12 @@ impl Writer {
                 }
                 reloaded => reloaded?,
             }
+            self.may_defer_keys |= schema::may_defer_keys(db)?;
+        }
+        if self.may_defer_keys || effects.may_have_changed_schema {
+            // A command that repairs an old violation can make SQLite's count of violations negative, and the commit
+            // would fail. Preparing this statement resets the count. Running it would expire all other statements.
+            db.prepare("PRAGMA defer_foreign_keys = OFF")?;
         }
         Ok(outcome)
     }

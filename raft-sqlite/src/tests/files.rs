@@ -162,25 +162,43 @@ fn a_database_that_cannot_be_replicated_is_refused_with_the_reason() {
         "CREATE TABLE a (x); INSERT INTO a (rowid) VALUES (9223372036854775807)",
     ));
     refusal("in the table a, the rowid");
-    let orphan = |key| {
-        let sql = "PRAGMA foreign_keys = OFF; CREATE TABLE p (id INTEGER PRIMARY KEY)";
-        drop(create(
-            &file,
-            &format!("{sql}; CREATE TABLE c (p REFERENCES p {key}); INSERT INTO c VALUES (1)"),
-        ));
-    };
-    orphan("DEFERRABLE INITIALLY DEFERRED");
-    refusal("foreign_key_check");
-    orphan("");
-    let mut replica = start_from(&file).unwrap();
-    assert!(
-        replica.apply(
-            1,
-            &[Command::Migrations(vec![
-                "ALTER TABLE c RENAME TO d".into()
-            ])]
-        )[0]
-        .is_ok()
+    drop(create(
+        &file,
+        "CREATE VIRTUAL TABLE o USING fts4(x); INSERT INTO o (o) VALUES ('automerge=2')",
+    ));
+    refusal("automerge");
+    drop(create(
+        &file,
+        "CREATE TABLE a (x UNIQUE); INSERT INTO a VALUES ('indexed')",
+    ));
+    let mut bytes = fs::read(&file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&file, bytes).unwrap();
+    refusal("REINDEX");
+}
+
+#[test]
+fn old_violations_of_foreign_keys_block_neither_migrations_nor_commits() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("app.db");
+    let sql = "PRAGMA foreign_keys = OFF; CREATE TABLE p (id INTEGER PRIMARY KEY);
+        CREATE TABLE c (p REFERENCES p DEFERRABLE INITIALLY DEFERRED); INSERT INTO c VALUES (1)";
+    drop(create(&file, sql));
+    let commands = [
+        Command::Migrations(vec!["ALTER TABLE c RENAME TO d".into()]),
+        Command::Script(
+            vec![
+                "INSERT INTO d VALUES (1)".into(),
+                "INSERT INTO p VALUES (1)".into(),
+            ],
+            true,
+        ),
+        Command::sql("INSERT INTO d VALUES (2)"),
+    ];
+    let answers = start_from(&file).unwrap().apply(1, &commands);
+    assert_eq!(
+        Vec::from_iter(answers.iter().map(Result::is_ok)),
+        [true, true, false]
     );
 }
 

@@ -167,7 +167,7 @@ impl Replica {
             self.query("SELECT * FROM pragma_user_version, pragma_application_id")
                 .unwrap(),
         ];
-        for (name, _) in tables.iter().filter(|(name, _)| name != "raft_records") {
+        for name in tables.iter().filter(|name| *name != "raft_records") {
             let name = schema::quote(name);
             let rows = self.query(&format!("SELECT _rowid_, * FROM {name} ORDER BY 1"));
             // A generated column can fail.
