@@ -51,7 +51,7 @@ mod tests {
             sql: Some(Sql::Statements(vec![statement])),
         };
         let expected = b"\x92\x92\xcd\x01\x2c\xc0\x81\xa1s\x91\x93\xa1?\x95\x81\xa1i\x07\x81\xa1r\xcb\x3f\xe0\0\0\0\0\0\0\
-                         \x81\xa1t\xc4\x01a\x81\xa1b\xc4\x01\x01\xa1n\x01";
+                         \x81\xa1t\xa1a\x81\xa1b\xc4\x01\x01\xa1n\x01";
         assert_eq!(encode(&prefix).unwrap(), expected);
         assert_eq!(
             encode(&decode::<Prefix>(expected).unwrap()).unwrap(),

@@ -7,7 +7,7 @@ use rusqlite::{Connection, ToSql};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// A value of SQLite. A text is kept as bytes, because SQLite does not check that it is UTF-8.
+/// A value of SQLite. In a text, bytes that are not UTF-8 are replaced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Value {
     #[serde(rename = "n")]
@@ -17,7 +17,7 @@ pub(crate) enum Value {
     #[serde(rename = "r")]
     Real(f64),
     #[serde(rename = "t")]
-    Text(ByteBuf),
+    Text(String),
     #[serde(rename = "b")]
     Blob(ByteBuf),
 }
@@ -28,8 +28,19 @@ impl Value {
             ValueRef::Null => Self::Null,
             ValueRef::Integer(number) => Self::Integer(number),
             ValueRef::Real(number) => Self::Real(number),
-            ValueRef::Text(bytes) => Self::Text(ByteBuf::from(bytes)),
+            ValueRef::Text(bytes) => Self::Text(String::from_utf8_lossy(bytes).into_owned()),
             ValueRef::Blob(bytes) => Self::Blob(ByteBuf::from(bytes)),
+        }
+    }
+
+    /// The trait `ToSql` differs between the versions of rusqlite, so this type does not implement it.
+    pub(crate) fn as_param(&self) -> &dyn ToSql {
+        match self {
+            Self::Null => &rusqlite::types::Null,
+            Self::Integer(number) => number,
+            Self::Real(number) => number,
+            Self::Text(text) => text,
+            Self::Blob(bytes) => &**bytes,
         }
     }
 
@@ -38,7 +49,7 @@ impl Value {
             Self::Null => ValueRef::Null,
             Self::Integer(number) => ValueRef::Integer(*number),
             Self::Real(number) => ValueRef::Real(*number),
-            Self::Text(bytes) => ValueRef::Text(bytes),
+            Self::Text(text) => ValueRef::Text(text.as_bytes()),
             Self::Blob(bytes) => ValueRef::Blob(bytes),
         }
     }

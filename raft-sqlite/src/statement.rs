@@ -1,6 +1,5 @@
 //! Plain SQL statements with their parameters, and their results.
 
-use rusqlite::types::ToSqlOutput;
 use rusqlite::types::{FromSql, FromSqlError};
 use rusqlite::{Connection, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
@@ -63,9 +62,7 @@ impl Statement {
         self.check_params()?;
         check_text(&self.sql)?;
         let mut statement = db.prepare_cached(&self.sql)?;
-        // Before rusqlite 0.44, a `ValueRef` cannot be a parameter by itself.
-        let params = self.params.iter().map(Value::as_ref);
-        read(statement.query(params_from_iter(params.map(ToSqlOutput::Borrowed)))?)
+        read(statement.query(params_from_iter(self.params.iter().map(Value::as_param)))?)
     }
 
     fn execute(&self, db: &Connection, response_bytes: &mut usize) -> Result<Executed, Error> {
@@ -119,7 +116,8 @@ pub(crate) fn check_text(sql: &str) -> Result<(), Error> {
 
 fn size_bytes(value: &Value) -> usize {
     match value {
-        Value::Text(bytes) | Value::Blob(bytes) => BYTES_PER_VALUE + bytes.len(),
+        Value::Text(text) => BYTES_PER_VALUE + text.len(),
+        Value::Blob(bytes) => BYTES_PER_VALUE + bytes.len(),
         _ => BYTES_PER_VALUE,
     }
 }
