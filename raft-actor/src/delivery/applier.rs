@@ -167,6 +167,11 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     #[cfg(feature = "simulation")]
+    pub(crate) fn replica(&self) -> std::cell::Ref<'_, Replica> {
+        self.replica.borrow()
+    }
+
+    #[cfg(feature = "simulation")]
     pub(crate) fn ports_mut(&mut self) -> &mut P {
         &mut self.ports
     }

@@ -599,6 +599,13 @@ impl Node {
         self.group.leader_handover.stalls.count > 0
     }
 
+    /// Whether the session of a proposal has expired in the node's ledger, which has then forgotten the outcome.
+    #[must_use]
+    pub fn has_forgotten(&self, id: crate::ProposalId) -> bool {
+        let lookup = self.applier.replica().ledger.lookup(id);
+        matches!(lookup, crate::ledger::Lookup::Expired)
+    }
+
     /// The versions that the cluster uses, and those that the node supports.
     #[must_use]
     pub fn versions(&self) -> VersionStatus {

@@ -11,7 +11,10 @@ use super::replica::{Command, Machine, Replica};
 use super::rows;
 use crate::{Connection, Migration, write_first_state};
 
-fn migrations(files: &[(&str, &[u8])]) -> Result<Vec<Migration>, String> {
+/// The name and the content of each file.
+type Files<'a> = &'a [(&'a str, &'a [u8])];
+
+fn migrations(files: Files<'_>) -> Result<Vec<Migration>, String> {
     let folder = tempfile::tempdir().unwrap();
     for (name, content) in files {
         let file = folder.path().join(name);
@@ -47,7 +50,7 @@ fn a_folder_of_migrations_is_read_in_numerical_order() {
 
 #[test]
 fn a_wrong_folder_of_migrations_is_refused_with_the_reason() {
-    let cases: [(&[(&str, &[u8])], &str); 5] = [
+    let cases: [(Files<'_>, &str); 5] = [
         (&[], "has no NAME.sql"),
         (
             &[("users.sql", b"")],

@@ -260,8 +260,10 @@ impl World {
 
     /// Checks `outcome-known` for an error that a caller has just received.
     pub(crate) fn check_outcome_known(&self, at: usize, command: CommandId, error: &ProposeError) {
-        if matches!(error, ProposeError::Unknown { id: Some(_), .. })
+        // A node can receive the command in a snapshot in which its session has already expired.
+        if let ProposeError::Unknown { id: Some(id), .. } = error
             && self.has_applied(at, command)
+            && (self.hosts[at].node.as_ref()).is_some_and(|node| !node.has_forgotten(*id))
         {
             self.fail(format!(
                 "outcome-known: n{at} has applied command {command}, but says: {error}"
