@@ -50,8 +50,8 @@ pub(crate) enum Outcome<T> {
     Applied(T),
     Refused {
         refusal: Error,
-        /// Whether the earlier commands of the batch were rolled back too. The caller must then [`Writer::restart`]
-        /// the transaction, and repeat them.
+        /// Whether the command cannot be undone alone. The caller must then [`Writer::restart`]
+        /// the transaction, and repeat the earlier commands of the batch.
         lost_transaction: bool,
     },
 }
@@ -218,8 +218,11 @@ impl Writer {
             }
             Err(refusal) => Outcome::Refused {
                 refusal,
-                // If the undo fails because of the disk, the restart fails too.
-                lost_transaction: effects.lost_transaction || undo(db).is_err(),
+                // A virtual table can keep a changed setting until the transaction ends. If the undo fails because of
+                // the disk, the restart fails too.
+                lost_transaction: effects.lost_transaction
+                    || effects.may_have_changed_schema
+                    || undo(db).is_err(),
             },
         };
         if effects.may_have_changed_schema
