@@ -167,6 +167,7 @@ unsafe extern "C" fn current_time(vfs: *mut sqlite3_vfs, time: *mut i64) -> c_in
 }
 
 /// Converts a time as SQLite itself would, but fails in a command. Returns 0 on success.
+#[allow(deprecated)] // libc deprecates `time_t` for musl, where its size changes only on 32-bit systems.
 unsafe extern "C" fn local_time(time: *const libc::time_t, result: *mut libc::tm) -> c_int {
     if guard::unix_time_ms().is_some() {
         return 1;

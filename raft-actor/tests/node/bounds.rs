@@ -323,6 +323,8 @@ async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
         test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
         let output = test.env(CASE_ENV_VAR, number.to_string()).output().unwrap();
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{case:?}");
+        // The process does not wait for its node, so RocksDB can abort it while it exits.
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(stdout.contains("test result: ok. 1 passed"), "{case:?}");
     }
 }

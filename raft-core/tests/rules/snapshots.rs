@@ -207,7 +207,8 @@ fn the_snapshot_replaces_an_unreadable_entry_that_it_covers() {
         (config.tail_bytes_max, config.compaction_margin_entries) = (0, 10);
         let mut node = Node::leader(config, 1, &[1, 1, 1, 1]);
         commit_log(&mut node, &[3]);
-        take_snapshot(&mut node, last);
+        let snapshot = node.raft.snapshot_at(index(last)).unwrap();
+        node.step(Input::SnapshotTaken(snapshot));
         let asked = node.receive_rejection(2, 4, log_id(1, 1));
         let [Effect::Read { request, .. }] = asked[..] else {
             panic!("{asked:?}");
