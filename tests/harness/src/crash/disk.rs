@@ -67,6 +67,8 @@ pub struct Attributes {
     pub size: u64,
     /// The Unix permission bits.
     pub mode: u16,
+    /// The number of names that lead to the inode. The kernel refuses a new hard link if it is 0.
+    pub link_count: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -78,6 +80,7 @@ enum InodeContent {
 #[derive(Clone, Debug)]
 struct Inode {
     mode: u16,
+    link_count: u32,
     content: InodeContent,
     /// The journal length after this inode's last change. A sync commits the journal up to that length.
     journal_len_at_change: usize,
@@ -122,6 +125,7 @@ impl Default for Disk {
     fn default() -> Self {
         let root = Inode {
             mode: 0o755,
+            link_count: 1,
             content: InodeContent::Folder(FolderEntries::new()),
             journal_len_at_change: 0,
             journal_len_at_sync: 0,
@@ -242,6 +246,12 @@ impl Disk {
         }
     }
 
+    fn add_links(&mut self, number: u64, count: i32) {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.link_count = inode.link_count.saturating_add_signed(count);
+        }
+    }
+
     fn append_to_journal(&mut self, change: JournalRecord, affected: &[u64]) {
         self.journal.push(change);
         for number in affected {
@@ -257,7 +267,7 @@ impl Disk {
         self.folder(parent)?.get(name).copied().ok_or(Errno::NOENT)
     }
 
-    /// Returns the kind, size and permissions of an inode.
+    /// Returns the metadata of an inode.
     pub fn attributes(&self, number: u64) -> CallResult<Attributes> {
         self.check_power()?;
         let inode = self.inode(number)?;
@@ -269,6 +279,7 @@ impl Disk {
             is_folder,
             size,
             mode: inode.mode,
+            link_count: inode.link_count,
         })
     }
 
@@ -295,6 +306,7 @@ impl Disk {
         self.next_inode += 1;
         let inode = Inode {
             mode,
+            link_count: 0,
             content,
             journal_len_at_change: 0,
             journal_len_at_sync: 0,
@@ -311,6 +323,7 @@ impl Disk {
             return Err(Errno::EXIST);
         }
         folder.insert(name.to_owned(), number);
+        self.add_links(number, 1);
         let change = JournalRecord::Create(parent, name.to_owned(), number);
         self.append_to_journal(change, &[parent, number]);
         Ok(number)
@@ -328,6 +341,7 @@ impl Disk {
             _ => return Err(Errno::INVAL),
         }
         self.folder_mut(parent)?.remove(name);
+        self.add_links(number, -1);
         self.append_to_journal(JournalRecord::Remove(parent, name.to_owned()), &[parent]);
         Ok(())
     }
@@ -337,7 +351,9 @@ impl Disk {
         self.count_call()?;
         self.reused_log_count += u64::from(name.ends_with(".log") || name.ends_with(".segment"));
         let number = self.folder_mut(from)?.remove(name).ok_or(Errno::NOENT)?;
-        self.folder_mut(to)?.insert(new_name.to_owned(), number);
+        if let Some(replaced) = self.folder_mut(to)?.insert(new_name.to_owned(), number) {
+            self.add_links(replaced, -1);
+        }
         let change = JournalRecord::Rename(from, name.to_owned(), to, new_name.to_owned(), number);
         self.append_to_journal(change, &[from, to]);
         Ok(())
@@ -446,11 +462,13 @@ impl Disk {
         }
         let (mut dirty, mut lost) = (0, 0);
         let mut reached = vec![ROOT_INODE];
-        let mut inodes = BTreeMap::new();
+        let mut inodes = BTreeMap::<u64, Inode>::new();
         while let Some(number) = reached.pop() {
             let Some(mut inode) = self.inodes.remove(&number) else {
+                inodes.entry(number).and_modify(|seen| seen.link_count += 1);
                 continue;
             };
+            inode.link_count = 1;
             (inode.journal_len_at_change, inode.journal_len_at_sync) = (0, 0);
             match &mut inode.content {
                 InodeContent::Folder(folder) => {

@@ -128,7 +128,7 @@ fn to_file_attr(number: u64, found: Attributes) -> FileAttr {
         crtime: UNIX_EPOCH,
         kind: file_type(found.is_folder),
         perm: found.mode,
-        nlink: 1,
+        nlink: found.link_count,
         uid: 0,
         gid: 0,
         rdev: 0,
