@@ -298,6 +298,8 @@ async fn check_stalled_subscribers(
     let grown = resident_mib().saturating_sub(before);
     eprintln!("{kind}, commands of {len} bytes: {grown} MiB");
     assert!(grown <= 256);
+    // RocksDB aborts a process that exits while a database is open.
+    raft.shutdown().await.unwrap();
 }
 
 /// Each case runs in a separate process, so that the test can measure the memory of that case alone.
@@ -323,8 +325,6 @@ async fn stalled_subscribers_need_little_memory_and_do_not_block_readers() {
         test.args(["--nocapture", "stalled_subscribers_need_little_memory"]);
         let output = test.env(CASE_ENV_VAR, number.to_string()).output().unwrap();
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        // The process does not wait for its node, so RocksDB can abort it while it exits.
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(stdout.contains("test result: ok. 1 passed"), "{case:?}");
+        assert!(output.status.success(), "{case:?}");
     }
 }

@@ -55,11 +55,15 @@ impl NodeLocations {
         let spec = self.node_spec(slot, joins);
         Arc::new(Node::start(spec).unwrap())
     }
+}
 
-    /// Removes the data of all nodes. Call this method only at the end of a test, so that a failed test leaves its data
-    /// for debugging.
-    fn remove_data(self) {
-        std::fs::remove_dir_all(self.folder).unwrap();
+/// Removes the data after the nodes have ended: they are declared later, and so are dropped earlier. A failed test leaves
+/// its data for debugging.
+impl Drop for NodeLocations {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            std::fs::remove_dir_all(&self.folder).unwrap();
+        }
     }
 }
 
@@ -186,7 +190,6 @@ fn a_cluster_grows_and_shrinks_and_removed_nodes_exit() {
         "{output}"
     );
     rest[1].1.send_and_wait("alone again", TIMEOUT).unwrap();
-    slots.remove_data();
 }
 
 #[test]
@@ -218,7 +221,6 @@ fn a_node_that_lost_its_folder_replaces_itself_by_joining() {
     wait_for_voters(&third, &[1, 2, 4], 0);
     assert_command_succeeds(&first, "/remove 2", "");
     wait_for_voters(&third, &[1, 4], 0);
-    slots.remove_data();
 }
 
 fn wait_until_listening(node: &Node, address: &str) {
@@ -245,7 +247,6 @@ fn a_member_can_add_a_waiting_node() {
     assert!(output.ends_with("the new node has the id 2"), "{output}");
     wait_for_learner(&first, 2);
     second.send_and_wait("and here", TIMEOUT).unwrap();
-    slots.remove_data();
 }
 
 #[test]
@@ -288,7 +289,6 @@ fn failing_to_join_or_found_a_cluster_reports_the_reason() {
         .wait_log(&["usage: /remove ID [--force]"], TIMEOUT)
         .unwrap();
     wait_for_voters(&third, &[2, 3, 4], 1);
-    slots.remove_data();
 }
 
 #[test]
@@ -304,7 +304,6 @@ fn a_single_voter_stays_available_when_joiners_crash() {
         first.send_and_wait("still here", TIMEOUT).unwrap();
         std::fs::remove_dir_all(&second.args.data_folder).unwrap();
     }
-    slots.remove_data();
 }
 
 #[test]
@@ -321,7 +320,6 @@ fn three_voters_stay_available_when_joiners_crash_at_changing_addresses() {
         wait_for_voters(&first, &[1, 2, 3], 1);
     }
     others[0].send_and_wait("as before", TIMEOUT).unwrap();
-    slots.remove_data();
 }
 
 #[test]
@@ -336,7 +334,6 @@ fn a_learner_takes_over_when_the_only_voter_leaves() {
     wait_for_voters(&second, &[2], 0);
     second.send_and_wait("after", TIMEOUT).unwrap();
     wait_for_messages(&second, &["before", "after"]);
-    slots.remove_data();
 }
 
 #[test]
@@ -380,7 +377,6 @@ fn a_node_without_a_majority_logs_the_missing_voters_and_a_recovery_command() {
     wait_for_voters(&first, &[1], 0);
     first.send_and_wait("after", TIMEOUT).unwrap();
     wait_for_messages(&first, &["before", "after"]);
-    slots.remove_data();
 }
 
 #[test]
@@ -400,7 +396,6 @@ fn if_all_nodes_join_the_error_advises_starting_one_with_lead() {
     let first = slots.start_node(0, None);
     wait_for_learner(&first, 2);
     second.send_and_wait("led", TIMEOUT).unwrap();
-    slots.remove_data();
 }
 
 #[test]
@@ -413,8 +408,6 @@ fn the_lead_subcommand_warns_about_join_only_settings() {
         node.wait_log(&["WARN", "ignoring", setting], TIMEOUT)
             .unwrap();
     }
-    drop(node);
-    slots.remove_data();
 }
 
 #[test]
@@ -434,5 +427,4 @@ fn hung_voters_are_reported_while_still_connected() {
         other.signal(Signal::CONT);
     }
     first.send_and_wait("after", TIMEOUT).unwrap();
-    slots.remove_data();
 }
