@@ -230,8 +230,9 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
             fs::metadata(self.folder.join(DATABASE).join("CURRENT"))?;
             self.link_files().map(drop)
         };
-        // RocksDB's errors have only a text.
-        check().map_err(|error| match error.to_string().contains("No such file") {
+        // RocksDB's errors have only a text, which differs between Unix and Windows.
+        let is_missing = |text: &str| text.contains("No such file") || text.contains("cannot find");
+        check().map_err(|error| match is_missing(&error.to_string()) {
             true => damaged_database(format!("in {}: {error}", self.folder.display())),
             false => io::Error::other(error),
         })

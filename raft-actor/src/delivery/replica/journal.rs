@@ -203,8 +203,8 @@ impl Replica {
             committed.unwrap_or_else(|message| Err(NodeFailure::StateMachine { index, message }));
         if let Err(NodeFailure::StateMachine { message, .. }) = &mut result {
             message.push_str(
-                ". If this node's database is damaged, move `state` out of its data folder and start the node: it \
-                 rebuilds the database, or says what else to do",
+                ". Correct the cause, and start the node again. Only if its database is damaged, first move `state` out \
+                 of its data folder: the node then rebuilds the database, or says what else to do",
             );
         }
         result
