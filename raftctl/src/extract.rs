@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::{Buf as _, Bytes};
 use raft_actor::{SnapshotRest, skip_to_state};
 use raft_core::LogId;
-use raft_storage::offline::{self, OfflineError};
+use raft_storage::offline::{self, FileKind, OfflineError};
 use raft_storage::{CHUNK_BYTES, SnapshotSource, StateFolders};
 use serde_json::json;
 
@@ -88,6 +88,9 @@ fn copy_state(
     to: &File,
 ) -> anyhow::Result<Extracted> {
     let source = args.source.display();
+    if let Some(kind @ FileKind::Sqlite) = FileKind::of(&args.source) {
+        bail!("{source} needs no extraction: {}", kind.advice());
+    }
     let (mut from, failure): (Box<dyn Read>, _) = match snapshot {
         Some(snapshot) => (
             Box::new(ChunkReader::new(snapshot)),

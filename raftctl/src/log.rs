@@ -46,7 +46,7 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         lines.push(row("mark file", mark.claim));
     }
     if let Some(content) = &status.content {
-        lines.push(row("database", held(content)));
+        lines.push(row("log store", held(content)));
         content_lines(content, &mut lines);
     }
     let has_checkpoint = status
@@ -63,7 +63,11 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
     }
     let disk = status.disk;
     let (total, database, snapshots) = (disk.total, disk.database, disk.snapshots);
-    let parts = format!("database {}, snapshots {}", size(database), size(snapshots));
+    let parts = format!(
+        "log store {}, snapshots {}",
+        size(database),
+        size(snapshots)
+    );
     lines.push(row("on disk", format!("{} ({parts})", size(total))));
     lines.push(String::new());
     lines.push(match (&status.refusal, members::departed(status)) {
@@ -74,7 +78,7 @@ fn status_lines(status: &FolderStatus, unknown: Option<&StorageError>) -> Vec<St
         ),
         (None, None) if is_backup(status) => {
             "this folder is a backup: never start a node on it while other members of the cluster run. If all nodes are \
-             lost, run `raftctl recover` on a copy of it"
+             lost, create a new cluster from it with `raftctl restore BACKUP DIR`"
                 .to_owned()
         }
         (None, None) if has_checkpoint => {

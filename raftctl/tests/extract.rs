@@ -204,6 +204,43 @@ async fn every_kind_of_source_gives_the_same_bytes() {
 }
 
 #[tokio::test]
+async fn the_error_for_a_file_of_another_kind_names_the_right_command() {
+    let node = Node::start().await;
+    node.append("a").await;
+    let backup = node.backup("backup", Consistency::Linearizable).await;
+    node.raft.shutdown().await.unwrap();
+    let dir = node.cluster.data_dir(NODE);
+    let [export, sqlite, other, cut, to] =
+        ["export", "sqlite", "other", "cut", "to"].map(|name| node.path(name));
+    told(&["snapshot", "export", arg(&dir), "--to", arg(&export)]);
+    fs::write(&sqlite, "SQLite format 3\0").unwrap();
+    fs::write(&other, "some other text").unwrap();
+    fs::write(&cut, &fs::read(&backup).unwrap()[..40]).unwrap();
+
+    let assert_advice = |args: &[&str], advice: &str| {
+        let (code, _, error) = told(args);
+        assert!(code != 0 && error.contains(advice), "{args:?}: {error}");
+        assert!(!to.exists(), "{args:?}");
+    };
+    for (file, advice) in [
+        (&export, "`raftctl extract FILE STATE`"),
+        (&sqlite, "--first-state FILE"),
+        (&other, "`raftctl --node URL backup FILE`"),
+        (&cut, "Download or copy it again"),
+    ] {
+        assert_advice(&["restore", arg(file), arg(&to)], advice);
+    }
+    for (file, advice) in [
+        (&backup, "`raftctl restore FILE DIR`"),
+        (&sqlite, "--first-state FILE"),
+    ] {
+        assert_advice(&["snapshot", "import", arg(&dir), arg(file)], advice);
+        assert_advice(&["log", "status", arg(file)], advice);
+    }
+    assert_refused(&sqlite, "needs no extraction");
+}
+
+#[tokio::test]
 async fn a_program_without_a_state_machine_has_only_its_log() {
     let cluster = TestCluster::new(1).unwrap().start().await.unwrap();
     let (raft, dir) = (cluster.node(NODE), cluster.data_dir(NODE));

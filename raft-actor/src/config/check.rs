@@ -300,17 +300,15 @@ pub enum ConfigError {
     /// The data folder does not belong to a cluster yet, and the configuration has no list of peers. Call
     /// [`start`](crate::RaftActor::start) with [`Config::cluster`], [`lead`](crate::RaftActor::lead) or
     /// [`join`](crate::RaftActor::join) instead of [`spawn`](crate::RaftActor::spawn).
-    #[error(
-        "the data folder does not belong to a cluster yet: create one with `lead`, or `join` one. For \
-         `Config::cluster` or the setting `cluster_start`, call `RaftActor::start` instead of `spawn`"
-    )]
+    #[error("{}", SettingSyntax::current().no_cluster_error())]
     NotBorn,
     /// The data folder was created with a list of peers, but the node has never been part of a cluster, and the
     /// configuration no longer has the list. Start the node with the list, or let it [`join`](crate::RaftActor::join) a
     /// cluster.
     #[error(
         "the data folder belongs to node {id}, which has never been part of a cluster: start it with the list of peers, or \
-         `join` a cluster with this folder"
+         join a cluster with {}",
+        SettingSyntax::current().format_join()
     )]
     Unborn {
         /// The node id that is stored in the data folder.

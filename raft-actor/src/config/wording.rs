@@ -118,6 +118,38 @@ impl SettingSyntax {
         )
     }
 
+    /// The method call or the flag that makes a node create a cluster.
+    pub(crate) fn format_lead(self) -> String {
+        match self {
+            Self::ConfigMethods => "`Config::lead`".to_owned(),
+            Self::CommandLineFlags => format!("`--{}cluster-start lead`", Self::flag_prefix()),
+        }
+    }
+
+    /// The method call or the flag that makes a node join a cluster.
+    pub(crate) fn format_join(self) -> String {
+        match self {
+            Self::ConfigMethods => "`Config::join`".to_owned(),
+            Self::CommandLineFlags => {
+                format!("`--{}cluster-start join=HOST:PORT`", Self::flag_prefix())
+            }
+        }
+    }
+
+    /// Explains how to start a node whose data folder belongs to no cluster.
+    pub(super) fn no_cluster_error(self) -> String {
+        let (lead, join) = (self.format_lead(), self.format_join());
+        let list = match self {
+            Self::ConfigMethods => "`Config::cluster`".to_owned(),
+            Self::CommandLineFlags => format!("`--{}cluster-start`", Self::flag_prefix()),
+        };
+        format!(
+            "the data folder does not belong to a cluster yet. If this node has run before, check the path of the folder. \
+             Otherwise, list the addresses of all nodes in {list}, join a cluster with {join}, or create a new cluster \
+             with {lead}. If that is already set, the program must call `RaftActor::start` instead of `spawn`"
+        )
+    }
+
     /// Adds advice to `error` if the node cannot listen because its own host name does not resolve yet.
     pub(crate) fn add_listen_advice(self, error: ListenError) -> ListenError {
         let ListenError::Bind { address, source } = error else {

@@ -41,8 +41,8 @@ pub enum JoinError {
     /// The data folder is empty, but an existing cluster expects one of its members at this address. This node has
     /// probably lost its folder, and a new cluster would split the data. Use [`join`](crate::RaftActor::join) instead.
     #[error(
-        "node {from} of cluster {cluster} expects node {node} at this address: use `join` to enter that cluster, or `lead` \
-         at another address"
+        "node {from} of cluster {cluster} expects node {node} at this address: to enter that cluster, replace `lead` with \
+         `join` and the address of a member. To create a separate cluster, give this node another address"
     )]
     Expected {
         /// The node that tried to connect to the expected member at this address.

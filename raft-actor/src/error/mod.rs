@@ -56,11 +56,11 @@ pub enum StartError {
     /// The node could not create or join a cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The list of peers does not match the nodes with which the cluster in the data folder was created. Use the
-    /// original list.
+    /// The list of peers does not match the nodes with which the cluster in the data folder was created or recovered.
+    /// List exactly those nodes.
     #[error(
-        "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: use the \
-         original list",
+        "the data folder belongs to a cluster that was created with nodes {}, but the list of peers names {}: list exactly \
+         the cluster's nodes. After `raftctl recover` or `raftctl restore`, these are only the remaining voters",
         format_ids(.stored), format_ids(.listed)
     )]
     OtherPeers {

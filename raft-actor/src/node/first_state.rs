@@ -10,8 +10,10 @@ use raft_core::{
     ClusterId, Entry, EntryKind, HardState, LogId, LogIndex, SnapshotMeta, SnapshotWrite, Term,
 };
 use raft_storage::Batch;
+use raft_storage::offline::FileKind;
 
 use super::spawn::{PreparedNode, random_cluster_id};
+use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
 use crate::machine::stack::DropOnLargeStack;
 use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
@@ -33,11 +35,11 @@ impl PreparedNode {
         let has_first_state =
             self.config.first_state.is_some() || self.store.recovered.snapshot.is_some();
         if has_first_state && self.store.identity.known.is_none() {
-            return Err(first_state_error(
+            return Err(first_state_error(format!(
                 "the settings or the data folder have one, but only `lead` can use it. Start the first node \
-                 with `lead`, and let the others join without `first_state`"
-                    .to_owned(),
-            ));
+                 with {}, and let the others join without `first_state`",
+                SettingSyntax::current().format_lead()
+            )));
         }
         Ok(())
     }
@@ -55,7 +57,13 @@ impl PreparedNode {
             }
             return Ok(self.replica.snapshot_cluster_id);
         };
-        let failed = |why| first_state_error(format!("{}: {why}", path.display()));
+        let advice = match FileKind::of(path) {
+            Some(FileKind::Backup | FileKind::Snapshot) if self.replica.has_machine() => {
+                ". This file is a backup or a snapshot: run `raftctl extract FILE STATE`, and use STATE instead"
+            }
+            _ => "",
+        };
+        let failed = |why| first_state_error(format!("{}: {why}{advice}", path.display()));
         if !self.replica.has_machine() {
             return Err(failed("this program has no state machine".to_owned()));
         }

@@ -542,6 +542,11 @@ async fn a_first_state_reaches_the_nodes_that_join() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("existing"), "{error}");
+    fs::write(&file, "raftback..").unwrap();
+    let error = Raft::lead_with(config(1).first_state(&file), machine())
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("raftctl extract"), "{error}");
     let error = Raft::join_with(config(2).first_state(&file), first.clone(), machine())
         .await
         .unwrap_err();

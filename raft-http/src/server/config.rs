@@ -157,7 +157,8 @@ pub enum ServeError {
     /// Other hosts can reach the address, and the server lacks TLS or credentials.
     #[error(
         "other hosts can reach {0}, so the HTTP server needs TLS (--http-cert, --http-key) and credentials \
-         (--http-tokens or --http-client-ca): set these, or declare the network trusted (--http-insecure)"
+         (--http-tokens or --http-client-ca): set these, or declare the network trusted (--http-insecure). A program \
+         without these flags uses `HttpConfig::tls` and `HttpConfig::access`"
     )]
     Unprotected(SocketAddr),
     /// A file with a certificate, a key or tokens cannot be used.

@@ -39,7 +39,7 @@ impl fmt::Display for StoredItem {
             Self::Record(name) => write!(f, "the record \"{name}\""),
             Self::Snapshot => f.write_str("the header or the end of the snapshot"),
             Self::Chunk(number) => write!(f, "chunk {number} of the snapshot"),
-            Self::Database => f.write_str("the database"),
+            Self::Database => f.write_str("the log store"),
             Self::Files => f.write_str("the list of files"),
             Self::Key => f.write_str("a key of the log"),
         }

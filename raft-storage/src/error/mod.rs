@@ -42,7 +42,7 @@ pub enum StorageError {
         cause: Arc<io::Error>,
     },
     /// The database returned an error.
-    #[error("the database {} cannot {action}: {cause}", path.display())]
+    #[error("the log store {} cannot {action}: {cause}", path.display())]
     Database {
         /// What the store tried to do, as a verb.
         action: &'static str,

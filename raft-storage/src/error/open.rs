@@ -51,7 +51,7 @@ pub enum OpenError {
     /// The disk has lost synced data: the database contains less than the mark file, which records the last durable
     /// state, requires.
     #[error(
-        "data folder {} has lost synced data: its mark file records {marked}, but its database contains only {found}. With \
+        "data folder {} has lost synced data: its mark file records {marked}, but its log store contains only {found}. With \
          this folder, the node could vote twice or lose acknowledged entries: {REJOIN_ADVICE}", dir.display()
     )]
     LogLost {
@@ -67,7 +67,7 @@ pub enum OpenError {
     /// The database and the mark file (the separate record of what was synced) contain votes for different nodes in the
     /// same term.
     #[error("data folder {} contradicts itself: in term {term}, its mark file records a vote for node {marked}, but its \
-             database a vote for node {found}; {REJOIN_ADVICE}",
+             log store a vote for node {found}; {REJOIN_ADVICE}",
             dir.display())]
     VotesConflict {
         /// The path that was given as the data folder.
@@ -81,7 +81,7 @@ pub enum OpenError {
     },
     /// The folder has a database, but lacks the mark file that records how much the database must contain. So the node
     /// cannot check whether the database is complete.
-    #[error("{} is missing: without this file, the node cannot check whether its database is complete; {REJOIN_ADVICE}", mark.display())]
+    #[error("{} is missing: without this file, the node cannot check whether its log store is complete; {REJOIN_ADVICE}", mark.display())]
     MarkMissing {
         /// The path of the missing file.
         mark: PathBuf,
@@ -95,7 +95,7 @@ pub enum OpenError {
     },
     /// The database is missing, although the mark file (the separate record of what was synced) shows that the database
     /// has been used.
-    #[error("data folder {} has lost its database: its mark file records {marked}; {REJOIN_ADVICE}", dir.display())]
+    #[error("data folder {} has lost its log store: its mark file records {marked}; {REJOIN_ADVICE}", dir.display())]
     DatabaseMissing {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -104,7 +104,7 @@ pub enum OpenError {
         marked: DurableState,
     },
     /// The database and the mark file (the separate record of what was synced) come from different data folders.
-    #[error("data folder {} contains files of two data folders: its mark file has incarnation {marked}, its database \
+    #[error("data folder {} contains files of two data folders: its mark file has incarnation {marked}, its log store \
              {found}; {REJOIN_ADVICE}", dir.display())]
     Mixed {
         /// The path that was given as the data folder.
@@ -188,7 +188,8 @@ pub enum OpenError {
     /// The process cannot open as many files as a node needs.
     #[error(
         "a node needs {needed} more open files, but this process can open only {free} more: raise its limit of {limit} \
-         (`ulimit -n 1024`, or LimitNOFILE=1024 in a systemd unit)"
+         (`ulimit -n {higher}`, or LimitNOFILE={higher} in a systemd unit)",
+        higher = limit.saturating_mul(2).max(1024)
     )]
     #[non_exhaustive]
     TooFewFiles {
@@ -241,7 +242,8 @@ fn system_error_advice(cause: &StorageError) -> &'static str {
     } else if is(ErrorKind::PermissionDenied, "Permission denied") {
         "give this user write access and start the node again: no data is lost"
     } else if text.contains("Too many open files") || text.contains("No file descriptors") {
-        "let this process open more files (`ulimit -n 1024`) and start the node again: no data is lost"
+        "let this process open more files (`ulimit -n`, or LimitNOFILE= in a systemd unit) and start the node again: \
+         no data is lost"
     } else if action == "sync" && error.is_some_and(platform::is_unsupported) {
         "this file system cannot sync folders or files, so a power loss could delete the data: use another file system"
     } else {

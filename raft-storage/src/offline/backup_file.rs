@@ -25,7 +25,7 @@ use std::{
 use raft_core::{ClusterId, Incarnation, LogId, NodeId};
 
 use super::{
-    BackupSummary, ExportFormat, OfflineError,
+    BackupSummary, ExportFormat, FileKind, OfflineError,
     backup::{copy_database, create_folder, create_snapshot_file},
     consistent::{FolderWithSnapshot, check_open_file_limit, read_folder_with_snapshot},
     export,
@@ -38,7 +38,7 @@ use crate::{
     snapshot::format,
 };
 
-const MAGIC: &[u8; 8] = b"raftback";
+pub(super) const MAGIC: &[u8; 8] = b"raftback";
 const START_LEN: usize = 17;
 const CHECKSUM_LEN: u64 = 4;
 /// A node fails if it cannot open a file, so a backup in its process takes only this fraction of the limit.
@@ -199,8 +199,7 @@ pub fn check_backup_file(file: &Path) -> Result<BackupSummary, OfflineError> {
 
 /// Returns whether `path` is a file that begins like a backup file.
 pub(super) fn is_backup_file(path: &Path) -> bool {
-    let start = || File::open(path).and_then(|mut file| read_array(&mut file));
-    path.is_file() && start().is_ok_and(|start| start == *MAGIC)
+    FileKind::of(path) == Some(FileKind::Backup)
 }
 
 /// Creates a backup folder from a backup file. It has the store of the original, or segments if this build cannot write

@@ -9,6 +9,7 @@ use std::{
 
 use raft_core::{ClusterId, LogId, NodeId};
 
+use super::FileKind;
 use crate::{Damage, OpenError, StorageError, StoredItem};
 
 /// Why an offline operation failed. Nothing was changed, unless the variant says otherwise.
@@ -16,9 +17,7 @@ use crate::{Damage, OpenError, StorageError, StoredItem};
 #[non_exhaustive]
 pub enum OfflineError {
     /// There is no such folder, or it is not a data folder.
-    #[error(
-        "{} is not a data folder: it {}. Use the folder that the node is started with", dir.display(), describe_path(dir)
-    )]
+    #[error("{} is not a data folder: {}", dir.display(), describe_path(dir))]
     NotADataFolder {
         /// The path that was given as the data folder.
         dir: PathBuf,
@@ -91,8 +90,8 @@ pub enum OfflineError {
     },
     /// The file is not a snapshot.
     #[error(
-        "{} is not an exported snapshot: use a file that `raftctl snapshot export` has written without --raw",
-        file.display()
+        "{} is not an exported snapshot: {}", file.display(),
+        FileKind::of(file).map_or("use a file that `raftctl snapshot export` has written without --raw", FileKind::advice)
     )]
     #[non_exhaustive]
     NotASnapshot {
@@ -114,7 +113,7 @@ pub enum OfflineError {
         damage: Damage,
     },
     /// The file is not a backup file, or is incomplete or damaged.
-    #[error("{} is not an intact backup file: {why}. Download or copy it again", file.display())]
+    #[error("{} is not an intact backup file: {}", file.display(), describe_backup(file, why))]
     #[non_exhaustive]
     BackupDamaged {
         /// The path of the file.
@@ -238,18 +237,27 @@ impl From<OpenError> for OfflineError {
 /// Describes why a path is not a data folder. The path is examined when the error is displayed, because the error has
 /// no field for the reason.
 fn describe_path(dir: &Path) -> String {
-    match (fs::metadata(dir), fs::read_link(dir)) {
+    if let Some(kind) = FileKind::of(dir) {
+        return kind.advice().to_owned();
+    }
+    let reason = match (fs::metadata(dir), fs::read_link(dir)) {
         (Ok(found), _) if found.is_dir() => {
-            "contains neither a mark file nor a database".to_owned()
-        }
-        (Ok(_), _) if super::backup_file::is_backup_file(dir) => {
-            "is a backup file, which `raftctl backup FILE DIR` unpacks into one".to_owned()
+            "contains neither a mark file nor a log store".to_owned()
         }
         (Ok(_), _) => "is a file".to_owned(),
         (Err(error), Ok(target)) if error.kind() == ErrorKind::NotFound => {
             format!("is a link to {}, which does not exist", target.display())
         }
         (Err(_), _) => "does not exist".to_owned(),
+    };
+    format!("it {reason}. Use the folder that the node is started with")
+}
+
+fn describe_backup(file: &Path, why: &str) -> String {
+    match FileKind::of(file) {
+        Some(FileKind::Backup) => format!("{why}. Download or copy it again"),
+        Some(other) => other.advice().to_owned(),
+        None => format!("{why}. Use a complete file from `raftctl --node URL backup FILE`"),
     }
 }
 

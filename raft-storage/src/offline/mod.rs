@@ -30,6 +30,7 @@ mod deprecated;
 mod error;
 mod export;
 mod extract;
+mod file_kind;
 mod import;
 mod recover;
 mod repair;
@@ -50,6 +51,8 @@ pub use error::OfflineError;
 pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 #[doc(hidden)]
 pub use extract::extract;
+#[doc(hidden)]
+pub use file_kind::FileKind;
 pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
 pub use repair::{RepairReport, repair};

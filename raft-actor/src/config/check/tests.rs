@@ -419,6 +419,19 @@ fn errors_mention_flags_only_if_the_application_uses_flags() {
     );
 }
 
+#[test]
+fn a_node_without_a_cluster_names_the_setting_that_starts_one() {
+    let methods = SettingSyntax::ConfigMethods.no_cluster_error();
+    assert!(
+        methods.contains("`Config::lead`") && !methods.contains("--"),
+        "{methods}"
+    );
+    let flags = SettingSyntax::CommandLineFlags.no_cluster_error();
+    for flag in ["cluster-start lead`", "cluster-start join=HOST:PORT`"] {
+        assert!(flags.contains(flag) && !flags.contains("Config"), "{flags}");
+    }
+}
+
 /// A node cannot look up its own name if the name is published only after the node has started.
 #[test]
 fn an_unresolved_host_name_error_suggests_listening_on_all_interfaces() {

@@ -194,7 +194,7 @@ impl Database for RocksDb {
         if let Some(torn_manifest) = &self.torn_manifest {
             tracing::warn!(
                 folder = %self.path.display(),
-                "removed an incomplete record, as left by a power loss, from the end of the database's list of files"
+                "removed an incomplete record, as left by a power loss, from the end of the log store's list of files"
             );
             torn_manifest.truncate()?;
         }

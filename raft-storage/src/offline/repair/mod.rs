@@ -170,7 +170,7 @@ fn write_copy(
     let Some(incarnation) = mark.map(|mark| mark.incarnation).or(incarnation) else {
         return Ok(None);
     };
-    let what = "the database of this folder";
+    let what = "the log store of this folder";
     add_missing_if(stored.is_some_and(|it| it.incarnation != incarnation), what);
     let owner = FolderOwner {
         node: (mark.and_then(|it| it.owner)).or(stored.and_then(|it| it.node)),

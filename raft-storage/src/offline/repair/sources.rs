@@ -51,7 +51,7 @@ impl Source {
     pub(super) fn open(dir: &Path, name: &Path) -> Result<Result<Self, String>, OfflineError> {
         let once = || Self::read(dir, name).map_err(|error| error.in_folder(dir));
         match read_consistently(dir, once, Result::is_ok)? {
-            Ok(source) => Ok(source.ok_or_else(|| "its database is missing".to_owned())),
+            Ok(source) => Ok(source.ok_or_else(|| "its log store is missing".to_owned())),
             Err(OpenError::Damaged { cause, .. }) => Ok(Err(cause.to_string())),
             Err(error) => Err(error.into()),
         }

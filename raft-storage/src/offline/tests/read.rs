@@ -157,7 +157,7 @@ fn the_error_says_why_a_path_is_not_a_data_folder() {
     for (name, words) in [
         (
             "folder",
-            "it contains neither a mark file nor a database".to_owned(),
+            "it contains neither a mark file nor a log store".to_owned(),
         ),
         ("file", "it is a file".to_owned()),
         ("missing", "it does not exist".to_owned()),

@@ -1,0 +1,51 @@
+//! Recognises the files that are easily confused, so that an error can name the command that accepts the file.
+
+use std::{fs::File, io::Read as _, path::Path};
+
+/// What a file is, according to its first bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileKind {
+    /// A file that a [`BackupStream`](super::BackupStream) has written.
+    Backup,
+    /// A snapshot from a data folder, or an export with checksums.
+    Snapshot,
+    /// An ordinary SQLite file.
+    Sqlite,
+}
+
+impl FileKind {
+    /// Returns `None` for any other file, and for a file that cannot be read.
+    #[must_use]
+    pub fn of(path: &Path) -> Option<Self> {
+        // Opening a named pipe would block.
+        let mut file = path.is_file().then(|| File::open(path))?.ok()?;
+        let mut start = [0; 8];
+        file.read_exact(&mut start).ok()?;
+        match &start {
+            super::backup_file::MAGIC => Some(Self::Backup),
+            crate::snapshot::format::MAGIC => Some(Self::Snapshot),
+            b"SQLite f" => Some(Self::Sqlite),
+            _ => None,
+        }
+    }
+
+    /// Says what the file is and which commands accept it, as the end of a sentence.
+    #[must_use]
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Backup => {
+                "it is a backup file. `raftctl backup FILE DIR` unpacks it into a data folder, from which you can read or \
+                 export. `raftctl restore FILE DIR` creates a new cluster from it"
+            }
+            Self::Snapshot => {
+                "it is a snapshot. To create a new cluster from it, run `raftctl extract FILE STATE`, and start a node \
+                 with an empty data folder and `--cluster-start lead --first-state STATE`. To install it on a stopped \
+                 member of its own cluster, run `raftctl snapshot import DIR FILE`"
+            }
+            Self::Sqlite => {
+                "it is a SQLite database. To create a new cluster from it, start a node with an empty data folder and \
+                 `--cluster-start lead --first-state FILE`, or with `Config::lead` and `Config::first_state`"
+            }
+        }
+    }
+}
