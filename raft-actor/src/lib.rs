@@ -64,7 +64,8 @@
 //!   that it uses.
 //! - `metrics-0-25` (on by default): also reports [`metrics`] to a recorder for version 0.25 of the crate `metrics`.
 //!   Version 0.24 is always supported.
-//! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file.
+//! - `cli`: adds `ConfigArgs`, which reads the configuration from flags, environment variables and a file, and the
+//!   module `service`, with the signals and exit codes that supervisors expect.
 //!
 //! # Other crates
 //! The protocol is in the crate `raft-actor-core`, the storage in `raft-actor-storage` and the network in
@@ -93,6 +94,8 @@ mod proposals;
 mod reads;
 mod report;
 mod serialized;
+#[cfg(feature = "cli")]
+pub mod service;
 mod serving;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]

@@ -37,3 +37,59 @@ pub(crate) fn time_since_boot() -> Duration {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     START.elapsed()
 }
+
+/// Returns a future that waits for ctrl-c, or for SIGTERM, which `kill`, systemd and container runtimes send. Further
+/// signals are ignored, so they cannot interrupt the shutdown.
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Returns a future that waits for ctrl-c or ctrl-break, or until the console is closed or Windows shuts down.
+#[cfg(all(windows, feature = "cli"))]
+pub(crate) fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
+    use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+
+    let mut signals = (ctrl_c()?, ctrl_break()?, ctrl_close()?, ctrl_shutdown()?);
+    Ok(async move {
+        tokio::select! {
+            _ = signals.0.recv() => {}
+            _ = signals.1.recv() => {}
+            _ = signals.2.recv() => {}
+            _ = signals.3.recv() => {}
+        }
+        // Without a listener, a further signal would end the process.
+        std::mem::forget(signals);
+    })
+}
+
+/// SIGHUP, which asks a service to reload its files. Windows has no such signal.
+#[cfg(feature = "cli")]
+pub(crate) struct ReloadSignal(#[cfg(unix)] tokio::signal::unix::Signal);
+
+#[cfg(feature = "cli")]
+impl ReloadSignal {
+    pub(crate) fn listen() -> std::io::Result<Self> {
+        Ok(Self(
+            #[cfg(unix)]
+            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?,
+        ))
+    }
+
+    pub(crate) async fn recv(&mut self) {
+        #[cfg(unix)]
+        if self.0.recv().await.is_some() {
+            return;
+        }
+        std::future::pending().await
+    }
+}

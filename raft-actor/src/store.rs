@@ -11,6 +11,8 @@
 pub use bytes::Bytes;
 pub use raft_core::membership::DecodeError;
 pub use raft_core::{Entry, EntryKind, HardState, Recovered, SnapshotMeta, SnapshotWrite};
+#[doc(inline)]
+pub use raft_storage::platform::sync_folder;
 pub use raft_storage::{
     Batch, CHUNK_BYTES, Cause, Damage, Identity, InvalidWrite, LogReader, LogStore, MetadataUpdate,
     OpenedStore, SnapshotFiles, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StoreState,

@@ -37,8 +37,8 @@ pub enum Error {
     #[error(transparent)]
     Read(ReadError),
     /// The node cannot start.
-    #[error(transparent)]
-    Start(Box<StartError>),
+    #[error("{0}")]
+    Start(#[source] Box<StartError>),
     /// A file or a folder cannot be used: a migration, a backup or an existing database.
     #[error("{}: {reason}", path.display())]
     #[non_exhaustive]

@@ -6,17 +6,20 @@
 //!   application's defaults.
 //! - An error names the source of the value.
 
+mod error;
+mod file;
+mod flags;
+pub(crate) mod program;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
-use toml::de::{DeTable, DeValue};
-
+pub use self::error::{ConfigArgsError, SettingSource};
+use self::file::FileValues;
 use super::settings::SETTINGS;
-use super::wording::{FLAG_PREFIX, SettingSyntax};
-use super::{Config, StartMode, Store, text};
+use super::wording::SettingSyntax;
+use super::{Config, StartMode, Store};
 use crate::deprecated::old_name_of;
 use crate::{ConfigError, NodeId};
 
@@ -58,9 +61,13 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// the file. A flag takes precedence over a variable, a variable over the file, and the file over the default. An empty
 /// variable counts as not set.
 ///
-/// `--help` lists all settings. An unknown key in the file is an error. In the file, `peers` can be a table, as in the
-/// example below, which must come after all other settings. A path that begins with `~/` is relative to the home
-/// folder. If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
+/// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags there too, use
+/// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a table,
+/// as in the example below, which must come after all other settings.
+///
+/// A path that begins with `~/` is relative to the home folder.
+///
+/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
 /// `--cluster-name` or `--first-state` of your own needs no change: that setting then comes from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
@@ -110,6 +117,8 @@ pub struct ConfigArgs {
     /// The values from the command line, keyed by the setting's current or old name.
     flag_values: BTreeMap<&'static str, String>,
     config_file: Option<PathBuf>,
+    /// The content of the file, if [`program`] has read it already.
+    file_values: Option<FileValues>,
     /// The prefix of all flags.
     flag_prefix: &'static str,
 }
@@ -169,105 +178,6 @@ impl PrefixedConfigArgs {
     }
 }
 
-/// Where the value of a setting comes from. Its `Display` output names the source, as in `--session-timeout`.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SettingSource {
-    /// A command-line flag. The string is its name without the leading dashes.
-    #[error("--{0}")]
-    Flag(String),
-    /// An environment variable. The string is its name.
-    #[error("{0}")]
-    Variable(String),
-    /// A line of the configuration file.
-    #[error("{}:{line}", .path.display())]
-    File {
-        /// The path that was given for the configuration file.
-        path: PathBuf,
-        /// The line number, starting at 1.
-        line: usize,
-    },
-    /// The application's default, because the setting was not given. The string is the name of the setting.
-    #[error("the default of {0}")]
-    Default(&'static str),
-}
-
-/// Why [`ConfigArgs`] cannot return a configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigArgsError {
-    /// A value cannot be parsed, or a setting is given under both its old and its new name.
-    #[error("{origin}: {problem}")]
-    Value {
-        /// Where the value comes from.
-        origin: SettingSource,
-        /// What is wrong with the setting. For an invalid value, this includes the expected form.
-        problem: String,
-    },
-    /// A value has the right form, but is not allowed.
-    #[error("{origin}: {error}")]
-    Refused {
-        /// Where the value comes from.
-        origin: SettingSource,
-        /// Why the value is not allowed.
-        error: ConfigError,
-    },
-    /// A required setting is missing.
-    #[error(
-        "{setting} is not set: give --{}, {}, or {setting} in the file that --{} names{}",
-        flag_name(.setting), variable_name(.setting), flag_name(FILE_SETTING), missing_setting_hint(.setting)
-    )]
-    Missing {
-        /// The name that the setting has in a configuration file: `at`, `id`, `peers` or `data`.
-        setting: &'static str,
-    },
-    /// The configuration file cannot be read.
-    #[error("{origin}: cannot read {}: {error}", .path.display())]
-    Unreadable {
-        /// The flag or variable that names the file.
-        origin: SettingSource,
-        /// The path that was given for the configuration file.
-        path: PathBuf,
-        /// The operating system error, or an encoding error if the file is not UTF-8.
-        error: std::io::Error,
-    },
-    /// The configuration file is not valid TOML.
-    #[error("{origin}: {problem}")]
-    Syntax {
-        /// The file and the line of the syntax error.
-        origin: SettingSource,
-        /// The message of the TOML parser.
-        problem: String,
-    },
-    /// The configuration file has a key that is not a setting.
-    #[error("{origin}: there is no setting {key:?}: {}", unknown_key_hint(.key))]
-    Unknown {
-        /// The file and the line that contain the key.
-        origin: SettingSource,
-        /// The unrecognised key, as written in the file.
-        key: String,
-    },
-}
-
-/// Returns a hint for the error message that names an alternative to the missing setting, if there is one.
-fn missing_setting_hint(setting: &str) -> String {
-    match setting {
-        "id" => format!(
-            ". To create or join a cluster without a list of peers, give --{} instead",
-            flag_name("at")
-        ),
-        _ => String::new(),
-    }
-}
-
-/// Returns advice for the error about an unknown key.
-fn unknown_key_hint(key: &str) -> String {
-    match find_similar_setting(key) {
-        Some(name) => format!("did you mean {name}?"),
-        None => {
-            "--help lists the settings. Write them as name = value, above any [table]".to_owned()
-        }
-    }
-}
-
 /// The name of the flag and the variable that give the configuration file's path. It is not a valid key in the file.
 const FILE_SETTING: &str = "config";
 
@@ -295,6 +205,29 @@ impl ConfigArgs {
         })
     }
 
+    /// Returns the line of the file that has set the program's flag `--long`, or else the flag itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn source_of_flag(&self, long: &str) -> SettingSource {
+        let mut flags = self.file_values.iter().flat_map(|file| &file.flags);
+        match flags.find(|flag| flag.long == long) {
+            Some(flag) => flag.origin.clone(),
+            None => SettingSource::Flag(long.to_owned()),
+        }
+    }
+
+    /// Returns the path of the configuration file, and the flag or variable that names it.
+    fn find_file(
+        &self,
+        environment: impl Fn(&str) -> Option<OsString>,
+    ) -> Option<(SettingSource, OsString)> {
+        let flag = SettingSource::Flag(prefixed_flag(self.flag_prefix, FILE_SETTING));
+        match &self.config_file {
+            Some(path) => Some((flag, path.into())),
+            None => find_variable(FILE_SETTING, environment),
+        }
+    }
+
     /// Returns the configuration from all sources. `environment` returns the environment variables.
     fn read_sources(
         &self,
@@ -303,18 +236,11 @@ impl ConfigArgs {
     ) -> Result<Config, ConfigArgsError> {
         SettingSyntax::use_flags(!self.flag_prefix.is_empty());
         let flag = |name: &str| SettingSource::Flag(prefixed_flag(self.flag_prefix, name));
-        let variable_of = |name: &str| {
-            let variable = variable_name(name);
-            let value = environment(&variable).filter(|value| !value.is_empty())?;
-            Some((SettingSource::Variable(variable), value))
-        };
-        let from_flag = self
-            .config_file
-            .clone()
-            .map(|path| (flag(FILE_SETTING), path.into()));
-        let mut file = match from_flag.or_else(|| variable_of(FILE_SETTING)) {
-            Some((origin, path)) => read_config_file(origin, Path::new(&path))?,
-            None => BTreeMap::new(),
+        let variable_of = |name: &str| find_variable(name, &environment);
+        let mut file = match (&self.file_values, self.find_file(&environment)) {
+            (Some(values), _) => values.clone(),
+            (None, Some((origin, path))) => file::read(origin, Path::new(&path), &[])?,
+            (None, None) => FileValues::default(),
         };
         let mut origins = BTreeMap::new();
         for setting in SETTINGS {
@@ -331,7 +257,7 @@ impl ConfigArgs {
                     })?;
                 Some((origin, value))
             } else {
-                find_value(setting, |name| file.remove(name))?
+                find_value(setting, |name| file.settings.remove(name))?
             };
             let Some((origin, value)) = given else {
                 continue;
@@ -393,25 +319,14 @@ fn find_value<T>(
     Ok(found)
 }
 
-/// Returns the setting whose name is most similar to `key`, if any is similar enough.
-fn find_similar_setting(key: &str) -> Option<&'static str> {
-    let key = key.to_lowercase().replace('-', "_");
-    let key = key.trim_start_matches('_').trim_start_matches("raft_");
-    let mut best = (0.85, None);
-    for setting in SETTINGS {
-        for name in setting.names() {
-            // Prefer a setting whose words all occur in the key (as for `node_id`), or that starts with the same word
-            // as the key (as for `lease_reads`).
-            let has_word = |word| key.split('_').any(|own| own == word);
-            let is_related =
-                name.split('_').all(has_word) || name.split('_').next() == key.split('_').next();
-            let score = strsim::jaro_winkler(key, name) + if is_related { 1.0 } else { 0.0 };
-            if score > best.0 {
-                best = (score, Some(setting.name));
-            }
-        }
-    }
-    best.1
+/// Returns the variable for the setting `name`, unless it is empty or not set.
+fn find_variable(
+    name: &str,
+    environment: impl Fn(&str) -> Option<OsString>,
+) -> Option<(SettingSource, OsString)> {
+    let variable = variable_name(name);
+    let value = environment(&variable).filter(|value| !value.is_empty())?;
+    Some((SettingSource::Variable(variable), value))
 }
 
 /// Returns the name of the environment variable for the setting `name`.
@@ -427,200 +342,6 @@ fn flag_name(name: &str) -> String {
 /// Returns the flag for the setting `name`, with `prefix` and without the leading dashes.
 fn prefixed_flag(prefix: &str, name: &str) -> String {
     format!("{prefix}{}", name.replace('_', "-"))
-}
-
-/// Reads the configuration file. Returns the line number and the value of each setting in it.
-fn read_config_file(
-    origin: SettingSource,
-    path: &Path,
-) -> Result<BTreeMap<&'static str, (SettingSource, String)>, ConfigArgsError> {
-    let expanded = text::parse_path(path).map_err(std::io::Error::other);
-    let content = expanded
-        .and_then(std::fs::read)
-        .and_then(text::decode_utf_8);
-    let content = content.map_err(|error| ConfigArgsError::Unreadable {
-        origin,
-        path: path.to_owned(),
-        error,
-    })?;
-    let at = |offset: usize| SettingSource::File {
-        path: path.to_owned(),
-        line: 1 + content
-            .bytes()
-            .take(offset)
-            .filter(|byte| *byte == b'\n')
-            .count(),
-    };
-    let table = DeTable::parse(&content).map_err(|error| ConfigArgsError::Syntax {
-        origin: at(error.span().map_or(0, |span| span.start)),
-        problem: error.message().to_owned(),
-    })?;
-    let mut values = BTreeMap::new();
-    for (key, value) in table.get_ref() {
-        let origin = at(key.span().start);
-        let mut names = SETTINGS
-            .iter()
-            .flat_map(|s| s.names().map(move |name| (s, name)));
-        let Some((setting, name)) = names.find(|(_, name)| name == key.get_ref()) else {
-            let key = key.get_ref().to_string();
-            return Err(ConfigArgsError::Unknown { origin, key });
-        };
-        let value = match (name, value.get_ref()) {
-            ("peers" | "tls_names", DeValue::Table(nodes)) => {
-                let mut list = Vec::new();
-                for (id, value) in nodes {
-                    let (origin, id) = (at(id.span().start), id.get_ref());
-                    let problem = match (find_similar_setting(id), value.get_ref()) {
-                        (Some(setting), _) => format!(
-                            "{id} is below [{name}], which contains only nodes: set {setting} above that line"
-                        ),
-                        (None, DeValue::String(text)) => {
-                            list.push(format!("{id}={text}"));
-                            continue;
-                        }
-                        (None, _) => {
-                            format!("the value for node {id} is not a string: put it in quotes")
-                        }
-                    };
-                    return Err(ConfigArgsError::Value { origin, problem });
-                }
-                list.join(",")
-            }
-            (_, DeValue::String(text)) => text.to_string(),
-            (_, DeValue::Integer(number)) => number.to_string(),
-            (_, DeValue::Boolean(on)) => if *on { "on" } else { "off" }.to_owned(),
-            _ => {
-                let form = setting.value_name;
-                let problem = format!(
-                    "{name} is neither a string nor a whole number: write {name} = \"{form}\""
-                );
-                return Err(ConfigArgsError::Value { origin, problem });
-            }
-        };
-        values.insert(name, (origin, value));
-    }
-    Ok(values)
-}
-
-/// Adds a flag for every setting except [`YIELDING_SETTINGS`] to the clap `command`. Each flag begins with `prefix`.
-fn add_flags(command: Command, prefix: &str) -> Command {
-    let help = "A TOML file with these settings. Flags and environment variables override it";
-    let file = Arg::new(flag_id(prefix, FILE_SETTING))
-        .long(prefixed_flag(prefix, FILE_SETTING))
-        .value_name("FILE")
-        .value_parser(clap::value_parser!(PathBuf))
-        .help(format!("{help} [env: {}]", variable_name(FILE_SETTING)));
-    let settings = SETTINGS
-        .iter()
-        .filter(|it| !YIELDING_SETTINGS.contains(&it.name));
-    let flags = settings.flat_map(|it| it.names().map(move |name| new_flag(it, name, prefix)));
-    command.args(flags).arg(file.help_heading("Node"))
-}
-
-/// The settings that have a flag only if the application has no flag of the same name, which clap would reject.
-const YIELDING_SETTINGS: [&str; 2] = ["cluster_name", "first_state"];
-
-/// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.
-fn add_yielding_flags(command: Command, prefix: &str) -> Command {
-    let aliases = command
-        .get_arguments()
-        .filter_map(Arg::get_all_aliases)
-        .flatten();
-    let taken: Vec<_> = aliases
-        .chain(command.get_arguments().filter_map(Arg::get_long))
-        .collect();
-    let is_free = |name| !taken.contains(&prefixed_flag(prefix, name).as_str());
-    let settings = SETTINGS
-        .iter()
-        .filter(|it| YIELDING_SETTINGS.contains(&it.name) && is_free(it.name));
-    let flags: Vec<_> = settings.map(|it| new_flag(it, it.name, prefix)).collect();
-    command.args(flags)
-}
-
-/// Returns clap's id for the flag of the setting `name`.
-fn flag_id(prefix: &str, name: &str) -> String {
-    match name {
-        // No field of the application can have this id.
-        _ if YIELDING_SETTINGS.contains(&name) => format!("raft.{name}"),
-        _ => format!("{prefix}{name}"),
-    }
-}
-
-/// Creates the flag for the current or the old name of `setting`.
-fn new_flag(setting: &Setting, name: &str, prefix: &str) -> Arg {
-    let mut help = format!("{} [env: {}]", setting.help, variable_name(name));
-    if !setting.default_text.is_empty() {
-        help += &format!(" [default: {}]", setting.default_text);
-    }
-    let arg = Arg::new(flag_id(prefix, name))
-        .long(prefixed_flag(prefix, name))
-        .value_name(setting.value_name)
-        .hide(name != setting.name)
-        .hide_short_help(!setting.default_text.is_empty())
-        .help_heading("Node")
-        .help(help);
-    if setting.value_name != ON_OFF_PLACEHOLDER {
-        return arg;
-    }
-    arg.num_args(0..=1).default_missing_value("on")
-}
-
-impl clap::Args for ConfigArgs {
-    fn augment_args(command: Command) -> Command {
-        add_flags(command, "").defer(|command| add_yielding_flags(command, ""))
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
-}
-
-impl clap::FromArgMatches for ConfigArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut args = Self::default();
-        args.update_from_arg_matches(matches)?;
-        Ok(args)
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        for name in SETTINGS.iter().flat_map(Setting::names) {
-            let id = flag_id(self.flag_prefix, name);
-            if let Ok(Some(value)) = matches.try_get_one::<String>(&id)
-                && matches.value_source(&id) == Some(ValueSource::CommandLine)
-            {
-                self.flag_values.insert(name, value.clone());
-            }
-        }
-        if let Some(path) =
-            matches.get_one::<PathBuf>(&format!("{}{FILE_SETTING}", self.flag_prefix))
-        {
-            self.config_file = Some(path.clone());
-        }
-        Ok(())
-    }
-}
-
-impl clap::Args for PrefixedConfigArgs {
-    fn augment_args(command: Command) -> Command {
-        add_flags(command, FLAG_PREFIX).defer(|command| add_yielding_flags(command, FLAG_PREFIX))
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
-}
-
-impl clap::FromArgMatches for PrefixedConfigArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut args = Self::default();
-        args.update_from_arg_matches(matches)?;
-        Ok(args)
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0.flag_prefix = FLAG_PREFIX;
-        self.0.update_from_arg_matches(matches)
-    }
 }
 
 #[cfg(test)]

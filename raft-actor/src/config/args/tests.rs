@@ -1,10 +1,11 @@
 use std::time::Duration;
 
-use clap::{Args as _, FromArgMatches as _};
+use clap::{Arg, Args as _, Command, FromArgMatches as _};
 
 use raft_core::NodeId;
 
 use super::*;
+use crate::config::text;
 
 const REQUIRED_FLAGS: [&str; 3] = ["--id=1", "--peers=1=h:1,2=h:2", "--data=d"];
 

@@ -1,0 +1,206 @@
+//! Reads the configuration file, and converts each value to the text that its flag would have.
+//!
+//! Invariant: every key is used or refused, and each error names its line.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgAction};
+use toml::de::{DeTable, DeValue};
+
+use super::error::{find_similar_key, unknown_key_hint};
+use super::{ConfigArgsError, SETTINGS, Setting, SettingSource};
+use crate::config::text;
+
+/// The content of a configuration file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FileValues {
+    /// The node's settings, by their current or old name.
+    pub(super) settings: BTreeMap<&'static str, (SettingSource, String)>,
+    pub(super) flags: Vec<FileFlag>,
+}
+
+/// One of the program's own flags, as the file sets it.
+#[derive(Clone, Debug)]
+pub(super) struct FileFlag {
+    pub(super) id: clap::Id,
+    pub(super) long: String,
+    pub(super) origin: SettingSource,
+    /// The words of a command line with the same meaning.
+    pub(super) words: Vec<OsString>,
+}
+
+/// Reads the file at `path`, which can contain the node's settings and the program's `flags`.
+pub(super) fn read(
+    origin: SettingSource,
+    path: &Path,
+    flags: &[&Arg],
+) -> Result<FileValues, ConfigArgsError> {
+    let expanded = text::parse_path(path).map_err(std::io::Error::other);
+    let content = expanded
+        .and_then(std::fs::read)
+        .and_then(text::decode_utf_8);
+    let content = content.map_err(|error| ConfigArgsError::Unreadable {
+        origin,
+        path: path.to_owned(),
+        error,
+    })?;
+    let at = |offset: usize| SettingSource::File {
+        path: path.to_owned(),
+        line: 1 + content
+            .bytes()
+            .take(offset)
+            .filter(|byte| *byte == b'\n')
+            .count(),
+    };
+    let table = DeTable::parse(&content).map_err(|error| ConfigArgsError::Syntax {
+        origin: at(error.span().map_or(0, |span| span.start)),
+        problem: error.message().to_owned(),
+    })?;
+    let flag_keys: Vec<_> = flags.iter().flat_map(|flag| keys_of(flag)).collect();
+    let mut values = FileValues::default();
+    for (key, value) in table.get_ref() {
+        let (origin, key, value) = (
+            at(key.span().start),
+            key.get_ref().as_ref(),
+            value.get_ref(),
+        );
+        let invalid = |problem| ConfigArgsError::Value {
+            origin: origin.clone(),
+            problem,
+        };
+        let mut settings = SETTINGS
+            .iter()
+            .flat_map(|it| it.names().map(move |name| (it, name)));
+        if let Some((setting, name)) = settings.find(|(_, name)| *name == key) {
+            let text = match (name, value) {
+                ("peers" | "tls_names", DeValue::Table(nodes)) => {
+                    node_list(name, nodes, &flag_keys, at)?
+                }
+                _ => setting_text(setting, name, value).map_err(invalid)?,
+            };
+            values.settings.insert(name, (origin, text));
+        } else if let Some(flag) = flags.iter().find(|flag| keys_of(flag).any(|it| it == key)) {
+            let (id, long) = (
+                flag.get_id().clone(),
+                flag.get_long().unwrap_or(key).to_owned(),
+            );
+            let words =
+                flag_words(flag, &long, value).map_err(|why| invalid(format!("{key}: {why}")))?;
+            values.flags.push(FileFlag {
+                id,
+                long,
+                origin,
+                words,
+            });
+        } else if flags.is_empty() {
+            return Err(ConfigArgsError::Unknown {
+                origin,
+                key: key.to_owned(),
+            });
+        } else {
+            let hint = unknown_key_hint(key, &flag_keys);
+            return Err(invalid(format!("there is no setting {key:?}: {hint}")));
+        }
+    }
+    Ok(values)
+}
+
+fn keys_of(flag: &Arg) -> impl Iterator<Item = String> {
+    let aliases = flag.get_all_aliases().into_iter().flatten();
+    flag.get_long()
+        .into_iter()
+        .chain(aliases)
+        .map(|name| name.replace('-', "_"))
+}
+
+/// Converts the table `name` to `ID=VALUE,…`.
+fn node_list(
+    name: &str,
+    nodes: &DeTable<'_>,
+    flag_keys: &[String],
+    at: impl Fn(usize) -> SettingSource,
+) -> Result<String, ConfigArgsError> {
+    let mut list = Vec::new();
+    for (id, value) in nodes {
+        let (origin, id) = (at(id.span().start), id.get_ref());
+        let similar = find_similar_key(id, flag_keys).filter(|_| id.parse::<u64>().is_err());
+        let problem = match (similar, value.get_ref()) {
+            (Some(setting), _) => format!(
+                "{id} is below [{name}], which contains only nodes: set {setting} above that line"
+            ),
+            (None, DeValue::String(text)) => {
+                list.push(format!("{id}={text}"));
+                continue;
+            }
+            (None, _) => format!("the value for node {id} is not a string: put it in quotes"),
+        };
+        return Err(ConfigArgsError::Value { origin, problem });
+    }
+    Ok(list.join(","))
+}
+
+/// Returns a single value as text, or each item of an array. Returns `None` for a table or a nested array.
+fn items(value: &DeValue<'_>) -> Option<Vec<String>> {
+    let item = |value: &DeValue<'_>| match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Float(number) => Some(number.to_string()),
+        DeValue::Boolean(on) => Some(on.to_string()),
+        DeValue::Datetime(time) => Some(time.to_string()),
+        DeValue::Array(_) | DeValue::Table(_) => None,
+    };
+    match value {
+        DeValue::Array(array) => array.iter().map(|it| item(it.get_ref())).collect(),
+        _ => item(value).map(|text| vec![text]),
+    }
+}
+
+fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<String, String> {
+    let form = setting.value_name;
+    match (value, items(value)) {
+        (DeValue::Boolean(on), _) => Ok(if *on { "on" } else { "off" }.to_owned()),
+        (DeValue::String(_) | DeValue::Integer(_), Some(items)) => Ok(items.concat()),
+        (DeValue::Array(_), Some(items)) if form.ends_with(",…") => Ok(items.join(",")),
+        _ => Err(format!(
+            "{name} is neither a string nor a whole number: write {name} = \"{form}\""
+        )),
+    }
+}
+
+/// Returns the words that give `value` to the flag `--long`.
+fn flag_words(flag: &Arg, long: &str, value: &DeValue<'_>) -> Result<Vec<OsString>, String> {
+    let items = items(value)
+        .ok_or("a table is not allowed here. Write --some-flag as some_flag = value")?;
+    let name = OsString::from(format!("--{long}"));
+    let expand = |item: &String| match flag.get_value_parser().type_id()
+        == std::any::TypeId::of::<PathBuf>()
+    {
+        true => text::parse_path(item).map(OsString::from),
+        false => Ok(item.into()),
+    };
+    let assign = |item| Ok([name.clone(), expand(item)?].join("=".as_ref()));
+    match (flag.get_action(), &items[..]) {
+        (ArgAction::Count, [count]) => {
+            Ok(vec![name; text::parse_count(count)?.min(u8::MAX.into())])
+        }
+        (ArgAction::SetTrue | ArgAction::SetFalse, [on]) => match on.as_str() {
+            "true" | "on" => Ok(vec![name]),
+            "false" | "off" => Ok(Vec::new()),
+            _ => Err(format!("{on:?} is neither true nor false")),
+        },
+        (_, [_, _, ..])
+            if flag
+                .get_num_args()
+                .is_some_and(|range| range.max_values() > 1) =>
+        {
+            [Ok(name)]
+                .into_iter()
+                .chain(items.iter().map(expand))
+                .collect()
+        }
+        (ArgAction::Append, _) | (_, [_]) => items.iter().map(assign).collect(),
+        _ => Err("write one value instead of a list".to_owned()),
+    }
+}

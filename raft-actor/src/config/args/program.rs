@@ -1,0 +1,196 @@
+//! Lets the configuration file also set the program's own flags.
+//!
+//! The file's values become words of the command line, so clap checks them by the same rules.
+//!
+//! Invariants:
+//! - A flag that the command line or a variable sets takes nothing from the file, also if it is a list.
+//! - The file is read once, so it can be a pipe.
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _};
+
+use super::file::{self, FileFlag};
+use super::flags::flag_id;
+use super::{ConfigArgs, ConfigArgsError, FILE_SETTING, SETTINGS, Setting};
+use crate::config::wording::FLAG_PREFIX;
+
+/// The id of a hidden flag, whose value passes the content of the file to [`ConfigArgs`].
+pub(super) const FILE_VALUES_ID: &str = "raft.file";
+
+/// Parses the command line like `A::parse()`, but also takes the flags of `A` from the file that `--config` or
+/// `RAFT_CONFIG` names. `A` must contain [`ConfigArgs`] or [`PrefixedConfigArgs`](super::PrefixedConfigArgs), outside
+/// its subcommands.
+///
+/// The flag `--some-flag` has the key `some_flag`. A list can be an array, and a flag without a value is `true` or
+/// `false`. The command line overrides the file. If a flag has the name of one of the node's settings, the key belongs
+/// to the node.
+///
+/// # Errors
+/// The file cannot be read, or has a mistake. After `--help` or a mistake in the command line, the process exits.
+pub fn parse_args<A: clap::Parser>() -> Result<A, ConfigArgsError> {
+    parse_args_from(std::env::args_os())
+}
+
+/// Like [`parse_args`], for the given words. The first word is the name of the program.
+///
+/// # Errors
+/// The same errors as [`parse_args`].
+pub fn parse_args_from<A: clap::Parser>(
+    words: impl IntoIterator<Item: Into<OsString>>,
+) -> Result<A, ConfigArgsError> {
+    let matches = match_words(A::command(), words.into_iter().map(Into::into).collect())?;
+    Ok(A::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+}
+
+fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, ConfigArgsError> {
+    // The file may have the required flags, so the first pass ignores errors.
+    let mut lenient = command.clone().ignore_errors(true);
+    let given = lenient
+        .try_get_matches_from_mut(&words)
+        .unwrap_or_else(|error| error.exit());
+    let has_flag = |id: String| lenient.get_arguments().any(|flag| *flag.get_id() == id);
+    let Some(flag_prefix) = [FLAG_PREFIX, ""]
+        .into_iter()
+        .find(|it| has_flag(flag_id(it, "cluster_start")))
+    else {
+        return Ok(command.get_matches_from(words));
+    };
+    let mut node = ConfigArgs {
+        flag_prefix,
+        ..ConfigArgs::default()
+    };
+    node.update_from_arg_matches(&given)
+        .unwrap_or_else(|error| error.exit());
+    let Some((origin, path)) = node.find_file(|name| std::env::var_os(name)) else {
+        return Ok(command.get_matches_from(words));
+    };
+    let is_own = |flag: &&Arg| {
+        let mut names = SETTINGS
+            .iter()
+            .flat_map(Setting::names)
+            .chain([FILE_SETTING]);
+        !matches!(flag.get_action(), ArgAction::Help | ArgAction::Version)
+            && names.all(|name| *flag.get_id() != flag_id(flag_prefix, name))
+    };
+    let own: Vec<_> = lenient.get_arguments().filter(is_own).collect();
+    let mut values = file::read(origin, Path::new(&path), &own)?;
+    values
+        .flags
+        .retain(|flag| given.value_source(flag.id.as_str()) <= Some(ValueSource::DefaultValue));
+
+    let flags = values.flags.clone();
+    let content = Arg::new(FILE_VALUES_ID).long(FILE_VALUES_ID).hide(true);
+    let command =
+        command.arg(content.value_parser(move |_: &str| Ok::<_, Infallible>(values.clone())));
+    let mut words = words.into_iter();
+    let mut line = Vec::from_iter(words.next());
+    line.extend(flags.iter().flat_map(|flag| flag.words.clone()));
+    line.push(format!("--{FILE_VALUES_ID}=").into());
+    line.extend(words);
+    let matches = command.try_get_matches_from(line);
+    matches.map_err(|error| locate(&error, &flags).unwrap_or_else(|| error.exit()))
+}
+
+/// Returns `error` with the line of the file, if it is about one of the `flags` from there.
+fn locate(error: &clap::Error, flags: &[FileFlag]) -> Option<ConfigArgsError> {
+    let usage = error.get(ContextKind::InvalidArg)?.to_string();
+    let long = usage.strip_prefix("--")?.split([' ', '=', '[']).next()?;
+    let flag = flags
+        .iter()
+        .find(|flag| flag.long == long && error.kind() != ErrorKind::UnknownArgument)?;
+    let text = error.to_string();
+    let first_paragraph = text.trim_start_matches("error: ").split("\n\n").next()?;
+    Some(ConfigArgsError::Value {
+        origin: flag.origin.clone(),
+        problem: first_paragraph.replace("\n ", ""),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::StartMode;
+
+    #[derive(Debug, clap::Parser)]
+    struct Args {
+        #[command(flatten)]
+        node: ConfigArgs,
+        #[arg(long)]
+        max_seats: i32,
+        #[arg(long, value_delimiter = ',')]
+        hall: Vec<String>,
+        #[arg(long)]
+        dry: bool,
+        #[arg(long, num_args = 2)]
+        range: Vec<f64>,
+    }
+
+    fn parse(content: &str, flags: &[&str]) -> Result<Args, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        let path = file.path().to_str().unwrap();
+        parse_args_from([&["program", "--config", path], flags].concat())
+            .map_err(|error| error.to_string().replace(path, ""))
+    }
+
+    #[test]
+    fn one_file_sets_the_node_and_the_program_however_it_is_written() {
+        let common = "at = 'a:1'\ndata = 'd'\nmax_seats = -1_000\nrange = [1, 2.5]\nsession_timeout = '9s'\n";
+        let plain = format!("{common}cluster_start = 'a:1,b:1'\nhall = 'x,y'\ndry = 'on'");
+        let arrays = format!(
+            "\u{feff}# A\n{common}cluster_start = [\n'a:1', # B\n'b:1',\n]\nhall = ['x', 'y']\ndry = true"
+        );
+        for content in [plain, arrays.replace('\n', "\r\n")] {
+            let args = parse(&content, &[]).unwrap();
+            assert_eq!(
+                (args.max_seats, args.dry, args.range),
+                (-1000, true, vec![1.0, 2.5])
+            );
+            assert_eq!(args.hall, ["x", "y"]);
+            let config = args.node.config().unwrap();
+            assert_eq!(
+                config.start_mode,
+                StartMode::List(vec!["a:1".into(), "b:1".into()])
+            );
+            assert_eq!(config.session_timeout, Duration::from_secs(9));
+
+            let args = parse(&content, &["--hall=z", "--max-seats=7"]).unwrap();
+            assert_eq!((args.max_seats, args.hall), (7, vec!["z".to_owned()]));
+        }
+    }
+
+    #[test]
+    fn a_mistake_is_refused_with_its_line_and_a_suggestion() {
+        for (line, expected) in [
+            ("max_seat = 1", "did you mean max_seats?"),
+            ("max-seats = 1", "did you mean max_seats?"),
+            ("seats = 1", "did you mean max_seats?"),
+            ("cluster = 'a:1,b:1'", "did you mean cluster_start,"),
+            ("cluster_nodes = ['a:1']", "did you mean cluster_start,"),
+            ("join = 'a:1'", "did you mean cluster_start = \"join="),
+            ("help = true", "--help lists the flags"),
+            (
+                "max_seats = 'many'",
+                "invalid value 'many' for '--max-seats",
+            ),
+            ("max_seats = [1, 2]", "one value instead of a list"),
+            ("dry = 'maybe'", "neither true nor false"),
+            ("[hall]", "a table is not allowed"),
+            ("data = ['a', 'b']", "write data = "),
+            ("peers = { dry = true }", "set dry above that line"),
+        ] {
+            let error = parse(&format!("at = 'a:1'\n{line}"), &[]).unwrap_err();
+            assert!(
+                error.starts_with(":2: ") && error.contains(expected),
+                "{line}: {error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! What a supervisor such as systemd expects from a program: a settings file, signals and exit codes.
+//!
+//! `raft_http::Service` does all of this in one call. Use these parts if your program owns its runtime, or has no HTTP
+//! server:
+//!
+//! ```no_run
+//! use std::process::ExitCode;
+//! use raft_actor::service::{Signals, exit_code, parse_args};
+//! use raft_actor::{ConfigArgs, Fatal, Raft};
+//!
+//! #[derive(clap::Parser)]
+//! struct Args {
+//!     #[command(flatten)]
+//!     node: ConfigArgs,
+//! }
+//!
+//! async fn run() -> Result<(), Fatal> {
+//!     let mut signals = Signals::listen()?;
+//!     let config = parse_args::<Args>()?.node.config()?;
+//!     let raft = tokio::select! {
+//!         raft = Raft::start(config) => raft?,
+//!         () = signals.wait_for_shutdown(|| ()) => return Ok(()),
+//!     };
+//!     tokio::select! {
+//!         ended = raft.ended() => Ok(ended?),
+//!         () = signals.wait_for_shutdown(|| ()) => Ok(raft.shutdown().await?),
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> ExitCode {
+//!     let Err(error) = run().await else { return ExitCode::SUCCESS };
+//!     eprintln!("Error: {error}");
+//!     exit_code(error.as_ref())
+//! }
+//! ```
+
+use std::error::Error;
+use std::process::ExitCode;
+use std::{fmt, io};
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+
+pub use crate::config::args::program::{parse_args, parse_args_from};
+use crate::platform::{ReloadSignal, shutdown_signal};
+use crate::{ConfigArgsError, NodeFailure, StartError};
+
+/// The signals with which an operator or a supervisor stops a program, or makes it reload its files.
+pub struct Signals {
+    shutdown: Shared<BoxFuture<'static, ()>>,
+    reload: ReloadSignal,
+}
+
+impl Signals {
+    /// Catches SIGTERM, SIGINT and SIGHUP, so that they no longer end the process. On Windows, it catches ctrl-c,
+    /// ctrl-break, the closing of the console and the shutdown of the system.
+    ///
+    /// # Errors
+    /// The error of the operating system.
+    ///
+    /// # Panics
+    /// If it is called outside a tokio runtime.
+    pub fn listen() -> io::Result<Self> {
+        Ok(Self {
+            shutdown: shutdown_signal()?.boxed().shared(),
+            reload: ReloadSignal::listen()?,
+        })
+    }
+
+    /// Waits until the program is asked to stop, and calls `reload` for each SIGHUP until then. Afterwards, call
+    /// [`Raft::shutdown`](crate::Raft::shutdown), so that a leader hands over. Dropping the future loses no signal.
+    pub async fn wait_for_shutdown(&mut self, mut reload: impl FnMut()) {
+        loop {
+            tokio::select! {
+                () = self.shutdown.clone() => return,
+                () = self.reload.recv() => {
+                    tracing::info!("received SIGHUP");
+                    reload();
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Signals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Signals").finish_non_exhaustive()
+    }
+}
+
+/// Returns the exit code for a program that ends with `error`. It also looks at the sources of the error.
+///
+/// | code | meaning |
+/// |---|---|
+/// | 1 | The node or the program has failed, and a restart can help. |
+/// | 2 | The node cannot start, or the cluster refuses it. Correct the cause before a restart. |
+/// | 3 | The node was removed from the cluster. |
+#[must_use]
+pub fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
+    use NodeFailure::{LostAcknowledged, OldCopy, Refused, Removed};
+    let start = error
+        .downcast_ref()
+        .or(error.downcast_ref::<Box<StartError>>().map(Box::as_ref));
+    match (start, error.downcast_ref()) {
+        (Some(StartError::Departed { .. } | StartError::Node(Removed { .. })), _) => 3.into(),
+        (_, Some(Removed { .. })) => 3.into(),
+        (Some(_), _) | (_, Some(Refused { .. } | LostAcknowledged { .. } | OldCopy { .. })) => {
+            2.into()
+        }
+        _ if error.is::<ConfigArgsError>() => 2.into(),
+        _ => error.source().map_or(ExitCode::FAILURE, exit_code),
+    }
+}
