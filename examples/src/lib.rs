@@ -1,8 +1,7 @@
-//! Code that several examples share: free ports for their nodes, child processes, parts of an HTTP server, and what
-//! differs between systems. `rocks` turns RocksDB into a state machine, and can be copied into other programs.
+//! `rocks` turns RocksDB into a state machine, and can be copied into other programs. The rest finds free ports and
+//! starts processes, for the tests and for `counter`, which kills its own nodes.
 
-mod http;
-mod platform;
+mod deprecated;
 mod processes;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
@@ -12,9 +11,9 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use raft_actor::NodeId;
 
-pub use http::{Signals, strict_api};
-pub use platform::{shutdown_signal, sync_folder};
+pub use deprecated::*;
 pub use processes::{Processes, stdin_lines};
+pub use raft_actor::store::sync_folder;
 
 /// Returns the first of three consecutive free ports.
 ///

@@ -190,6 +190,7 @@ impl<P: Ports> Group<P> {
         }) = self.step(Input::Propose(vec![switch]))
         {
             self.version_upgrade.last_switch = Some((term, to));
+            self.record_version_switch(to);
             tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
         }
     }
@@ -230,10 +231,13 @@ impl<P: Ports> Group<P> {
         self.observer.invalidate_view();
     }
 
-    /// Returns a warning if a switch only waits to be allowed, or if a timer waits for it.
+    /// Returns a warning if this program is too old, if a switch only waits to be allowed, or if a timer waits for it.
     pub(crate) fn upgrade_warning(&self) -> Option<HealthWarning> {
         let progress = &self.view.serving.progress;
-        let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
+        if progress.is_waiting_for_upgrade {
+            return Some(HealthWarning::ProgramTooOld);
+        }
+        let is_behind = progress.supported != progress.versions;
         // A node that replays its log may not have reached the switch yet.
         let is_current = self.view.raft()?.term() == progress.term && self.view.leader().is_some();
         if self.version_upgrade.is_automatic || !is_behind || !is_current {

@@ -46,6 +46,8 @@ impl Cluster {
         let start = async |id| {
             let config = Config::new(id)
                 .peers(peers.clone())
+                .cluster_name("shop")
+                .label("zone", "north")
                 .data_dir(places.data_dir(id));
             let raft = Raft::start(config.automatic_upgrade(false)).await.unwrap();
             let server = raft_http::serve("127.0.0.1:0", &raft, Api::new())
@@ -164,6 +166,23 @@ fn members_and_the_leader_are_changed() {
 
     cluster.until(&["remove", LAST], 0, "Done");
     assert!(wait_for(PATIENCE, || member(2).is_null().then_some(())).is_some());
+}
+
+#[test]
+fn the_status_shows_the_name_the_labels_and_the_version() {
+    let cluster = Cluster::start();
+    for text in [
+        " (shop), term ",
+        "Labels of node 2: zone=north\n",
+        "machine 0, library 0\n",
+        "run `raftctl upgrade` now",
+    ] {
+        cluster.until(&["status"], 0, text);
+    }
+    cluster.until(&["upgrade", "--yes"], 0, "");
+    for text in ["machine 0, library 2\n", "  version switched  "] {
+        cluster.until(&["status"], 0, text);
+    }
 }
 
 #[test]

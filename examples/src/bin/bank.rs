@@ -151,7 +151,10 @@ async fn main() -> Result<()> {
     log.with_env_filter(filter.from_env_lossy()).init();
     println!("{COMMANDS}");
     let db = Db::<Bank>::start_with(config, options()).await?;
-    let (mut lines, mut reports) = (examples::stdin_lines(), JoinSet::new());
+    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+    let input = || std::io::stdin().lines().map_while(Result::ok);
+    std::thread::spawn(move || input().all(|line| sender.blocking_send(line).is_ok()));
+    let mut reports = JoinSet::new();
     loop {
         tokio::select! {
             line = lines.recv(), if reports.len() < MAX_REPORTS => match line {

@@ -139,7 +139,7 @@ fn save_next(folder: &Path, session: SessionId, sequence: u64) -> io::Result<()>
     write!(file, "{session} {sequence}")?;
     file.sync_all()?;
     fs::rename(folder.join("next.new"), folder.join("next"))?;
-    examples::sync_folder(folder)
+    raft_actor::store::sync_folder(folder)
 }
 
 fn run_parent() -> Result<()> {

@@ -5,12 +5,12 @@
 //! when all nodes restart.
 
 use std::io;
-use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use raft_actor::testing::TestCluster;
 use raft_actor::{
-    ApplyError, Config, EntryContext, NodeId, Raft, SnapshotWriter, StateMachine, read_snapshot,
+    ApplyError, EntryContext, NodeId, Raft, SnapshotWriter, StateMachine, read_snapshot,
     write_snapshot,
 };
 
@@ -44,12 +44,10 @@ impl StateMachine for Dinner {
 }
 
 /// Starts three nodes in this process. Each has its own address and data folder, as it would on a machine of its own.
-async fn start(first_port: u16, folder: &Path) -> Result<Vec<(NodeId, Raft)>> {
+async fn start(cluster: &TestCluster) -> Result<Vec<(NodeId, Raft)>> {
     let mut nodes = Vec::new();
-    for (id, _) in examples::peers(first_port) {
-        let config = Config::new(id)
-            .peers(examples::peers(first_port))
-            .data_dir(folder.join(format!("node{id}")));
+    for id in [1, 2, 3].map(NodeId) {
+        let config = cluster.config(id);
         nodes.push((id, Raft::start_with(config, Dinner::default()).await?));
     }
     Ok(nodes)
@@ -64,10 +62,10 @@ async fn propose((id, node): &(NodeId, Raft), restaurant: &str) -> Result<String
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     Args::parse();
-    let folder = tempfile::tempdir()?;
-    let first_port = examples::free_ports()?;
+    // It provides the settings of three nodes, with temporary data folders.
+    let cluster = TestCluster::new(3)?;
 
-    let mut nodes = start(first_port, folder.path()).await?;
+    let mut nodes = start(&cluster).await?;
     let (one, two, three) = tokio::try_join!(
         propose(&nodes[0], "the noodle bar"),
         propose(&nodes[1], "the pizzeria"),
@@ -89,7 +87,7 @@ async fn main() -> Result<()> {
         node.shutdown().await?;
     }
     println!("restarting all nodes");
-    let nodes = start(first_port, folder.path()).await?;
+    let nodes = start(&cluster).await?;
     for (id, node) in &nodes {
         let read = node.read(|dinner: &Dinner| dinner.0.clone()).await?;
         let restaurant = read.value.context("the result was lost")?;

@@ -2,32 +2,17 @@
 //!
 //! This file is the application. What every user of RocksDB needs is in `../rocks.rs`.
 
-use std::io;
+use std::process::ExitCode;
 
-use anyhow::Context as _;
-use clap::Parser;
 use examples::rocks::{Application, Pinned, Rocks, Transaction};
-use raft_actor::{ApplyError, ConfigArgs, EntryContext, Fatal, OnDisk, Raft};
-use raft_http::{HttpArgs, Server};
+use raft_actor::{ApplyError, EntryContext, Fatal, OnDisk};
+use raft_http::{Api, Service};
 use rocksdb::{Direction, IteratorMode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
 
 /// The most documents that one search returns.
 const MAX_FOUND: usize = 100;
-
-/// Runs one node of a document store, with an HTTP server.
-#[derive(Parser)]
-#[command(name = "documents", next_line_help = true)]
-#[command(mut_arg("http", |flag| flag.required(true)))]
-struct Args {
-    #[command(flatten)]
-    node: ConfigArgs,
-    #[command(flatten)]
-    server: HttpArgs,
-}
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Command {
@@ -43,7 +28,6 @@ enum Command {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 enum Query {
     Get {
         id: String,
@@ -144,36 +128,15 @@ fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
     }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> anyhow::Result<()> {
-    let mut signals = examples::Signals::listen()?;
-    let args = Args::parse();
-    let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
-    let log = tracing_subscriber::fmt()
-        .with_writer(io::stderr)
-        // The program outlives its terminal. Reporting a failed write there would panic.
-        .log_internal_errors(false)
-        .with_ansi(io::IsTerminal::is_terminal(&io::stderr()));
-    log.with_env_filter(filter.from_env_lossy()).init();
-    let config = args.node.config()?;
-
-    // The server comes first, so that it answers `/livez` while the node starts.
-    let server = Server::bind(args.server.config()?.context("--http is missing")?)?;
-    let raft = tokio::select! {
-        raft = Raft::start_with(config, OnDisk::<Rocks<Documents>>::new()) => raft?,
-        () = signals.wait_for_shutdown(&server) => return Ok(()),
-    };
-    let api = examples::strict_api::<OnDisk<Rocks<Documents>>>()
-        .blocking_queries(|db: &Rocks<Documents>| Ok(db.pin()), answer);
-    server.attach(&raft, api).await?;
-    println!("serving {}/v1/", server.url());
-
-    let result = tokio::select! {
-        () = signals.wait_for_shutdown(&server) => raft.shutdown().await,
-        result = raft.ended() => result,
-    };
-    server.shutdown().await;
-    Ok(result?)
+fn main() -> ExitCode {
+    let code = Service::from_args()
+        .on_serving(|_, server| println!("serving {}/v1/", server.url()))
+        .run(OnDisk::<Rocks<Documents>>::new(), |_| {
+            Api::of::<OnDisk<Rocks<Documents>>>()
+                .blocking_queries(|db: &Rocks<Documents>| Ok(db.pin()), answer)
+        });
+    // Scripts for earlier versions expect 1 for every failure. Your own program should return `code`.
+    u8::from(code != ExitCode::SUCCESS).into()
 }
 
 #[cfg(test)]

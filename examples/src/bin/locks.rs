@@ -152,7 +152,9 @@ async fn main() -> Result<()> {
     log.with_max_level(LevelFilter::WARN).init();
     println!("{COMMANDS}");
     let raft = Raft::start_with(config, Locks::default()).await?;
-    let mut lines = examples::stdin_lines();
+    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+    let input = || std::io::stdin().lines().map_while(Result::ok);
+    std::thread::spawn(move || input().all(|line| sender.blocking_send(line).is_ok()));
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,

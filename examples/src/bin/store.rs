@@ -172,7 +172,7 @@ impl FileStore {
         file.write_all(&rmp_serde::to_vec(&content).map_err(io::Error::other)?)?;
         file.sync_all()?;
         fs::rename(temporary, self.dir.join(number.to_string()))?;
-        examples::sync_folder(&self.dir)
+        raft_actor::store::sync_folder(&self.dir)
     }
 }
 

@@ -14,7 +14,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser;
-use raft_actor::{Config, NodeId, Position, Raft, Update, Updates};
+use raft_actor::testing::TestCluster;
+use raft_actor::{NodeId, Position, Raft, Update, Updates};
 
 /// Three nodes with a worker that follows the log and, after a restart, continues where it stopped.
 #[derive(Parser)]
@@ -81,22 +82,16 @@ impl Worker {
     }
 }
 
-async fn start(id: NodeId, first_port: u16, folder: &Path) -> Result<Raft> {
-    let config = Config::new(id)
-        .peers(examples::peers(first_port))
-        .data_dir(folder.join(format!("node{id}")));
-    Ok(Raft::start(config).await?)
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     Args::parse();
     let folder = tempfile::tempdir()?;
-    let first_port = examples::free_ports()?;
+    // It provides the settings of three nodes, with temporary data folders.
+    let cluster = TestCluster::new(3)?;
     let outbox = folder.path().join("outbox");
-    let one = start(NodeId(1), first_port, folder.path()).await?;
-    let two = start(NodeId(2), first_port, folder.path()).await?;
-    let three = start(NodeId(3), first_port, folder.path()).await?;
+    let one = Raft::start(cluster.config(NodeId(1))).await?;
+    let two = Raft::start(cluster.config(NodeId(2))).await?;
+    let three = Raft::start(cluster.config(NodeId(3))).await?;
 
     let mut worker = Worker::start(&three, &outbox).await?;
     for n in 1..=ORDERS_BEFORE_STOP {
@@ -113,7 +108,7 @@ async fn main() -> Result<()> {
     }
     println!("{} more orders were committed", ORDERS - ORDERS_BEFORE_STOP);
 
-    let three = start(NodeId(3), first_port, folder.path()).await?;
+    let three = Raft::start(cluster.config(NodeId(3))).await?;
     println!("restarted node 3");
     let mut worker = Worker::start(&three, &outbox).await?;
     for _ in ORDERS_BEFORE_STOP + 1..=ORDERS {

@@ -179,9 +179,11 @@ pub enum HealthWarning {
     /// The cluster could use newer versions, but [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is
     /// off. A new cluster then fires no timers.
     #[error(
-        "the cluster uses old versions, because `automatic_upgrade` is off{}: when you no longer need to roll back, run \
-         `raftctl upgrade`",
-        if *.fires_timers { "" } else { ", and fires no timers" }
+        "the cluster uses old versions, because `automatic_upgrade` is off{}",
+        match .fires_timers {
+            true => ": when you no longer need to roll back, run `raftctl upgrade`",
+            false => ", and fires no timers: run `raftctl upgrade` now, unless you may still roll back to a release without timers",
+        }
     )]
     #[non_exhaustive]
     UpgradeNotAllowed {
@@ -248,6 +250,14 @@ pub enum HealthWarning {
     )]
     #[non_exhaustive]
     DatabaseLocked,
+    /// This node's program does not support the [version](crate::VersionStatus) that the cluster uses. The node keeps
+    /// voting and storing entries, but applies none, and is not ready.
+    #[error(
+        "this node applies no commands, because its program is too old for the version that the cluster uses: start it \
+         with the newer program, and keep its data folder"
+    )]
+    #[non_exhaustive]
+    ProgramTooOld,
 }
 
 fn describe_database_damage(can_rebuild: bool, can_be_replaced: bool) -> &'static str {

@@ -59,12 +59,15 @@ pub enum HistoryKind {
     ConnectionRegained = 7,
     /// The node was added or removed, or its role or priority has changed.
     MemberChanged = 8,
+    /// The node has appended the entry that switches the cluster to newer [versions](crate::VersionStatus).
+    VersionSwitched = 9,
 }
 
 use HistoryKind::*;
 
 /// The kinds that a node shares if they are about itself. Each node observes the other kinds on its own.
-const SHARED_KINDS: [HistoryKind; 5] = [
+const SHARED_KINDS: [HistoryKind; 6] = [
+    VersionSwitched,
     Election,
     Transfer,
     SteppedDown,
@@ -276,6 +279,15 @@ impl<P: Ports> Group<P> {
             };
             self.record(MemberChanged, id, &format!("node {id} {change}"), None);
         }
+    }
+
+    pub(crate) fn record_version_switch(&mut self, to: crate::ledger::Versions) {
+        self.record(
+            VersionSwitched,
+            self.view.id,
+            &format!("all members support {to}"),
+            None,
+        );
     }
 
     pub(crate) fn record_snapshot_taken(&mut self, last: LogId, took: Duration) {

@@ -131,6 +131,7 @@ impl<P: Ports> Group<P> {
         let listed = status.members.iter().filter(is_listed);
         let commits = listed.clone().filter_map(|it| answer_of(it.id));
         let commit = commits.fold(status.commit, |max, (_, it)| max.max(it.commit));
+        let progress = self.ports.applied();
         let report = |member: &MemberStatus| {
             let (id, answer) = (member.id, answer_of(member.id));
             let summary = answer.map(|(_, summary)| summary);
@@ -158,7 +159,7 @@ impl<P: Ports> Group<P> {
                     .record
                     .has_connected
                     .then(|| Versions::of(peer.abilities)),
-                None => (id == status.id).then(|| self.ports.applied().supported),
+                None => (id == status.id).then_some(progress.supported),
             };
             MemberReport {
                 id,
@@ -171,6 +172,10 @@ impl<P: Ports> Group<P> {
                     Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
                     None => id == status.id && self.is_damaged(),
                 },
+                is_too_old: versions.is_some_and(|it| {
+                    !it.supports(progress.versions)
+                        || progress.is_waiting_for_upgrade && progress.supported.supports(it)
+                }),
                 unreachable_for: view.unreachable_for,
                 lag: view.lag,
                 round_trip: view.round_trip,
@@ -193,6 +198,8 @@ impl<P: Ports> Group<P> {
         let resources = self.reporter.resources.clone().or(unmeasured);
         ClusterReport {
             time,
+            cluster_name: Some(self.view.config.cluster_name.clone())
+                .filter(|name| !name.is_empty()),
             health: self.observer.shared.health(),
             missing_leader: self.observer.shared.missing_leader(),
             versions: self.version_status(),

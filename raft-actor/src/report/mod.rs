@@ -62,6 +62,8 @@ pub struct ClusterReport {
     pub time: SystemTime,
     /// What this node knows by itself, such as the cluster id, the leader, the term and its own indexes.
     pub status: NodeStatus,
+    /// The [name of the cluster](crate::Config::cluster_name) in this node's settings, if it has one.
+    pub cluster_name: Option<String>,
     /// Whether this node can serve requests.
     pub health: Health,
     /// Why there is no leader.
@@ -104,6 +106,8 @@ pub struct MemberReport {
     pub unhealthy: Option<UnhealthyReason>,
     /// Whether the member's log or snapshot has damage that it has not repaired. It can be healthy in spite of that.
     pub is_damaged: bool,
+    /// Whether the member's program is too old for the versions that the cluster uses, so that it applies nothing.
+    pub is_too_old: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.

@@ -11,7 +11,7 @@ use actix::Message;
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, NodeId};
 use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver, lock};
-use raft_storage::{Snapshots as _, folder_bytes};
+use raft_storage::{FolderSpace, Snapshots as _, folder_bytes};
 
 use crate::HealthWarning;
 use crate::group::event::Event;
@@ -28,8 +28,10 @@ pub struct NodeResources {
     pub age: Duration,
     /// Problems that do not stop the node but need an operator's attention.
     pub warnings: Vec<HealthWarning>,
-    /// The disk space that the data folder uses apart from the snapshot, or `None` without a data folder.
+    /// The disk space that the data folder uses apart from the snapshot and the database, or `None` without a data folder.
     pub log_bytes: Option<u64>,
+    /// The size of the state machine's database, if it has one.
+    pub database_bytes: Option<u64>,
     /// The size of the latest snapshot, if there is one.
     pub snapshot_bytes: Option<u64>,
     /// The space that is left on the disk of the data folder.
@@ -73,12 +75,16 @@ impl Shell {
             let measured = actix_rt::task::spawn_blocking(move || {
                 let snapshot = snapshot.and_then(|last| snapshots.open(last).ok());
                 let snapshot_bytes = snapshot.map(|source| source.info().bytes);
+                let space = folder.as_deref().and_then(FolderSpace::measure);
+                let database_bytes = space.map(|it| it.database_bytes).filter(|bytes| *bytes > 0);
+                let other_bytes = snapshot_bytes.unwrap_or(0) + database_bytes.unwrap_or(0);
                 let used = folder.as_deref().map(folder_bytes);
                 NodeResources {
                     age: Duration::ZERO,
                     checked_ago: None,
                     warnings,
-                    log_bytes: used.map(|used| used.saturating_sub(snapshot_bytes.unwrap_or(0))),
+                    log_bytes: used.map(|used| used.saturating_sub(other_bytes)),
+                    database_bytes,
                     snapshot_bytes,
                     free_bytes: folder
                         .as_deref()

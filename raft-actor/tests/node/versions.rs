@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raft_actor::{
-    ApplyError, CommandError, EntryContext, NodeId, NotReady, ProposeError, Raft, SnapshotCheck,
-    SnapshotWriter, StateMachine, VersionStatus, read_snapshot, write_snapshot,
+    ApplyError, CommandError, EntryContext, HealthWarning, NodeId, NotReady, ProposeError, Raft,
+    SnapshotCheck, SnapshotWriter, StateMachine, VersionStatus, read_snapshot, write_snapshot,
 };
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -179,6 +179,19 @@ async fn an_old_program_waits_until_it_is_replaced() {
         })
         .await;
         assert!(health.live && !health.ready, "{health:?}");
+        wait_for("the cause in the warnings and the reports", async || {
+            let warnings = nodes[2].health_warnings().await.unwrap();
+            let mut is_named = matches!(warnings[..], [HealthWarning::ProgramTooOld { .. }]);
+            for node in &nodes {
+                let members = node.report().await.unwrap().members;
+                is_named &= members
+                    .iter()
+                    .map(|it| it.is_too_old)
+                    .eq([false, false, true]);
+            }
+            is_named.then_some(())
+        })
+        .await;
         assert!(
             matches!(health.why, Some(NotReady::Lagging { .. })),
             "{health:?}"

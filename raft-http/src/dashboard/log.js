@@ -85,6 +85,7 @@ function showStorage({ node }) {
   const size = node.snapshot_bytes === null ? "" : `${formatBytes(node.snapshot_bytes)}, `;
   const facts = {
     "Log": formatBytes(node.log_bytes),
+    ...node.database_bytes ? { "Database": formatBytes(node.database_bytes) } : {},
     "Snapshot": node.snapshot ? `${size}up to ${formatCount(node.snapshot)}` : "none yet",
     "Disk free": formatBytes(node.free_bytes),
   };

@@ -49,7 +49,8 @@ function showReport(report) {
   const works = tolerance.voters > 0 && tolerance.healthy >= tolerance.needed && !/ has failed/.test(report.verdict);
   showVerdict(report.verdict, !works ? "bad" : isHealthy && node.leader ? "good" : "warn", report.reason);
   show("connection", span("dot good", `Live from node ${node.id}`));
-  show("cluster", ...node.cluster ? ["cluster ", span("mono", node.cluster.slice(0, 8))] : []);
+  const name = `${node.cluster_name ?? "cluster"} `;
+  show("cluster", ...node.cluster ? [name, span("mono", node.cluster.slice(0, 8))] : []);
   // An ordinary election ends before anyone could read the advice.
   showAdvice(works ? null : node.missing_leader, tolerance.needed - tolerance.healthy);
   show("warnings", ...node.warnings.map(text => element("li", {}, sentence(text))));

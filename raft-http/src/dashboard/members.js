@@ -78,6 +78,7 @@ function showDiagram({ members, node }) {
  */
 function describeState(member, report) {
   const percent = snapshotPercent(member);
+  if (member.too_old && member.state !== "unreachable") return "Program too old";
   if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
   switch (member.state) {
     case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
@@ -93,14 +94,18 @@ function describeState(member, report) {
  */
 function showMembers(report, hasActions) {
   show("members-title", report.members.length > MAX_LABELLED_MEMBERS ? `${report.members.length} members` : "Members");
-  show("committed", `term ${report.node.term} · committed up to ${formatCount(report.commit)}`);
+  const { term, versions } = report.node, version = versions.waits_for_program ? "" : `version ${versions.machine} · `;
+  show("committed", `${version}term ${term} · committed up to ${formatCount(report.commit)}`);
   show("member-rows", ...report.members.map(member => {
     const { id, role } = member, tone = toneOf(member), age = member.age_ms ?? 0;
     const isOld = age > OLD_MS && member.disk_sync_ms !== null;
     const button = { class: "more", "aria-label": `Actions for node ${id}`, "aria-haspopup": "dialog" };
+    const labels = Object.entries(member.labels).filter(([name]) => name !== "url").map(it => it.join("=")).join(" ");
+    const address = element("span", { class: "address mono muted", title: labels },
+      member.address, labels ? element("br") : "", labels);
     return element("tr", { "data-node": id },
       element("th", { scope: "row" },
-        span("who", span(`id ${classesOf(member)}`, id), span("address mono muted", member.address))),
+        span("who", span(`id ${classesOf(member)}`, id), address)),
       cell(role === "leader" ? "accent" : "", capitalize(role)),
       cell("", element("span", { class: `tag ${tone}`, title: member.reason ?? "" }, describeState(member, report))),
       cell("right", lagBar(member.lag, tone === "good" ? "" : tone)),

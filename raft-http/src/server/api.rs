@@ -17,8 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::Right;
 use super::dashboard::Dashboard;
+use super::{Right, strict};
 use crate::wire::{Applied, Base64, Code, Json, Problem};
 
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its
@@ -32,6 +32,14 @@ pub trait Codec: Send + Sync + 'static {
     /// # Errors
     /// Why the JSON is not a command. The client receives this text with the status 400.
     fn encode(&self, command: &Json) -> Result<Propose, String>;
+
+    /// Like [`encode`](Self::encode), but for an API that is [strict](Api::strict). The default calls `encode`.
+    ///
+    /// # Errors
+    /// Why the JSON is not a command, for example because it has an unknown field.
+    fn encode_strictly(&self, command: &Json) -> Result<Propose, String> {
+        self.encode(command)
+    }
 
     /// Converts a command of the log to JSON. With `None`, clients receive it as bytes.
     fn decode_command(&self, command: &Bytes) -> Option<Json>;
@@ -71,6 +79,11 @@ impl<M: StateMachine> Codec for TypedCodec<M> {
         TypedRaft::<M>::proposal(&command).map_err(|error| error.to_string())
     }
 
+    fn encode_strictly(&self, command: &Json) -> Result<Propose, String> {
+        TypedRaft::<M>::proposal(&strict::parse_command(command)?)
+            .map_err(|error| error.to_string())
+    }
+
     fn decode_command(&self, command: &Bytes) -> Option<Json> {
         message_pack_to_json::<M::Command>(command)
     }
@@ -91,7 +104,9 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 }
 
 type QueryFuture = BoxFuture<'static, Result<ReadValue<Json>, Problem>>;
-type QueryFn = dyn Fn(&Raft, &Json, Consistency) -> Result<QueryFuture, Problem> + Send + Sync;
+/// The last argument says whether unknown fields are refused.
+type QueryFn =
+    dyn Fn(&Raft, &Json, Consistency, bool) -> Result<QueryFuture, Problem> + Send + Sync;
 
 /// How many queries can have a pinned state, or an answer that does not count towards the limit of memory yet.
 const MAX_RUNNING_QUERIES: usize = 16;
@@ -120,9 +135,12 @@ async fn send<S: 'static, T: Send + 'static>(
         .unwrap_or(Err(ReadError::NodeEnded))
 }
 
-fn parse_query<Q: DeserializeOwned>(query: &Json) -> Result<Q, Problem> {
+fn parse_query<Q: DeserializeOwned>(query: &Json, is_strict: bool) -> Result<Q, Problem> {
     let invalid = |why| Problem::new(Code::Invalid, format_args!("the query is invalid: {why}"));
-    query.parse().map_err(invalid)
+    match is_strict {
+        true => strict::parse(query).map_err(invalid),
+        false => query.parse().map_err(|error| invalid(error.to_string())),
+    }
 }
 
 fn answer_to_json(answer: &impl Serialize) -> Result<Json, Problem> {
@@ -154,6 +172,7 @@ fn query_failed(why: impl std::fmt::Display) -> Problem {
 /// ```
 pub struct Api {
     codec: Box<dyn Codec>,
+    pub(super) is_strict: bool,
     pub(super) query: Option<Box<QueryFn>>,
     pub(super) routes: Vec<(Right, Router)>,
     pub(super) dashboard: Option<Dashboard>,
@@ -168,7 +187,7 @@ impl Api {
     }
 
     /// Converts JSON to the commands of the state machine `M`, and its responses to JSON. JSON that is not a command is
-    /// refused before it reaches the log.
+    /// refused before it reaches the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
     #[must_use]
     pub fn of<M: StateMachine>() -> Self {
         Self::with_codec(TypedCodec::<M>(PhantomData))
@@ -179,10 +198,22 @@ impl Api {
     pub fn with_codec(codec: impl Codec) -> Self {
         Self {
             codec: Box::new(codec),
+            is_strict: false,
             query: None,
             routes: Vec::new(),
             dashboard: Some(Dashboard::default()),
         }
+    }
+
+    /// Refuses a command or a query that has an unknown field, such as a misspelt condition. The response has the status
+    /// 400, and names the field. Commands in the log can still have the fields of a newer version.
+    ///
+    /// A query type with `#[serde(tag)]`, `#[serde(untagged)]` or `#[serde(flatten)]` also needs
+    /// `#[serde(deny_unknown_fields)]`. Do not put that attribute on commands.
+    #[must_use]
+    pub fn strict(mut self) -> Self {
+        self.is_strict = true;
+        self
     }
 
     /// Answers `POST /v1/queries` with `answer`, which receives the state machine and the body of the request. No
@@ -199,8 +230,12 @@ impl Api {
             Arc::new(answer),
             Arc::new(Semaphore::new(MAX_RUNNING_QUERIES)),
         );
-        self.query = Some(Box::new(move |raft, query, consistency| {
-            let (query, raft, permits) = (parse_query(query)?, raft.clone(), Arc::clone(&permits));
+        self.query = Some(Box::new(move |raft, query, consistency, is_strict| {
+            let (query, raft, permits) = (
+                parse_query(query, is_strict)?,
+                raft.clone(),
+                Arc::clone(&permits),
+            );
             let (answer, free) = (Arc::clone(&answer), Arc::clone(&permits));
             // Any number of reads can be confirmed together. Those that then find no permit wait for one.
             let read = Read::new(move |machine| match free.try_acquire_owned() {
@@ -250,8 +285,8 @@ impl Api {
     {
         let (pin, answer) = (Arc::new(pin), Arc::new(answer));
         let permits = Arc::new(Semaphore::new(MAX_RUNNING_QUERIES));
-        self.query = Some(Box::new(move |raft, query, consistency| {
-            let (query, raft) = (parse_query(query)?, raft.clone());
+        self.query = Some(Box::new(move |raft, query, consistency, is_strict| {
+            let (query, raft) = (parse_query(query, is_strict)?, raft.clone());
             let (pin, answer) = (Arc::clone(&pin), Arc::clone(&answer));
             let permits = Arc::clone(&permits);
             Ok(Box::pin(async move {
@@ -326,7 +361,10 @@ impl Api {
                 "the program panicked while it encoded the command",
             )
         };
-        let encoded = catch_unwind(AssertUnwindSafe(|| self.codec.encode(command)));
+        let encoded = catch_unwind(AssertUnwindSafe(|| match self.is_strict {
+            true => self.codec.encode_strictly(command),
+            false => self.codec.encode(command),
+        }));
         encoded.map_err(panicked)?.map_err(invalid)
     }
 

@@ -138,6 +138,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
     wire::NodeReport {
         id: status.id.to_string(),
         cluster: status.cluster.map(|id| id.to_string()),
+        cluster_name: report.cluster_name.clone(),
         role: role.to_owned(),
         not_ready: report.health.why.as_ref().map(ToString::to_string),
         leader: status.leader.map(|id| id.to_string()),
@@ -162,6 +163,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             .chain(node.token_file.as_ref().and_then(|file| file.warning()))
             .collect(),
         log_bytes: resources.log_bytes,
+        database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,
         free_bytes: resources.free_bytes,
         checked_ago_ms: resources.checked_ago.map(whole_ms),
@@ -224,6 +226,8 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         },
         reason: member.unhealthy.as_ref().map(ToString::to_string),
         damaged: Some(member.is_damaged),
+        too_old: Some(member.is_too_old),
+        labels: member.labels.clone(),
         unreachable_ms: member.unreachable_for.map(whole_ms),
         lag: member.lag,
         round_trip_ms: member.round_trip.map(ms),
@@ -303,6 +307,9 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
     let problem = match member.state {
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
+        _ if member.too_old == Some(true) => {
+            "runs a program that is too old for the cluster's version: start the newer one"
+        }
         _ if missing_mib > 0 => {
             &format!("lacks disk space for a snapshot: free {missing_mib} MiB more on its disk")
         }

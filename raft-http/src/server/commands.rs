@@ -430,7 +430,7 @@ async fn query(
         Consistency::Linearizable
     };
     let (query, cluster) = (body.json()?, node.cluster().await?);
-    let read = answer(&node.raft, &query, consistency)?.await?;
+    let read = answer(&node.raft, &query, consistency, node.api.is_strict)?.await?;
     Ok(Reply(Answer {
         index: read.index.0,
         position: cluster.qualify(read.index),

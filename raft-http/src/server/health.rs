@@ -70,30 +70,36 @@ async fn livez(State(shared): State<Arc<Shared>>) -> Result<&'static str, Proble
 
 /// Whether the node knows a leader and has recent data
 #[utoipa::path(get, path = "/readyz", responses((status = 200, description = "The node is ready", body = String)))]
-async fn readyz(node: Node) -> Result<&'static str, Problem> {
+async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'static str, Problem> {
     let Err(mut problem) = check_ready(&node).await else {
-        return Ok("ready\n");
+        return shared.check_prepared().map(|()| "ready\n");
     };
     if problem.code == Code::NotReady
         && let Ok(Ok(report)) = tokio::time::timeout(HEALTH_TIMEOUT, node.raft.local_report()).await
         && let warnings = report.resources.unwrap_or_default().warnings
-        && let Some(lock) =
-            (warnings.iter()).find(|it| matches!(it, HealthWarning::DatabaseLocked { .. }))
+        && let Some(cause) = warnings.iter().find(|it| stops_applying(it))
     {
-        problem.detail += &format!(": {lock}");
+        problem.detail += &format!(": {cause}");
     }
     Err(problem)
 }
 
+fn stops_applying(warning: &HealthWarning) -> bool {
+    matches!(
+        warning,
+        HealthWarning::DatabaseLocked { .. } | HealthWarning::ProgramTooOld { .. }
+    )
+}
+
 /// Whether the node is the leader, and ready
 #[utoipa::path(get, path = "/leader", responses((status = 200, description = "The node leads", body = String)))]
-async fn leader(node: Node) -> Result<&'static str, Problem> {
+async fn leader(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'static str, Problem> {
     match check_ready(&node).await?.leader {
         Some(leader) if leader != node.id => Err(Problem::new(
             Code::NotLeader,
             format_args!("node {leader} leads"),
         )),
-        _ => Ok("leader\n"),
+        _ => shared.check_prepared().map(|()| "leader\n"),
     }
 }
 

@@ -33,6 +33,9 @@ mod prediction;
 mod request;
 mod response;
 mod routes;
+#[cfg(feature = "cli")]
+mod service;
+mod strict;
 mod tls;
 mod tokens;
 
@@ -51,6 +54,8 @@ pub use axum;
 pub use config::{HttpConfig, ServeError};
 pub use node::NodeHandle;
 use node::{Node, Shared};
+#[cfg(feature = "cli")]
+pub use service::Service;
 
 /// Serves `node` at an address, or with an [`HttpConfig`]. This is [`Server::bind`] followed by [`Server::attach`].
 ///

@@ -1,5 +1,6 @@
 //! The node that a server serves, and the ids that name its cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use actix::Addr;
@@ -63,6 +64,8 @@ pub(super) struct Shared {
     pub(super) stop: watch::Sender<bool>,
     /// The bytes that the bodies of requests and responses may still occupy.
     pub(super) body_budget: Arc<Semaphore>,
+    /// Set until the startup code of a service has finished. Meanwhile, the server answers only operators.
+    pub(super) is_preparing: AtomicBool,
     node: OnceLock<Node>,
 }
 
@@ -73,12 +76,21 @@ impl Shared {
             url,
             stop: watch::Sender::new(false),
             body_budget: Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
+            is_preparing: AtomicBool::new(false),
             node: OnceLock::new(),
         })
     }
 
     pub(super) fn metrics(&self) -> Option<&HttpMetrics> {
         self.node.get().map(|node| &node.metrics)
+    }
+
+    pub(super) fn check_prepared(&self) -> Result<(), Problem> {
+        let detail = "the program is running its startup code, or waits for a leader to do so: try again later";
+        match self.is_preparing.load(Ordering::Acquire) {
+            true => Err(Problem::new(Code::Starting, detail)),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn node(&self) -> Result<&Node, Problem> {

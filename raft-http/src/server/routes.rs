@@ -116,29 +116,30 @@ async fn guard(
     let is_open =
         shared.access.keeps_own_routes_open && matches!(group, Group::Metrics | Group::Own);
     let peer = request.extensions().get::<Peer>();
-    let is_refused =
-        peer.is_some_and(|peer| peer.is_over_limit) && matches!(group, Group::Clients | Group::Own);
+    let admitted = match group {
+        Group::Operators | Group::Metrics => Ok(()),
+        _ if peer.is_some_and(|peer| peer.is_over_limit) => Err(Problem::new(
+            Code::Busy,
+            "the server has too many connections: try again later",
+        )),
+        _ => shared.check_prepared(),
+    };
     let revocable = shared
         .access
         .token_file
         .as_ref()
         .map(|_| Credentials::of(&request));
     let mut client = None;
-    let response = match shared
+    let authorized = shared
         .access
-        .authorize(&request, right, is_open, &mut client)
-    {
-        Err(problem) => problem.into_response(),
-        Ok(()) if is_refused => {
-            let busy = Problem::new(
-                Code::Busy,
-                "the server has too many connections: try again later",
-            );
-            match wants_events(request.headers()) && request.method() == http::Method::GET {
-                true => events::refuse(busy),
-                false => busy.into_response(),
-            }
+        .authorize(&request, right, is_open, &mut client);
+    let response = match authorized.and(admitted) {
+        Err(problem)
+            if wants_events(request.headers()) && request.method() == http::Method::GET =>
+        {
+            events::refuse(problem)
         }
+        Err(problem) => problem.into_response(),
         Ok(()) if group == Group::Own => Box::pin(run_own_route(&shared, request, next))
             .await
             .into_response(),

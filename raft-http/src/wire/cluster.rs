@@ -3,6 +3,8 @@
 //! Durations are in milliseconds, and times are milliseconds since 1970 on the clock of the node that answers. A value
 //! that is not known is `null`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 wire_types! {
@@ -12,6 +14,8 @@ wire_types! {
         pub id: String,
         /// The id of the cluster, once it has formed.
         pub cluster: Option<String>,
+        /// The name of the cluster, if the node's settings have one.
+        pub cluster_name: Option<String>,
         /// `leader`, `follower` or `candidate`.
         pub role: String,
         /// Why the node should not receive requests, or `null` if it is ready.
@@ -40,6 +44,8 @@ wire_types! {
         pub warnings: Vec<String>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
+        /// The size of the state machine's database, if it has one.
+        pub database_bytes: Option<u64>,
         /// The size of the snapshot.
         pub snapshot_bytes: Option<u64>,
         /// The free space on the disk of the data folder.
@@ -136,6 +142,11 @@ wire_types! {
         pub reason: Option<String>,
         /// Whether the member's log or snapshot has damage that it has not repaired. Its `warnings` say what to do.
         pub damaged: Option<bool>,
+        /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
+        pub too_old: Option<bool>,
+        /// The labels that the member publishes.
+        #[serde(default)]
+        pub labels: BTreeMap<String, String>,
         /// How long the member has been unreachable.
         pub unreachable_ms: Option<u64>,
         /// The number of entries by which the member is behind.
@@ -172,7 +183,7 @@ wire_types! {
         /// When the event happened.
         pub time_ms: u64,
         /// `election`, `transfer`, `stepped_down`, `connection_lost`, `connection_regained`, `member_changed`,
-        /// `snapshot_taken` or `snapshot_installed`.
+        /// `snapshot_taken`, `snapshot_installed` or `version_switched`.
         pub kind: String,
         /// The node that the event is about, such as the new leader.
         pub node: String,

@@ -12,4 +12,6 @@ mod limits;
 mod log;
 mod operation;
 mod queries;
+#[cfg(feature = "cli")]
+mod service;
 mod support;

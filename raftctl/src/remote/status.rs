@@ -155,15 +155,47 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
     warnings
 }
 
-/// Says when the background check of each listed node last finished.
-fn describe_checks(cluster: &Cluster<'_>) -> String {
+/// Describes the versions, the labels, the size of each listed node's database, and when its background check last
+/// finished.
+fn describe_details(cluster: &Cluster<'_>) -> String {
+    let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
+    // A node whose program is too old has not applied the latest switch.
+    let versions = nodes
+        .clone()
+        .map(|node| (node.versions.machine, node.versions.library));
+    let (machine, library) = versions.max().unwrap_or_default();
+    let mut lines = vec![format!(
+        "Version in use: machine {machine}, library {library}"
+    )];
+    let mut add = |title: &str, items: Vec<String>| {
+        lines.extend(
+            (!items.is_empty()).then(|| printable(&format!("{title}: {}", items.join(", ")))),
+        );
+    };
+    for member in &report.members {
+        let labels = member.labels.iter().filter(|(name, _)| *name != "url");
+        add(
+            &format!("Labels of node {}", member.id),
+            labels
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect(),
+        );
+    }
+    let sizes = nodes.clone().filter_map(|node| {
+        Some(format!(
+            "{} on node {}",
+            text::size(node.database_bytes?),
+            node.id
+        ))
+    });
+    add("Database", sizes.collect());
     let checks = nodes.map(|node| match node.checked_ago_ms {
         Some(age) => format!("{} ago on node {}", duration(age), node.id),
         None => format!("not yet on node {}", node.id),
     });
-    let checks = checks.collect::<Vec<_>>().join(", ");
-    printable(&format!("Checked for damage: {checks}"))
+    add("Checked for damage", checks.collect());
+    lines.join("\n")
 }
 
 fn describe(cluster: &Cluster<'_>) -> String {
@@ -211,7 +243,7 @@ fn describe(cluster: &Cluster<'_>) -> String {
             ],
             rows,
         ),
-        describe_checks(cluster),
+        describe_details(cluster),
     ];
 
     let events = &report.history[report.history.len().saturating_sub(SHOWN_EVENTS)..];
@@ -234,8 +266,12 @@ fn describe(cluster: &Cluster<'_>) -> String {
     // humantime cannot print a time after the year 9999.
     let time = UNIX_EPOCH + Duration::from_millis(report.time_ms.min(250_000_000_000_000));
     parts.push(printable(&format!(
-        "Cluster {:.8}, term {}, commit {}, as seen by node {} at {}",
+        "Cluster {:.8}{}, term {}, commit {}, as seen by node {} at {}",
         or_dash(node.cluster.as_ref()),
+        node.cluster_name
+            .as_ref()
+            .map(|name| format!(" ({name})"))
+            .unwrap_or_default(),
         node.term,
         report.commit,
         node.id,
@@ -256,6 +292,7 @@ fn state(member: &MemberReport) -> String {
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
         (MemberState::Unreachable, None, _) => "unreachable".to_owned(),
+        _ if member.too_old == Some(true) => "program too old".to_owned(),
         _ if member.missing_disk_bytes.is_some() => "needs disk space".to_owned(),
         (MemberState::CatchingUp, ..) => "catching up".to_owned(),
         (MemberState::Snapshot, _, Some((done, total))) => {

@@ -1,0 +1,300 @@
+//! `Service`: a whole program around a state machine.
+//!
+//! Invariants:
+//! - The server listens before the node starts. So `/livez` answers, and a wrong address fails before the node joins.
+//! - A node that has started is always shut down before the process exits, so that a leader hands over.
+//! - The program's code runs on threads of its own, so it cannot delay heartbeats or probes.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use raft_actor::service::{Signals, exit_code, parse_args};
+use raft_actor::{BytesStateMachine, Config, ConfigArgs, Fatal, NotReady, Raft, RaftActor};
+use tokio::runtime::{Handle, Runtime};
+use tokio::task::JoinSet;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+
+use super::{Api, HttpArgs, HttpConfig, ServeError, Server};
+
+/// The exit code that tells a supervisor not to restart the program.
+const CANNOT_START: u8 = 2;
+const READINESS_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the program's blocking work can delay the exit.
+const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Task = Box<dyn FnOnce(Raft) -> BoxFuture<'static, Result<(), Fatal>> + Send>;
+type Announcement = Box<dyn FnOnce(raft_actor::NodeId, &Server)>;
+
+#[derive(clap::Parser)]
+#[command(
+    about = "Runs one node of a cluster, with an HTTP server",
+    next_line_help = true
+)]
+#[command(mut_arg("http", |flag| flag.required(true)))]
+struct ServiceArgs<F: clap::Args> {
+    #[command(flatten)]
+    own: F,
+    #[command(flatten)]
+    node: ConfigArgs,
+    #[command(flatten)]
+    server: HttpArgs,
+}
+
+#[derive(clap::Args)]
+struct NoFlags;
+
+/// Runs a node and its HTTP server as systemd, Compose and Kubernetes expect.
+///
+/// It reads the settings from flags, variables and the file that `--config` names, and logs to the standard error.
+/// SIGHUP reloads the tokens. SIGTERM and ctrl-c stop the node after a handover. The API is [strict](Api::strict).
+///
+/// ```no_run
+/// # use raft_actor::{ApplyError, EntryContext, SimpleStateMachine};
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl SimpleStateMachine for Counter {
+/// #     type Command = u64;
+/// #     type Response = ();
+/// #     fn apply(&mut self, _: EntryContext, amount: u64) -> Result<(), ApplyError> { Ok(self.0 += amount) }
+/// # }
+/// use raft_http::{Api, Service};
+///
+/// fn main() -> std::process::ExitCode {
+///     Service::from_args().run(Counter(0), |_raft| {
+///         Api::of::<Counter>().queries(|counter: &Counter, (): ()| counter.0)
+///     })
+/// }
+/// ```
+#[must_use = "a service does nothing until you call `run`"]
+pub struct Service {
+    settings: Result<(Config, HttpConfig), Fatal>,
+    /// Tells which line of the file has a wrong address.
+    sources: ConfigArgs,
+    startup: Vec<Task>,
+    tasks: Vec<Task>,
+    announce: Option<Announcement>,
+}
+
+impl Service {
+    /// Reads the settings of the node and the server. After `--help` or an unknown flag, the process exits.
+    pub fn from_args() -> Self {
+        match parse_args::<ServiceArgs<NoFlags>>() {
+            Ok(args) => Self::from_parsed(args.node, &args.server),
+            Err(error) => Self::from_settings(Err(error.into())),
+        }
+    }
+
+    /// Like [`from_args`](Self::from_args), but also returns your own flags, which work in the settings file too. If
+    /// the file has a mistake, the process exits with 2.
+    pub fn with_flags<F: clap::Args>() -> (Self, F) {
+        let args = parse_args::<ServiceArgs<F>>().unwrap_or_else(|error| {
+            print_error(&error);
+            std::process::exit(CANNOT_START.into())
+        });
+        (Self::from_parsed(args.node, &args.server), args.own)
+    }
+
+    /// Uses these settings, and reads no flags.
+    pub fn new(node: Config, http: impl Into<HttpConfig>) -> Self {
+        Self::from_settings(Ok((node, http.into())))
+    }
+
+    fn from_parsed(node: ConfigArgs, server: &HttpArgs) -> Self {
+        let http = server.config().map_err(|error| locate(error, &node));
+        let settings = http.and_then(|http| Ok((node.config()?, http.ok_or("--http is missing")?)));
+        Self {
+            sources: node,
+            ..Self::from_settings(settings)
+        }
+    }
+
+    fn from_settings(settings: Result<(Config, HttpConfig), Fatal>) -> Self {
+        Self {
+            settings,
+            sources: ConfigArgs::default(),
+            startup: Vec::new(),
+            tasks: Vec::new(),
+            announce: None,
+        }
+    }
+
+    /// Changes the node's settings after they were read, for example to add a label.
+    pub fn configure(mut self, change: impl FnOnce(Config) -> Config) -> Self {
+        self.settings = self.settings.map(|(node, http)| (change(node), http));
+        self
+    }
+
+    /// Runs `code`, such as migrations, when the node has a leader and has caught up. Until the code has finished,
+    /// `/readyz`, commands, queries and your own routes answer 503. The routes for operators work meanwhile.
+    ///
+    /// An error or a panic ends the program. The exit code is 2, or 1 if the node has lost its leader meanwhile.
+    pub fn after_start<F>(mut self, code: impl FnOnce(Raft) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Fatal>> + Send + 'static,
+    {
+        self.startup.push(Box::new(|raft| Box::pin(code(raft))));
+        self
+    }
+
+    /// Runs `task` on every node, once the code from [`after_start`](Self::after_start) has finished. The task is
+    /// dropped when the service stops. An error or a panic ends the program with the exit code 1.
+    pub fn task<F>(mut self, task: impl FnOnce(Raft) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Fatal>> + Send + 'static,
+    {
+        self.tasks.push(Box::new(|raft| Box::pin(task(raft))));
+        self
+    }
+
+    /// Calls `announce` with the node's id when the server begins to answer clients, for example to print its URL.
+    pub fn on_serving(
+        mut self,
+        announce: impl FnOnce(raft_actor::NodeId, &Server) + 'static,
+    ) -> Self {
+        self.announce = Some(Box::new(announce));
+        self
+    }
+
+    /// Starts the node with `machine`, and serves what `api` returns until the node ends or a signal stops it. Returns
+    /// 0, or prints the error and returns its [exit code](exit_code).
+    ///
+    /// `RUST_LOG` selects the log lines. To log in another way, install your subscriber before this call.
+    ///
+    /// # Panics
+    /// If it is called inside an async runtime. A program with its own runtime uses [`raft_actor::service`].
+    #[must_use = "return the exit code from `main`"]
+    pub fn run(self, machine: impl BytesStateMachine, api: impl FnOnce(&Raft) -> Api) -> ExitCode {
+        let filter = EnvFilter::builder().with_default_directive(LevelFilter::INFO.into());
+        let log = tracing_subscriber::fmt()
+            .with_writer(io::stderr)
+            // The program can outlive its terminal. Reporting a failed write there would panic.
+            .log_internal_errors(false)
+            .with_ansi(io::stderr().is_terminal());
+        let _ = log.with_env_filter(filter.from_env_lossy()).try_init();
+
+        let result = Runtime::new().map_err(Failure::of).and_then(|runtime| {
+            let result = actix::System::new().block_on(self.serve(runtime.handle(), machine, api));
+            runtime.shutdown_timeout(TASK_EXIT_TIMEOUT);
+            result
+        });
+        let Err(Failure(code, error)) = result else {
+            return ExitCode::SUCCESS;
+        };
+        print_error(error.as_ref());
+        code
+    }
+
+    async fn serve(
+        self,
+        runtime: &Handle,
+        machine: impl BytesStateMachine,
+        api: impl FnOnce(&Raft) -> Api,
+    ) -> Result<(), Failure> {
+        let mut signals = Signals::listen().map_err(Failure::of)?;
+        let (config, http) = self.settings.map_err(Failure::at_start)?;
+        let server =
+            Server::bind(http).map_err(|error| Failure::at_start(locate(error, &self.sources)))?;
+        let start = async { Raft::from_addr(RaftActor::start_with(config, machine).await?).await };
+        let raft = tokio::select! {
+            raft = start => raft.map_err(Failure::of)?,
+            () = signals.wait_for_shutdown(|| server.reload()) => return Ok(()),
+        };
+        let program = async {
+            let is_preparing = &server.shared.is_preparing;
+            is_preparing.store(!self.startup.is_empty(), Ordering::Release);
+            let api = {
+                let _context = runtime.enter();
+                api(&raft).strict()
+            };
+            server.attach(&raft, api).await.map_err(Failure::of)?;
+            for code in self.startup {
+                run_when_ready(code, &raft, runtime).await?;
+            }
+            is_preparing.store(false, Ordering::Release);
+            if let Some((announce, node)) = self.announce.zip(server.shared.node().ok()) {
+                announce(node.id, &server);
+            }
+            let ended = run_tasks(self.tasks, &raft, runtime).await;
+            ended.map_err(|error| Failure(ExitCode::FAILURE, error))
+        };
+        let result = tokio::select! {
+            () = signals.wait_for_shutdown(|| server.reload()) => Ok(()),
+            _ = raft.ended() => Ok(()),
+            // The program's calls fail when the node leaves the cluster, which is not a failure of the program.
+            Err(failure) = program => match raft.health().await.map(|health| health.why) {
+                Err(_) | Ok(Some(NotReady::ShuttingDown)) => Ok(()),
+                _ => Err(failure),
+            },
+        };
+        let ended = raft.shutdown().await;
+        server.shutdown().await;
+        ended.map_err(Failure::of).and(result)
+    }
+}
+
+impl std::fmt::Debug for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Service").finish_non_exhaustive()
+    }
+}
+
+/// The exit code of a service, and its reason.
+struct Failure(ExitCode, Fatal);
+
+impl Failure {
+    fn of(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self(exit_code(&error), error.into())
+    }
+
+    fn at_start(error: Fatal) -> Self {
+        Self(CANNOT_START.into(), error)
+    }
+}
+
+async fn run_when_ready(code: Task, raft: &Raft, runtime: &Handle) -> Result<(), Failure> {
+    let is_ready = async || raft.health().await.is_ok_and(|health| health.ready);
+    while !is_ready().await {
+        tokio::time::sleep(READINESS_INTERVAL).await;
+    }
+    match run_tasks(vec![code], raft, runtime).await {
+        Ok(()) => Ok(()),
+        Err(error) if is_ready().await => Err(Failure::at_start(error)),
+        Err(error) => Err(Failure(ExitCode::FAILURE, error)),
+    }
+}
+
+/// Runs `tasks` until all have finished or one has failed. Dropping the future cancels them.
+async fn run_tasks(tasks: Vec<Task>, raft: &Raft, runtime: &Handle) -> Result<(), Fatal> {
+    let mut running = JoinSet::new();
+    for (task, raft) in tasks.into_iter().zip(std::iter::repeat(raft.clone())) {
+        running.spawn_on(async { task(raft).await }, runtime);
+    }
+    while let Some(ended) = running.join_next().await {
+        ended??;
+    }
+    Ok(())
+}
+
+/// Adds the flag, or the line of the settings file, that has caused `error`.
+fn locate(error: ServeError, sources: &ConfigArgs) -> Fatal {
+    let flag = match error {
+        ServeError::Listen { .. } | ServeError::Unprotected(_) => "http",
+        ServeError::Origin(_) => "http-origin",
+        _ => return error.into(),
+    };
+    format!("{}: {error}", sources.source_of_flag(flag)).into()
+}
+
+fn print_error(error: &dyn std::error::Error) {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        if !text.contains(&cause.to_string()) {
+            text += &format!(": {cause}");
+        }
+    }
+    let _ = writeln!(io::stderr(), "Error: {text}");
+}
