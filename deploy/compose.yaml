@@ -1,8 +1,11 @@
 # Three nodes of `kv` on one machine, to try them out: they survive the loss of a container, but not of the machine.
-# docs/deploy.md explains how to create the files .env and secrets/tokens.
+# docs/deploy.md explains how to create the files .env and secrets/server/tokens.
 #
 # This recipe trusts the network of the containers, which on Linux includes the programs of this machine: nothing is
 # encrypted, and port 7001 has no authentication. Only the HTTP ports are published, and only on loopback.
+
+# The whole folder is mounted. Editors replace a file, and a container would keep seeing the old one, with revoked tokens.
+x-tokens: &tokens ./secrets/server:/run/secrets:ro
 
 x-node: &node
   build:
@@ -20,7 +23,6 @@ x-node: &node
     - --http-tokens=/run/secrets/tokens
     - --insecure
     - --http-insecure
-  secrets: [tokens]
   # Also after a restart of the machine. Compose cannot exclude the exit codes 2 and 3, but waits longer each time.
   restart: unless-stopped
   # On SIGTERM, a leader transfers its leadership, and running requests end. The node stays a member.
@@ -36,23 +38,19 @@ services:
     environment: { RAFT_AT: "kv-1:7001" }
     # Without 127.0.0.1, Docker would open the port to other hosts, in spite of most firewalls.
     ports: ["127.0.0.1:8001:8001"]
-    volumes: ["data-1:/data"]
+    volumes: ["data-1:/data", *tokens]
   kv-2:
     <<: *node
     environment: { RAFT_AT: "kv-2:7001" }
     ports: ["127.0.0.1:8002:8001"]
-    volumes: ["data-2:/data"]
+    volumes: ["data-2:/data", *tokens]
   kv-3:
     <<: *node
     environment: { RAFT_AT: "kv-3:7001" }
     ports: ["127.0.0.1:8003:8001"]
-    volumes: ["data-3:/data"]
+    volumes: ["data-3:/data", *tokens]
 
 volumes:
   data-1:
   data-2:
   data-3:
-
-secrets:
-  tokens:
-    file: secrets/tokens

@@ -128,7 +128,8 @@ spec:
             - { name: data, mountPath: /data }
             - { name: tokens, mountPath: /etc/kv, readOnly: true }
       volumes:
-        # The pods do not start until this secret exists, with the key `tokens`. They read it only at the start.
+        # The pods do not start until this secret exists, with the key `tokens`. A change needs no restart, but
+        # Kubernetes can take a minute or two to deliver it. With `subPath`, it would never arrive.
         - name: tokens
           secret:
             secretName: kv-tokens

@@ -1,9 +1,10 @@
-"""Checks the recipes against real nodes. `scripts/recipes` runs this as: check.py PROGRAMS EMPTY-FOLDER
+"""Checks the recipes against real nodes. `scripts/recipes` runs this as: check.py PROGRAMS SERVICE EMPTY-FOLDER
 
 The command lines come from the unit and the compose file. Only their addresses and paths are replaced, with loopback
 and the empty folder. No node outlives this program.
 """
 
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -22,7 +23,7 @@ from pathlib import Path
 import yaml
 
 DEPLOY = Path(__file__).resolve().parent.parent
-PROGRAMS, WORK = map(Path, sys.argv[1:])
+PROGRAMS, SERVICE, WORK = map(Path, sys.argv[1:])
 TOKEN = "token-of-the-recipe-test"
 TIMEOUT_SECONDS = 60
 UNIT = (DEPLOY / "kv.service").read_text().replace("\\\n", " ")
@@ -55,6 +56,7 @@ def compose_commands():
     services = read_yaml("compose.yaml")["services"]
     for host, service in services.items():
         require(all(port.startswith("127.0.0.1:") for port in service["ports"]), f"{host} is published beyond loopback")
+        require("./secrets/server:/run/secrets:ro" in service["volumes"], f"{host} would not see a replaced token file")
     commands = {host: [*node["command"], f"--at={node['environment']['RAFT_AT']}"] for host, node in services.items()}
     return {host: [re.sub(r"\$\{RAFT_CLUSTER_NAME:\?.*\}", "test", word) for word in words] for host, words in commands.items()}
 
@@ -74,7 +76,8 @@ def request(url, body=None, token=TOKEN):
 class Cluster:
     """The nodes of a recipe. Each has a folder that stands for the root of its machine."""
 
-    def __init__(self, recipe, commands, scheme, store):
+    def __init__(self, program, recipe, commands, scheme, store):
+        self.program = program
         with contextlib.ExitStack() as stack:
             sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2 * len(commands))]
             addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
@@ -106,7 +109,7 @@ class Cluster:
         words = [self.localise(host, word) for word in self.commands[host]]
         addresses = re.findall(r"[\w.-]+(?=:\d)", " ".join(words))
         require(set(addresses) == {"127.0.0.1"}, f"{self.recipe}: {host} has an unknown address: {words}")
-        return [PROGRAMS / "kv", *words]
+        return [self.program, *words]
 
     def start(self, hosts):
         for host in hosts:
@@ -138,6 +141,17 @@ class Cluster:
     def put(self, url, key):
         self.wait_for(f"{url}/v1/commands", json.dumps({"Put": {"key": key, "value": key}}).encode())
 
+    def get(self, url, key):
+        return json.loads(self.wait_for(f"{url}/v1/queries", json.dumps(key).encode()))["value"]
+
+    def wait_until_healthy(self, url):
+        """Returns the report of the node at `url`, once it counts three healthy voters."""
+        self.wait_for(f"{url}/readyz")
+        return json.loads(self.wait_for(f"{url}/v1/cluster", None, lambda text: json.loads(text)["tolerance"]["healthy"] == 3))
+
+    def raftctl(self, url, arguments):
+        self.shell(self.hosts[0], f"RAFTCTL_TOKEN={TOKEN} raftctl --cacert {WORK}/ca.pem --node {url} {arguments}")
+
     def shell(self, host, line):
         command = ["bash", "-ec", self.localise(host, line)]
         options = {"cwd": self.folder, "env": self.environment, "capture_output": True, "text": True}
@@ -168,6 +182,12 @@ class Cluster:
                     self.shell(host, line)
 
 
+def write_tokens(for_reading):
+    """Replaces the file, as an editor does."""
+    (WORK / "tokens.new").write_text(f"read,write,admin {TOKEN}\nread {for_reading}\n")
+    (WORK / "tokens.new").replace(WORK / "tokens")
+
+
 def check_start(cluster):
     """Starts the nodes, writes to them, and returns their metrics."""
     for host, url in zip(cluster.hosts, cluster.urls):
@@ -176,21 +196,57 @@ def check_start(cluster):
     for url in cluster.urls:
         cluster.wait_for(f"{url}/readyz")
         cluster.put(url, "a")
-        require(request(f"{url}/kv/a", token=None)[0] == 401, f"{cluster.recipe}: a client needs no token")
+        require(request(f"{url}/v1/log", token=None)[0] == 401, f"{cluster.recipe}: a client needs no token")
         # A route or status has metrics only after its first request. Followers answer /leader with 503.
         for path in ["/leader", "/metrics", "/kv/a", "/v1/log"]:
             request(url + path)
         request(f"{url}/v1/batches", b'{"commands": []}')
-    # The node must outlive the unit's reload.
+    misspelt = b'{"Put": {"key": "a", "value": "b", "if_absent": true}}'
+    require(request(f"{url}/v1/commands", misspelt)[0] == 400, f"{cluster.recipe}: an unknown field is accepted")
+    # The node must outlive the unit's reload, and use the new tokens.
+    require(request(f"{url}/v1/node", token=f"old-{TOKEN}")[0] == 200, f"{cluster.recipe}: the old token is refused")
+    write_tokens(f"new-{TOKEN}")
     reload = unit_setting("ExecReload").replace("/bin/kill", "kill").replace("$MAINPID", str(cluster.nodes[host].pid))
     cluster.shell(host, reload)
     log = cluster.folder / f"{host}.log"
     cluster.wait_for(f"{url}/livez", None, lambda _: "received SIGHUP" in log.read_text())
+    statuses = [request(f"{url}/v1/node", token=f"{age}-{TOKEN}")[0] for age in ["old", "new"]]
+    require(statuses == [401, 200], f"{cluster.recipe}: the old and the new token get {statuses}")
     # A second process cannot start on the same addresses and folder.
     options = {"env": cluster.environment, "capture_output": True, "timeout": TIMEOUT_SECONDS}
     code = subprocess.run(cluster.command_line(host), **options).returncode
     require(str(code) in unit_setting("RestartPreventExitStatus").split(), f"exit code {code} is a restart loop")
     return "".join(cluster.wait_for(f"{url}/metrics") for url in cluster.urls)
+
+
+def check_rolling_restart(cluster):
+    """Restarts each node while a client writes to the next one, without retries."""
+
+    def restart(host, url):
+        cluster.stop([host])
+        cluster.start([host])
+        cluster.wait_until_healthy(url)
+
+    cluster.wait_until_healthy(cluster.urls[0])
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for host, url, other in zip(cluster.hosts, cluster.urls, cluster.urls[1:] + cluster.urls):
+            restarting = pool.submit(restart, host, url)
+            while not concurrent.futures.wait([restarting], 0.01).done:
+                status, text = request(f"{other}/v1/commands", b'{"Delete": {"key": "a"}}')
+                require(status == 200, f"{cluster.recipe}: a write fails while {host} restarts: {text}")
+            restarting.result()
+
+
+def check_removal(cluster):
+    """Removes a follower, which must tell its supervisor not to restart it."""
+    host, url = next(node for node in zip(cluster.hosts, cluster.urls) if request(f"{node[1]}/leader")[0] != 200)
+    cluster.raftctl(next(other for other in cluster.urls if other != url), f"remove {cluster.raft[host]} --yes")
+    codes = [cluster.nodes[host].wait(TIMEOUT_SECONDS)]
+    cluster.start([host])
+    codes.append(cluster.nodes[host].wait(TIMEOUT_SECONDS))
+    require(codes == [3, 3], f"{cluster.recipe}: a removed node exits with {codes}")
+    del cluster.nodes[host]
+    cluster.stop(cluster.hosts)
 
 
 def check_restore(cluster, only_joins):
@@ -199,8 +255,7 @@ def check_restore(cluster, only_joins):
     for key in keys:
         cluster.put(last, key)
     cluster.wait_for(f"{last}/metrics", None, lambda text: re.search(r"raft_log_start_index\S* \d\d", text))
-    raftctl = f"RAFTCTL_TOKEN={TOKEN} raftctl --cacert {WORK}/ca.pem --node"
-    cluster.shell(cluster.hosts[-1], f"{raftctl} {last} backup monday.backup")
+    cluster.raftctl(last, "backup monday.backup")
     cluster.kill()
     cluster.lose_volumes()
     if only_joins:
@@ -215,12 +270,9 @@ def check_restore(cluster, only_joins):
 
     cluster.run_restore_steps()
     for url in cluster.urls:
-        cluster.wait_for(f"{url}/members", None, lambda text: len(re.findall(r": (voter|leader)$", text, re.M)) == 3)
-        cluster.wait_for(f"{url}/readyz")
-        values = [cluster.wait_for(f"{url}/kv/{key}?stale").strip() for key in keys]
-        require(values == keys, f"{cluster.recipe}: {url} has {values}")
-        require(request(f"{url}/kv/in-the-empty-cluster")[0] == 404, f"{cluster.recipe}: {url} is not restored")
-    cluster.stop(cluster.hosts)
+        cluster.wait_until_healthy(url)
+        values = [cluster.get(url, key) for key in [*keys, "in-the-empty-cluster"]]
+        require(values == [*keys, None], f"{cluster.recipe}: {url} has {values}")
 
 
 def check_names(query, caption, metrics):
@@ -265,22 +317,25 @@ def main():
     rules = [{"record": f"query_{number}", "expr": query} for number, (query, _) in enumerate(queries)]
     (WORK / "grafana.yaml").write_text(yaml.safe_dump({"groups": [{"name": "grafana", "rules": rules}]}))
 
-    (WORK / "tokens").write_text(f"read,write,admin {TOKEN}\n")
     unit, metrics = unit_commands(), ""
     # `make kubernetes` runs the command line of the StatefulSet. Its restore steps use the same paths as those of Compose.
-    for recipe, commands, scheme, store, only_joins in [
-        ("systemd", unit, "https", "rocksdb", False),
-        ("systemd", unit, "https", "segments", False),
-        ("Compose", compose_commands(), "http", "segments", True),
-        ("Kubernetes", compose_commands(), "http", "segments", False),
+    for program, recipe, commands, scheme, store, only_joins in [
+        (PROGRAMS / "kv", "systemd", unit, "https", "rocksdb", False),
+        (PROGRAMS / "kv", "Compose", compose_commands(), "http", "segments", True),
+        (SERVICE, "systemd", unit, "https", "segments", False),
+        (SERVICE, "Compose", compose_commands(), "http", "segments", True),
+        (SERVICE, "Kubernetes", compose_commands(), "http", "segments", False),
     ]:
-        cluster = Cluster(recipe, commands, scheme, store)
+        write_tokens(f"old-{TOKEN}")
+        cluster = Cluster(program, recipe, commands, scheme, store)
         try:
             metrics += check_start(cluster)
+            check_rolling_restart(cluster)
             check_restore(cluster, only_joins)
+            check_removal(cluster)
         finally:
             cluster.kill()
-        print(f"{recipe}, {store}: three nodes formed a cluster, required a token, were restored and stopped")
+        print(f"{program.name}, {recipe}, {store}: the start, new tokens, a rolling restart, a restore and a removal work")
     for query, caption in queries + [(alert["expr"], alert["annotations"]["summary"]) for alert in alerts]:
         check_names(query, caption, metrics)
     print(f"the metrics and labels of {len(alerts)} alerts and {len(queries)} queries of the dashboard exist")

@@ -60,6 +60,8 @@ mod documents {
     struct MigratingDoctests;
     #[doc = include_str!("../../../docs/http.md")]
     struct HttpDoctests;
+    #[doc = include_str!("../../../docs/service.md")]
+    struct ServiceDoctests;
     #[doc = include_str!("../../../docs/sqlite.md")]
     struct SqliteDoctests;
     #[doc = include_str!("../../../docs/database.md")]
