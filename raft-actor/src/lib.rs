@@ -49,6 +49,7 @@
 //! | run a task on the leader, or find its address | [`Raft::while_leader`], [`Raft::watch_labels`] |
 //! | add and remove nodes | [`Config::join`], [`Raft::remove`]; [`members`] |
 //! | monitor the cluster | [`Raft::report`]; [`monitoring`], [`metrics`] |
+//! | check that the replicas are equal | [`Raft::compare`]; [`comparison`] |
 //! | test your state machine | [`testing::check`], [`testing::TestCluster`] |
 //! | stop a node | [`Raft::shutdown`] |
 //!
@@ -75,6 +76,7 @@
 
 mod api;
 mod clocks;
+mod compare;
 mod config;
 mod damage;
 mod delivery;
@@ -146,8 +148,8 @@ pub use {
 // The items of these modules can also be imported from the root, but are not listed there.
 #[doc(no_inline)]
 pub use {
-    backup::*, errors::*, members::*, messages::*, monitoring::*, sessions::*, settings::*,
-    subscriptions::*,
+    backup::*, comparison::*, errors::*, members::*, messages::*, monitoring::*, sessions::*,
+    settings::*, subscriptions::*,
 };
 
 /// Backups of a running node.
@@ -155,6 +157,12 @@ pub mod backup {
     pub use raft_storage::offline::{BackupStream, OfflineError};
 
     pub use crate::api::backup::{BackupError, OpenBackup};
+}
+
+/// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
+pub mod comparison {
+    pub use crate::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
+    pub use crate::machine::fingerprint::{Fingerprint, FingerprintWriter, PartHash};
 }
 
 /// The less common errors, and the causes that errors contain.

@@ -50,18 +50,18 @@ impl<P: Ports> Group<P> {
             }
             return;
         }
-        let (request, mut data): (Request, _) = (
-            Request::Close {
-                session: SessionId(0),
-            },
-            Vec::new(),
-        );
-        request.encode_into(now_ms, &mut data);
-        if let Some(Proposed::Appended {
-            first_index, term, ..
-        }) = self.step(Input::Propose(vec![data.into()]))
-        {
-            self.timer.last_entry = Some(LogId::new(term, first_index));
+        self.timer.last_entry = self.write_empty_entry(SessionId(0));
+    }
+
+    /// Appends an entry that closes `session`, which must not exist.
+    pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
+        let (request, mut data): (Request, _) = (Request::Close { session }, Vec::new());
+        request.encode_into(self.log_time_ms(), &mut data);
+        match self.step(Input::Propose(vec![data.into()]))? {
+            Proposed::Appended {
+                first_index, term, ..
+            } => Some(LogId::new(term, first_index)),
+            _ => None,
         }
     }
 }

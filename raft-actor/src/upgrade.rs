@@ -300,7 +300,8 @@ impl Versions {
         abilities.features |= Abilities::VERSION_SWITCH
             | Abilities::PROGRESS_REPORTS
             | Abilities::ORDERED_FORWARDING
-            | Abilities::REPORTS;
+            | Abilities::REPORTS
+            | Abilities::COMPARISONS;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
 }

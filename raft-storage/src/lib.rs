@@ -34,6 +34,8 @@ mod format;
 pub mod fuzz;
 mod lock;
 mod memory;
+#[doc(hidden)]
+pub mod notes;
 pub mod offline;
 mod outline;
 #[doc(hidden)]

@@ -145,7 +145,10 @@ impl MetadataUpdate {
                 None => cursors.remove(name),
             };
         }
-        if cursors.len() > Self::MAX_CURSORS {
+        let readers = cursors
+            .keys()
+            .filter(|name| !name.starts_with(crate::notes::PREFIX));
+        if readers.count() > Self::MAX_CURSORS {
             let max = Self::MAX_CURSORS;
             return Err(InvalidWrite::TooManyCursors { max });
         }

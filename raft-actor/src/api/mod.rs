@@ -3,6 +3,7 @@
 pub(crate) mod actor;
 pub(crate) mod backup;
 pub(crate) mod blocking;
+mod compare;
 pub(crate) mod dry_run;
 pub(crate) mod handle;
 pub(crate) mod logged;

@@ -439,6 +439,16 @@ settings! {
         pub fn check_bytes_per_second(bytes: impl Into<Option<u64>>) => bytes.into();
     }
 
+    compare_every: Option<Duration> = Some(DAY) => {
+        flag: "TIME|off", text::allow_off(text::parse_duration), default "1d";
+        help: "How often the states of all replicas are compared while this node leads";
+        range: Time(Duration::from_secs(1), 365 * DAY), "each comparison reads the whole state";
+        /// Sets how often the replicas are [compared](crate::Raft::compare) while this node leads. The default is 1 day,
+        /// the range 1 s to 365 days. Time without a leader does not count. With `None`, the replicas are compared only
+        /// on request, and after a node has received a snapshot.
+        pub fn compare_every(time: impl Into<Option<Duration>>) => time.into();
+    }
+
     tls_ca: Option<PathBuf> = None => {
         flag: "FILE", text::parse_path;
         help: "Use TLS between the nodes. The file contains the trusted CAs (PEM), the same on every node. Needs \

@@ -44,6 +44,8 @@ use crate::{NodeFailure, UnknownCause};
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a node that applies nothing repeats its digest.
+const IDLE_DIGEST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the applier applies entries before it yields to other messages.
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
 /// The same for a database. Its commit writes each changed page once, so fewer commits write less.
@@ -114,6 +116,10 @@ pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) digests: Digests,
     is_leader: bool,
     digest_announced_at: Instant,
+    /// The last applied entry, and when it was first seen or its digest was last repeated.
+    idle_since: (LogIndex, Instant),
+    /// Whether the current batch has reached a [marker](crate::compare), and therefore ends.
+    is_at_marker: bool,
     pub(super) metrics: DeliveryMetrics,
     /// The most recently published progress.
     published_progress: ApplyProgress,
@@ -137,6 +143,8 @@ impl<P: ApplierPorts> Applier<P> {
         let is_on_disk = replica.borrow().journal.is_some();
         Self {
             digest_announced_at: ports.now(),
+            idle_since: (published_progress.index, ports.now()),
+            is_at_marker: false,
             expects_slow_commands_until: ports.now(),
             ports,
             replica,
@@ -188,6 +196,19 @@ impl<P: ApplierPorts> Applier<P> {
             // Once the applier has stopped, all other messages are dropped. The caller of a dropped read receives
             // `ReadError::NodeEnded`.
             _ if self.has_ended => {}
+            ToDelivery::Notes(notes) => {
+                let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
+                self.digests.set_tied(notes.is_tied);
+                if before.is_outvoted != notes.is_outvoted {
+                    self.digests.forget_reports();
+                    self.resume_later();
+                }
+            }
+            ToDelivery::SetAside(request) => {
+                let saved = request.run(|to| self.replica.borrow_mut().write_state(to));
+                let result = saved.map(|()| self.applied_index());
+                self.ports.send_to_node(FromDelivery::SetAside(result));
+            }
             ToDelivery::Digest(peer) => {
                 self.digests
                     .record_peer_digest(peer.from, peer.index, peer.digest, peer.announced);
@@ -366,19 +387,45 @@ impl<P: ApplierPorts> Applier<P> {
             self.digest_announced_at = now;
             self.send_digest(index, digest, true);
         }
+        self.repeat_digest_if_idle(now);
         self.compare_digests(now);
     }
 
+    /// In an idle cluster, the leader announces nothing, but all nodes are at the same entry. So each node repeats its
+    /// digest, and a node that has diverged before a restart notices that.
+    fn repeat_digest_if_idle(&mut self, now: Instant) {
+        let (index, (before, since)) = (self.applied_index(), self.idle_since);
+        if index != before {
+            self.idle_since = (index, now);
+        } else if now >= since + IDLE_DIGEST_INTERVAL && self.replica.borrow().has_machine() {
+            let digest = self.replica.borrow().ledger.digest();
+            self.idle_since.1 = now;
+            self.digests.record_own_digest(index, digest);
+            self.send_digest(index, digest, false);
+        }
+    }
+
     fn compare_digests(&mut self, now: Instant) {
+        if self.replica.borrow().notes.is_outvoted {
+            return;
+        }
         for (index, digest) in self.digests.take_due_digests() {
             self.send_digest(index, digest, false);
         }
         if let Err(failure) = self.digests.check_divergence(&self.voters, now) {
+            if let NodeFailure::Diverged { index, .. } = failure {
+                self.ports.send_to_node(FromDelivery::Diverged(index));
+            }
             self.fail(failure);
         }
     }
 
     fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
+        // Peers count every digest as a vote.
+        let notes = self.replica.borrow().notes;
+        if notes.is_copy || notes.is_outvoted {
+            return;
+        }
         let frame = Frame::Digest {
             index,
             digest,

@@ -62,6 +62,9 @@ impl Cursors {
                 "its name has {len} bytes, but must have from 1 to {MAX_NAME_BYTES}"
             )));
         }
+        if name.starts_with(raft_storage::notes::PREFIX) {
+            return Err(refused("its name is reserved".to_owned()));
+        }
         if !self.cursors.contains_key(name) && self.cursors.len() >= MAX_CURSORS {
             return Err(refused(format!(
                 "there are already {MAX_CURSORS} cursors, which is the limit"

@@ -106,6 +106,25 @@ impl Digests {
         }
     }
 
+    /// Lets this node's current digest take part in the comparison, although the leader has not asked for it.
+    pub(crate) fn record_own_digest(&mut self, index: LogIndex, digest: u128) {
+        if index != self.last_index {
+            self.push(index, digest);
+        }
+        self.record(self.own_id, index, digest);
+    }
+
+    /// Forgets the digests that were compared so far, because this node's state is replaced, or an operator trusts it.
+    pub(crate) fn forget_reports(&mut self) {
+        self.reported.clear();
+        self.unanswered.clear();
+    }
+
+    /// Records whether the fingerprints have found a tie, which has the same metric and the same warning.
+    pub(crate) fn set_tied(&mut self, is_tied: bool) {
+        self.disagreement.set_tied(is_tied);
+    }
+
     fn record(&mut self, from: NodeId, index: LogIndex, digest: u128) {
         self.reported.entry(index).or_default().insert(from, digest);
         while self.reported.len() > MAX_COMPARED_ENTRIES {
@@ -226,7 +245,8 @@ fn compare_digests(
     };
     let missing = voters.len() - voted.len();
     let needed = raft_core::quorum::majority(voters.len());
-    if count(majority) >= needed {
+    // A sole voter may be the one that is wrong, so it cannot outvote a learner.
+    if count(majority) >= needed && (count(majority) > 1 || majority == own_digest) {
         Comparison::Majority {
             own_digest,
             majority_digest: majority,

@@ -8,6 +8,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
+use crate::compare::set_aside::{SetAside, SetAsideError};
+use crate::compare::{Notes, PinnedState};
 use crate::proposals::{Proposal, Settled};
 use crate::snapshots::NewLogStart;
 use crate::snapshots::file::{CapturedState, SnapshotKind};
@@ -41,6 +43,9 @@ pub(crate) enum ToDelivery<L> {
     /// The log has been compacted.
     NewLogStart(NewLogStart),
     Digest(PeerDigest),
+    /// The node's notes have changed.
+    Notes(Notes),
+    SetAside(SetAside),
     /// Asks the applier to capture the state for a snapshot.
     CaptureState(SnapshotKind),
     /// Reads that the leader has confirmed. Each is answered once its read index is applied.
@@ -78,13 +83,21 @@ pub(crate) enum FromDelivery {
     Returned(Vec<Returned>),
     /// The captured state, to be written to a snapshot.
     CapturedState(Box<CapturedState>),
-    /// The state cannot be captured, because the application does not support the state's version.
+    /// The state cannot be captured, because it is outvoted, or the application does not support its version.
     CaptureUnsupported,
     /// A snapshot with this cluster id and size was restored.
     Restored {
         cluster: Option<ClusterId>,
         bytes: u64,
     },
+    /// The applier has reached a marker.
+    Pinned(Box<PinnedState>),
+    /// The state was set aside, and includes the entries up to this index.
+    SetAside(Result<LogIndex, SetAsideError>),
+    /// The digest at this index differs from the majority's. The node's failure follows.
+    Diverged(LogIndex),
+    /// A transaction with several entries up to this index has failed. The node's failure follows.
+    BatchFailed(LogIndex),
     /// A subscriber needs a full snapshot.
     SnapshotWanted,
     /// Reads whose leader lease expired before they could run. The node must confirm them again.

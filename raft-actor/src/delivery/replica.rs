@@ -4,6 +4,7 @@
 //! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
+mod comparing;
 mod journal;
 mod rebuild;
 mod replay;
@@ -39,6 +40,7 @@ pub(crate) struct Replica {
     /// The highest versions that the application supports.
     supported: Versions,
     upgrade_stall: Stall,
+    pub(crate) notes: crate::compare::Notes,
     /// The state machine's next deadline, as of the last call to the state machine.
     deadline_ms: Option<u64>,
     /// The log time on this node's clock when the latest read was confirmed.
@@ -71,6 +73,7 @@ impl Replica {
             snapshot_cluster_id: None,
             ledger: Ledger::new(),
             upgrade_stall: Stall::NotStalled,
+            notes: Default::default(),
             deadline_ms: None,
             clock_ms: 0,
         }
@@ -240,9 +243,9 @@ impl Replica {
     }
 
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
-    /// restored. Reads are allowed only if it does.
+    /// restored or is outvoted. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
-        self.upgrade_stall != Stall::StateNotRestored
+        self.upgrade_stall != Stall::StateNotRestored && !self.notes.is_outvoted
     }
 
     /// Whether applying has stopped until the application is upgraded.

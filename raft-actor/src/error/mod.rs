@@ -517,12 +517,12 @@ pub enum NodeFailure {
         message: String,
     },
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
-    /// the log, or its memory or disk is faulty. If a majority is healthy without the node, let it join again with an
-    /// empty data folder.
+    /// the log, or its memory or disk is faulty. After a restart, the node is
+    /// [outvoted](crate::HealthWarning::Outvoted), and rebuilds its state.
     #[error(
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
-         {majority:032x}. Keep its data folder, check that `raftctl status` shows a healthy majority without it, and \
-         let it `join` again with an empty folder"
+         {majority:032x}. Keep its data folder, and start it again: it then sets its state aside, and receives the \
+         leader's state"
     )]
     Diverged {
         /// The log index at which the states were compared.

@@ -31,6 +31,7 @@ impl<P: Ports> Group<P> {
                 (peer.refuses, peer.reports_removal) = (false, false);
                 peer.exit_detector.on_connected();
                 self.send_report(id);
+                self.send_replica_status_to(id);
                 self.record_connected(id);
                 if let Lifecycle::Forming { forming, .. } = &mut self.view.life {
                     forming.add_peer(id, hello.incarnation);

@@ -20,8 +20,6 @@ use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::proposals::Proposed;
-use crate::report::summary;
-use crate::serving::StatusReport;
 use crate::upgrade::has_version_switch;
 use crate::view::Lifecycle;
 use crate::view::Urgency;
@@ -162,23 +160,8 @@ impl<P: Ports> Group<P> {
                 digest,
                 announced,
             } => self.forward_digest(from, index, digest, announced),
-            Frame::Manage { data, .. } if data.starts_with(&summary::TAG) => {
-                self.send_summary(from)
-            }
-            Frame::Managed { data, .. } if data.starts_with(&summary::TAG) => {
-                self.on_summary(from, &data)
-            }
-            Frame::Manage { request, data } => match StatusReport::decode(&data) {
-                Some((report, labels)) => {
-                    self.receive_labels(from, labels);
-                    if let Some(peer) = self.view.peers.get_mut(&from) {
-                        peer.record.progress_at = Some(self.view.now.instant);
-                    }
-                    self.handle_report(from, report);
-                }
-                None => self.handle_request_frame(from, request, &data),
-            },
-            Frame::Managed { request, data } => self.handle_answer_frame(from, request, &data),
+            Frame::Manage { request, data } => self.handle_manage(from, request, &data),
+            Frame::Managed { request, data } => self.handle_managed(from, request, &data),
         }
     }
 

@@ -95,6 +95,8 @@ pub(crate) enum Event {
     Invite(Invite, Reply<Result<NodeId, MembershipError>>),
     /// The application has asked this node to leave the cluster.
     Leave(Leave, Reply<LeaveResult>),
+    /// The application has asked for a comparison of the replicas.
+    Compare(crate::Compare, crate::compare::CompareReply),
     /// The application has asked for a report.
     Report(GetReport, ReportCaller),
     /// The application has set the URL that reports show for this node.
@@ -125,6 +127,11 @@ pub(crate) enum Event {
     ListenerStats(ListenerStats),
     /// The result of [`Task::MeasureResources`](crate::group::ports::Task::MeasureResources).
     ResourcesMeasured(Box<NodeResources>),
+    /// The result of [`Task::Fingerprint`](crate::group::ports::Task::Fingerprint).
+    Fingerprint(
+        raft_core::LogIndex,
+        Result<crate::machine::fingerprint::Parts, String>,
+    ),
     /// Another component of the node has failed, so the whole node must stop.
     ComponentFailed(NodeFailure),
     /// All components of the node have stopped.

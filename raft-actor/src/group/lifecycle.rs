@@ -195,6 +195,7 @@ impl<P: Ports> Group<P> {
         for peer in self.view.peers.values_mut() {
             peer.connected = false;
         }
+        self.cancel_comparison();
         self.ports.start(Task::CloseComponents);
     }
 

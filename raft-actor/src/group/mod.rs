@@ -24,6 +24,7 @@ pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod leaderless;
 pub(crate) mod lifecycle;
+pub(crate) mod manage;
 pub(crate) mod observer;
 pub(crate) mod only_voter;
 pub(crate) mod ports;
@@ -92,6 +93,7 @@ pub(crate) struct Group<P: Ports> {
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) healing: Healing,
+    pub(crate) comparer: crate::compare::Comparer,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) leader_handover: HandoverState,
@@ -175,6 +177,8 @@ impl<P: Ports> Group<P> {
             Event::Invite(invite, answer) => self.invite(invite, answer),
             Event::Leave(message, answer) => self.leave(&message, answer),
             Event::Report(request, caller) => self.start_report(request, caller),
+            Event::Compare(request, reply) => self.start_comparison(request, reply),
+            Event::Fingerprint(index, parts) => self.on_fingerprint(index, parts),
             Event::UrlAdvertised(url) => self.advertise_url(url),
             Event::ResourcesMeasured(resources) => self.on_resources_measured(*resources),
             Event::Shutdown(answer) => {
@@ -208,6 +212,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn handle_start(&mut self) {
+        self.publish_notes();
         self.start_connecting();
         self.form_cluster();
         self.campaign_if_only_voter();
@@ -226,6 +231,7 @@ impl<P: Ports> Group<P> {
         self.maintain_members();
         self.check_versions();
         self.write_timer_entry();
+        self.compare_replicas();
         self.invitations.answer_finished(&self.view);
         self.finish_reports();
     }
@@ -268,6 +274,14 @@ impl<P: Ports> Group<P> {
                 if let Some(cluster) = cluster {
                     self.check_snapshot_cluster(cluster);
                 }
+            }
+            FromDelivery::Pinned(state) => self.on_state_pinned(*state),
+            FromDelivery::SetAside(result) => self.on_state_set_aside(result),
+            FromDelivery::Diverged(index) => {
+                self.become_outvoted(index, "its responses differ from the majority's")
+            }
+            FromDelivery::BatchFailed(last) => {
+                self.set_note(raft_storage::notes::FAILED_BATCH, Some(last))
             }
             FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),
             FromDelivery::StaleReads(jobs) => self.reconfirm_reads(jobs),

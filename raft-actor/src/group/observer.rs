@@ -302,6 +302,7 @@ impl<P: Ports> Group<P> {
             .update_space(space.map(|(space, _)| space));
         let warnings = [
             lock_warning,
+            self.comparer.warning(),
             self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),

@@ -118,6 +118,13 @@ pub(crate) enum Task {
         file: LogId,
         message: InstallSnapshot,
     },
+    /// Hashes the state at the marker `index`, unless `requester` is dropped meanwhile.
+    Fingerprint {
+        index: raft_core::LogIndex,
+        writer: crate::FingerprintWriter,
+        bytes_per_second: Option<u64>,
+        requester: std::sync::Weak<()>,
+    },
     /// Runs one step of the background check for damage.
     Check(CheckPosition),
     /// Removes the file of a snapshot.

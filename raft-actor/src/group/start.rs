@@ -10,6 +10,7 @@ use raft_core::{ClusterId, LogId, LogIndex, NodeId, Raft, Recovered, Term};
 use raft_net::{Abilities, DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
+use crate::compare::{Comparer, Notes};
 use crate::config::TICK;
 use crate::damage::Healing;
 use crate::delivery::lag::{Backlog, BacklogCounters};
@@ -60,6 +61,8 @@ pub(crate) struct RecoveredGroup<L> {
     /// The index of the last entry in the log.
     pub(crate) last_index: LogIndex,
     has_machine: bool,
+    has_fingerprints: bool,
+    notes: BTreeMap<String, LogIndex>,
     space: Arc<SpaceMonitor>,
 }
 
@@ -160,6 +163,10 @@ impl<L: Link> RecoveredGroup<L> {
             mut identity,
             cursors,
         } = opened;
+        let (notes, cursors) = cursors
+            .into_iter()
+            .partition(|(name, _)| name.starts_with(raft_storage::notes::PREFIX));
+        replica.notes = Notes::of(&notes);
         describe_only_member(id, &config, identity.known.as_mut(), &mut recovered);
         let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
         recovered.applied = replica.last_applied().index;
@@ -231,6 +238,8 @@ impl<L: Link> RecoveredGroup<L> {
             },
             last_index: last,
             has_machine: replica.has_machine(),
+            has_fingerprints: replica.has_fingerprints(),
+            notes,
             space: Arc::new(SpaceMonitor::new(folder, replica.snapshot_space())),
         };
         Ok((start, replica, store, cursors))
@@ -326,6 +335,13 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::clone(&shared.queue),
             backlog: Backlog::new(Arc::clone(&shared.backlog_counters)),
             admissions: Admissions::new(config, uses_tls, now.instant),
+            comparer: Comparer::new(
+                &view,
+                self.notes,
+                self.has_fingerprints,
+                self.last_index,
+                &shared.metrics,
+            ),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(

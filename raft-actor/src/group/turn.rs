@@ -127,7 +127,7 @@ impl<P: Ports> Group<P> {
         let filter = SnapshotFilter {
             term: raft.term(),
             leader: raft.leader(),
-            commit_index: raft.commit(),
+            commit_index: self.wanted_snapshot().unwrap_or(raft.commit()),
             cluster: self.view.cluster,
             refused_snapshot: None,
         };

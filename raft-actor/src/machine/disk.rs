@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{ApplyError, EntryContext, SnapshotWriter};
+use crate::FingerprintWriter;
 use crate::space::Space;
 
 /// An error of one node's own database, such as a full disk. It stops only this node, and the outcomes of the commands
@@ -83,6 +84,12 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// database's checksums and return [`damaged_database`] if they are wrong, so that damage reaches no other node
     /// and no backup.
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal>;
+
+    /// Returns a function that hashes the whole state; see [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
+    /// Leave out the [records](Record), and anything else that depends on where transactions end.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
 
     /// Returns how much free disk space a [snapshot](Self::snapshot) needs, if the files in the database's folder have
     /// `database_bytes`. Count what the snapshot writes, and any temporary copy. The default is twice the database.

@@ -18,12 +18,13 @@ use raft_core::{LogIndex, Term};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::CodecError;
+use crate::{CodecError, Fatal, FingerprintWriter};
 
 mod check;
 pub(crate) mod codec;
 pub(crate) mod disk;
 mod error;
+pub(crate) mod fingerprint;
 mod simple;
 pub(crate) mod stack;
 mod undecodable;
@@ -213,6 +214,16 @@ pub trait StateMachine: Send + 'static {
         SnapshotCheck::automatic()
     }
 
+    /// Returns a function that hashes the whole state, so that the nodes can [compare](crate::Raft::compare) their
+    /// replicas. Like [`snapshot`](Self::snapshot), it must pin the state before it returns. The default is `None`, and
+    /// the nodes then compare only their responses.
+    ///
+    /// # Errors
+    /// After an error, this node takes no part in the current comparison. It keeps running.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
+    }
+
     /// Returns whether this state machine stores its state itself. The default is `false`; see
     /// [`BytesStateMachine::is_persistent`].
     #[allow(deprecated)]
@@ -313,6 +324,11 @@ pub trait BytesStateMachine: Send + 'static {
     /// [`SnapshotCheck::none`], which accepts every snapshot.
     fn snapshot_check(&self) -> SnapshotCheck {
         SnapshotCheck::none()
+    }
+
+    /// Returns a function that hashes the whole state; see [`StateMachine::fingerprint`].
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(None)
     }
 
     /// Returns the command and response types if `self` is a [`StateMachine`]. For internal use only.
@@ -447,6 +463,10 @@ impl<S: StateMachine> BytesStateMachine for S {
 
     fn snapshot_check(&self) -> SnapshotCheck {
         StateMachine::snapshot_check(self)
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        StateMachine::fingerprint(self)
     }
 
     fn machine_type(&self) -> Option<MachineType> {

@@ -145,14 +145,15 @@ pub struct GetHealthWarnings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HealthWarning {
-    /// The replicas have returned different responses to the same commands, and no majority agrees. Their states
-    /// probably differ, too, so reads can return different results on different nodes. If a majority agrees, the nodes
-    /// that differ from it stop instead, with [`NodeFailure::Diverged`](crate::NodeFailure::Diverged).
+    /// The states or the responses of the replicas differ, and no majority agrees. Reads can return different results
+    /// on different nodes. [`Raft::compare`](crate::Raft::compare) names the parts that differ, and
+    /// [`Raft::trust`](crate::Raft::trust) ends the tie.
     ///
-    /// The usual cause is a [`StateMachine`](crate::StateMachine) whose responses or state depend on the iteration
-    /// order of a `HashMap`, the time or random numbers.
+    /// The usual causes are an edited database, and a [`StateMachine`](crate::StateMachine) that depends on the
+    /// iteration order of a `HashMap`, the time or random numbers.
     #[error(
-        "the replicas differ, and no majority agrees: the first difference is between entries {} and {index}",
+        "the replicas differ, and no majority agrees: the first difference is between entries {} and {index}. Replace no \
+         node, and run `raftctl compare`",
         agreed.next()
     )]
     #[non_exhaustive]
@@ -258,6 +259,27 @@ pub enum HealthWarning {
     )]
     #[non_exhaustive]
     ProgramTooOld,
+    /// This node's state differs from that of a majority, or from a [trusted](crate::Raft::trust) node. The node keeps
+    /// voting and storing entries, but applies none, answers no reads, and is not ready. It saves its state in
+    /// `set-aside` in its data folder, and then receives the leader's state.
+    #[error("this node does not serve, because its state was outvoted at entry {index}. {}", match .is_rebuilding {
+        true => "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot",
+        false => "It cannot set its state aside, usually because it has rebuilt itself before. Its log says what to do",
+    })]
+    #[non_exhaustive]
+    Outvoted {
+        /// The index of the entry at which the difference was found.
+        index: LogIndex,
+        /// `false` if the node waits for an operator.
+        is_rebuilding: bool,
+    },
+    /// The data folder contains a state that was set aside. Only [reports](crate::Raft::report) have this warning.
+    #[error(
+        "this node's state has differed from the others, and was saved in `set-aside` in its data folder. Find the \
+         cause, and then move that folder away, so that the node can rebuild itself again"
+    )]
+    #[non_exhaustive]
+    StateSetAside,
 }
 
 fn describe_database_damage(can_rebuild: bool, can_be_replaced: bool) -> &'static str {

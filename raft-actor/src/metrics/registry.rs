@@ -193,6 +193,15 @@ impl Counter {
 }
 
 impl Gauge {
+    pub(crate) fn set_to_current_time(&self) {
+        self.set_count(
+            std::time::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_secs(),
+        );
+    }
+
     pub(crate) fn set(&self, to: f64) {
         self.bits.store(to.to_bits(), Ordering::Relaxed);
         self.recorder.set(to);

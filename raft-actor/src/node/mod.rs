@@ -36,8 +36,9 @@ use crate::proposals::queue::ProposalsQueued;
 use crate::report::exchange::ReportCaller;
 use crate::view::Now;
 use crate::{
-    AdvertiseUrl, AllowUpgrade, ClusterReport, GetReport, GetStatus, GetVersions, Invite, Leave,
-    MembershipError, NodeEnded, Shutdown, SnapshotError, TakeSnapshot, WaitForEnd,
+    AdvertiseUrl, AllowUpgrade, ClusterReport, Compare, CompareError, Comparison, GetReport,
+    GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, Shutdown, SnapshotError,
+    TakeSnapshot, WaitForEnd,
 };
 
 /// The actor that runs a [`Group`]. See the [module documentation](self).
@@ -180,6 +181,7 @@ requests! {
     SnapshotArrived => bool, || false, Event::SnapshotArrived;
     TakeSnapshot => Result<LogId, SnapshotError>, || Err(SnapshotError::NodeEnded),
         |_, answer| Event::TakeSnapshot(answer);
+    Compare => Result<Comparison, CompareError>, || Err(CompareError::NodeEnded), Event::Compare;
     Invite => Result<NodeId, MembershipError>, node_ended, Event::Invite;
     GetReport => Result<ClusterReport, NodeEnded>, || Err(NodeEnded),
         |request, reply| Event::Report(request, ReportCaller { time: SystemTime::now(), reply });

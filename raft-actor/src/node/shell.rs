@@ -40,6 +40,7 @@ use crate::view::{SendFailure, Urgency};
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a peer's answer with the addresses of the cluster's nodes.
 const FIND_TIMEOUT: Duration = Duration::from_secs(2);
+const FINGERPRINT_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Implements [`Ports`], the interface through which the node's logic performs I/O, with real actors and connections.
 pub(crate) struct Shell {
@@ -54,6 +55,8 @@ pub(crate) struct Shell {
     pub(crate) limits: Limits,
     pub(crate) tls: Option<Tls>,
     pub(crate) encoder: FrameEncoder,
+    /// Each running fingerprint holds a receiver.
+    pub(crate) fingerprints: watch::Sender<()>,
     pub(crate) pending_actions: ContextActions,
 }
 
@@ -134,6 +137,20 @@ impl Ports for Shell {
                     result => Event::EntriesRead(request, result),
                 });
             }
+            Task::Fingerprint {
+                index,
+                writer,
+                bytes_per_second,
+                requester,
+            } => {
+                let (node, running) = (self.node.clone(), self.fingerprints.subscribe());
+                actix_rt::task::spawn_blocking(move || {
+                    let parts =
+                        crate::Fingerprint::compute(writer, bytes_per_second, Some(requester));
+                    drop(running);
+                    node.do_send(Event::Fingerprint(index, parts));
+                });
+            }
             Task::Check(position) => {
                 let (store, node) = (Arc::clone(&self.snapshots), self.node.clone());
                 actix_rt::task::spawn_blocking(move || {
@@ -181,10 +198,13 @@ impl Ports for Shell {
             Task::CloseComponents => {
                 self.write_report.mute();
                 self.components.snapshot_sender.stop();
+                let fingerprints = self.fingerprints.clone();
                 let (closing, node) = (self.components.clone().stop_all(), self.node.clone());
-                actix_rt::spawn(
-                    async move { node.do_send(Event::ComponentsClosed(closing.await)) },
-                );
+                actix_rt::spawn(async move {
+                    // A cancelled fingerprint keeps the database open until it has returned.
+                    let _ = timeout(FINGERPRINT_EXIT_TIMEOUT, fingerprints.closed()).await;
+                    node.do_send(Event::ComponentsClosed(closing.await));
+                });
             }
             Task::StopActor => self.pending_actions.should_stop = true,
         }

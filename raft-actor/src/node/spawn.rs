@@ -456,6 +456,7 @@ fn create_actors(
         encoder: FrameEncoder::new(&limits),
         limits,
         tls,
+        fingerprints: watch::Sender::new(()),
         pending_actions: ContextActions::default(),
     };
     let now = Now::read();

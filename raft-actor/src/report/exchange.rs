@@ -63,6 +63,8 @@ pub(crate) struct PeerRecord {
     pub(super) has_connected: bool,
     /// The labels in the last progress report.
     pub(crate) labels: Option<Labels>,
+    /// The peer's last status in comparisons.
+    pub(crate) replica: Option<crate::compare::ReplicaStatus>,
     /// When the last progress report arrived on the current connection.
     pub(crate) progress_at: Option<Instant>,
     /// When the oldest unanswered request was sent.

@@ -61,12 +61,15 @@ pub enum HistoryKind {
     MemberChanged = 8,
     /// The node has appended the entry that switches the cluster to newer [versions](crate::VersionStatus).
     VersionSwitched = 9,
+    /// The state of the node was [found wrong](crate::HealthWarning::Outvoted).
+    Outvoted = 10,
 }
 
 use HistoryKind::*;
 
 /// The kinds that a node shares if they are about itself. Each node observes the other kinds on its own.
-const SHARED_KINDS: [HistoryKind; 6] = [
+const SHARED_KINDS: [HistoryKind; 7] = [
+    Outvoted,
     VersionSwitched,
     Election,
     Transfer,
@@ -167,7 +170,13 @@ impl History {
 
 impl<P: Ports> Group<P> {
     /// Records an event that happens now. `since` is the beginning of its [duration](HistoryEvent::duration).
-    fn record(&mut self, kind: HistoryKind, node: NodeId, cause: &str, since: Option<Instant>) {
+    pub(crate) fn record(
+        &mut self,
+        kind: HistoryKind,
+        node: NodeId,
+        cause: &str,
+        since: Option<Instant>,
+    ) {
         let now = self.view.now.instant;
         let event = HistoryEvent {
             sequence: 0,
@@ -297,7 +306,10 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn record_snapshot_installed(&mut self, from: NodeId) {
-        let cause = format!("node {from} no longer had the missing entries");
+        let cause = match self.view.serving.is_outvoted {
+            true => format!("the state of node {from} replaces the outvoted one"),
+            false => format!("node {from} no longer had the missing entries"),
+        };
         let began = self.reporter.snapshot_progress.began();
         self.record(SnapshotInstalled, self.view.id, &cause, began);
     }

@@ -172,6 +172,7 @@ impl<P: Ports> Group<P> {
                     Some(peer) => peer.report().is_some_and(|it| it.is_damaged),
                     None => id == status.id && self.is_damaged(),
                 },
+                is_outvoted: self.is_outvoted(id),
                 is_too_old: versions.is_some_and(|it| {
                     !it.supports(progress.versions)
                         || progress.is_waiting_for_upgrade && progress.supported.supports(it)
@@ -213,6 +214,7 @@ impl<P: Ports> Group<P> {
             needed_voters: majority(tolerance.voters),
             tolerance,
             members,
+            comparison: self.comparer.last.clone(),
             history: self.reporter.history.events(now, time),
             status,
         }

@@ -83,6 +83,8 @@ pub struct ClusterReport {
     pub needed_voters: usize,
     /// The members, including this node, in the order of their ids.
     pub members: Vec<MemberReport>,
+    /// The last [comparison](Raft::compare) of the replicas that this node knows of.
+    pub comparison: Option<crate::Comparison>,
     /// The newest 32 events of each kind, in the order of their sequence numbers. It is kept in memory only.
     pub history: Vec<HistoryEvent>,
 }
@@ -108,6 +110,8 @@ pub struct MemberReport {
     pub is_damaged: bool,
     /// Whether the member's program is too old for the versions that the cluster uses, so that it applies nothing.
     pub is_too_old: bool,
+    /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.
+    pub is_outvoted: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.

@@ -68,7 +68,7 @@ impl Shell {
         let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
         let sent = self.components.delivery.send(GetSubscribers);
         actix_rt::spawn(async move {
-            let (warnings, mut subscribers) = sent.await.unwrap_or_default();
+            let (mut warnings, mut subscribers) = sent.await.unwrap_or_default();
             let subscriber_count = subscribers.len();
             subscribers.sort_by_key(|it| (it.name.is_none(), it.position));
             subscribers.truncate(MAX_LISTED_SUBSCRIBERS);
@@ -79,6 +79,10 @@ impl Shell {
                 let database_bytes = space.map(|it| it.database_bytes).filter(|bytes| *bytes > 0);
                 let other_bytes = snapshot_bytes.unwrap_or(0) + database_bytes.unwrap_or(0);
                 let used = folder.as_deref().map(folder_bytes);
+                let has_old_state = folder
+                    .as_deref()
+                    .is_some_and(crate::compare::set_aside::exists);
+                warnings.extend(has_old_state.then_some(HealthWarning::StateSetAside));
                 NodeResources {
                     age: Duration::ZERO,
                     checked_ago: None,

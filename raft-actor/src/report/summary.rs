@@ -14,11 +14,10 @@ use raft_core::membership::MEMBERS_MAX;
 use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::group::manage::SUMMARY_TAG as TAG;
 use crate::membership::member_status::truncate_reason;
 use crate::{CodecError, MemberRole, UnhealthyReason};
 
-/// The version and the kind with which the request and the answer begin, as in the requests to the leader.
-pub(crate) const TAG: [u8; 2] = [1, 16];
 /// The maximum number of events in a summary.
 pub(super) const MAX_SHARED_EVENTS: usize = 32;
 const MAX_LATENCY_BUCKETS: usize = 20;
@@ -107,7 +106,7 @@ pub(crate) fn is_valid_url(url: &str) -> bool {
 }
 
 /// Shortens a text, and replaces its control characters.
-pub(super) fn clean_text(text: &str) -> String {
+pub(crate) fn clean_text(text: &str) -> String {
     truncate_reason(text).replace(char::is_control, " ")
 }
 

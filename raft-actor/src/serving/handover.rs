@@ -155,9 +155,23 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn send_without_answer(&mut self, to: NodeId, data: Result<bytes::Bytes, crate::CodecError>) {
+    pub(crate) fn send_without_answer(
+        &mut self,
+        to: NodeId,
+        data: Result<bytes::Bytes, crate::CodecError>,
+    ) {
         let request = NO_ANSWER_REQUEST_NUMBER;
         self.send_encoded(to, |data| Frame::Manage { request, data }, data);
+    }
+
+    pub(crate) fn receive_report(&mut self, from: NodeId, data: &[u8]) {
+        if let Some((report, labels)) = StatusReport::decode(data) {
+            self.receive_labels(from, labels);
+            if let Some(peer) = self.view.peers.get_mut(&from) {
+                peer.record.progress_at = Some(self.view.now.instant);
+            }
+            self.handle_report(from, report);
+        }
     }
 
     pub(crate) fn handle_report(&mut self, from: NodeId, report: StatusReport) {
@@ -182,8 +196,8 @@ impl<P: Ports> Group<P> {
             (state.stalled_since, state.successor_ready_since) = (None, None);
             return;
         };
-        // In an idle cluster, no voter can get ahead of a leader that is blocked in a read.
-        let index = match view.is_applier_blocked() {
+        // In an idle cluster, no voter can get ahead of a leader that is outvoted, or blocked in a read.
+        let index = match view.is_applier_blocked() || view.serving.is_outvoted {
             true => progress.index.next().min(raft.commit()),
             false => progress.index.next(),
         };
@@ -191,7 +205,7 @@ impl<P: Ports> Group<P> {
         if now >= *since + view.max_lag() / 2 && !std::mem::replace(is_logged, true) {
             tracing::warn!(
                 unapplied = view.unapplied_count(view.id),
-                "this leader cannot serve: its state machine is slow, too old, or blocked in a command or a read. A \
+                "this leader cannot serve: its state machine is slow, too old, outvoted, or blocked in a command or a read. A \
                  voter that can serve and has applied entry {index} will take over"
             );
         }
@@ -204,7 +218,7 @@ impl<P: Ports> Group<P> {
         let since = *state.successor_ready_since.get_or_insert(now);
         state.stalls.last_seen = Some(now);
         let wait = state.stalls.transfer_delay(view.max_lag());
-        if progress.is_waiting_for_upgrade || now >= since + wait {
+        if progress.is_waiting_for_upgrade || view.serving.is_outvoted || now >= since + wait {
             state.successor_ready_since = None;
             self.hand_over(Reason::CannotServe(index));
         }

@@ -29,6 +29,7 @@ use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
+use crate::group::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::labels::Labels;
 use crate::ledger::{ApplyProgress, Versions};
 use crate::view::log_clock::LogTime;
@@ -38,9 +39,6 @@ use crate::view::{GroupView, Lifecycle, Peer};
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The lower limit of [`GroupView::max_lag`].
 const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
-/// The first two bytes of an encoded status report: a version and a kind, as in the requests that use the same frame
-/// type.
-const REPORT_TAG: [u8; 2] = [1, 6];
 /// After an interruption, a node must serve requests for some time before its leadership priority counts again. Each
 /// failure as the leader doubles that time, at most this many times.
 const MAX_BACKOFF_DOUBLINGS: u32 = 5;
@@ -182,6 +180,8 @@ impl Standstill {
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
+    /// Whether this node's state was [found wrong](crate::compare), and has not been replaced yet.
+    pub(crate) is_outvoted: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
     last_at_start: LogIndex,
     /// When this process received its first status report.
@@ -357,6 +357,7 @@ impl<L> GroupView<L> {
         };
         is_informed
             && !progress.is_waiting_for_upgrade
+            && !serving.is_outvoted
             && !self.is_applier_blocked()
             && progress.index >= due.max(serving.last_at_start).max(serving.missed)
     }

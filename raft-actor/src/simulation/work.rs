@@ -124,6 +124,15 @@ impl Node {
                 }
                 Err(_) => Event::SnapshotNotSent(to),
             },
+            Task::Fingerprint {
+                index,
+                writer,
+                requester,
+                ..
+            } => Event::Fingerprint(
+                index,
+                crate::Fingerprint::compute(writer, None, Some(requester)),
+            ),
             Task::Check(_) => Event::Checked(0, None),
             Task::RemoveSnapshot(last) => {
                 // It does not matter if the snapshot does not exist.

@@ -145,7 +145,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Proposes an entry without effect, as for the [timer](crate::timer), unless other entries wait to be applied.
-    pub(super) fn propose_empty_entry(&mut self) {
+    pub(crate) fn propose_empty_entry(&mut self) {
         let (now, applied) = (self.view.now.instant, self.ports.applied().index);
         let next_at = &mut self.snapshots.checkpoints.next_empty_entry_at;
         let is_idle = self

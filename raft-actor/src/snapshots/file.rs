@@ -351,6 +351,7 @@ impl IncomingSnapshots {
 pub(crate) struct SnapshotFilter {
     pub(crate) term: Term,
     pub(crate) leader: Option<NodeId>,
+    /// The node needs no snapshot that ends at or before this index. It is lower during a [rebuild](crate::compare).
     pub(crate) commit_index: LogIndex,
     pub(crate) cluster: Option<ClusterId>,
     /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its

@@ -60,7 +60,8 @@ const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
 /// For how long after its retry is due a failed snapshot is still reported. A snapshot on demand may never be retried.
 const WARNING_TIME: Duration = Duration::from_secs(60);
 
-const TOO_OLD: &str = "this program does not support the version that the cluster uses";
+const STALLED: &str =
+    "this node is outvoted, or its program does not support the version that the cluster uses";
 
 /// The snapshot with which a node starts.
 #[derive(Clone, Copy, Default)]
@@ -219,9 +220,9 @@ impl SnapshotSchedule {
         writes.any(|(_, begins)| begins.snapshot == last)
     }
 
-    /// Fails the current snapshot because the cluster uses a version that this node does not support.
+    /// Fails the current snapshot because this node has no usable state.
     pub(crate) fn on_capture_unsupported(&mut self) {
-        self.finish(&Err(SnapshotError::Write(TOO_OLD.into())));
+        self.finish(&Err(SnapshotError::Write(STALLED.into())));
     }
 
     /// Handles a snapshot that could not be written, and schedules a retry.
@@ -268,7 +269,10 @@ impl<P: Ports> Group<P> {
             true => SnapshotKind::Checkpoint,
             false => SnapshotKind::Full,
         };
-        if progress.is_waiting_for_upgrade || !schedule.may_try(kind, now) {
+        if progress.is_waiting_for_upgrade
+            || self.view.serving.is_outvoted
+            || !schedule.may_try(kind, now)
+        {
             return;
         }
         // Two cases do not wait for a threshold: damage, and the unused full snapshot of a database, which wastes space.
@@ -302,8 +306,8 @@ impl<P: Ports> Group<P> {
         let (progress, schedule) = (self.ports.applied(), &mut self.snapshots);
         let error = if self.view.life.running().is_none() {
             SnapshotError::NodeEnded
-        } else if progress.is_waiting_for_upgrade {
-            SnapshotError::Write(TOO_OLD.into())
+        } else if progress.is_waiting_for_upgrade || self.view.serving.is_outvoted {
+            SnapshotError::Write(STALLED.into())
         } else if !matches!(schedule.stage, SnapshotStage::Idle)
             && schedule.kind == SnapshotKind::Full
         {
@@ -507,7 +511,7 @@ mod tests {
             }));
         schedule.stage = SnapshotStage::Capturing;
         schedule.on_capture_unsupported();
-        let expected = Err(SnapshotError::Write(TOO_OLD.into()));
+        let expected = Err(SnapshotError::Write(STALLED.into()));
         assert_eq!(answer.try_recv().unwrap(), expected);
         assert!(matches!(schedule.stage, SnapshotStage::Idle));
     }

@@ -13,6 +13,10 @@ use crate::metrics::SnapshotEvent;
 use crate::view::Link;
 
 impl SnapshotSchedule {
+    pub(crate) fn is_sending_to(&self, id: NodeId) -> bool {
+        self.checkpoints.transfers.contains(&id)
+    }
+
     /// Whether the last attempt to take a full snapshot has failed, and is recent or is being repeated.
     pub(crate) fn has_failed(&self, now: Instant) -> bool {
         let (retry_at, failures) = self.retries[SnapshotKind::Full as usize];
@@ -57,7 +61,11 @@ impl<P: Ports> Group<P> {
         if is_too_old {
             self.disconnect_old_peer(to);
         }
-        let peer = self.view.peers.get(&to).filter(|_| !is_too_old);
+        let peer = self
+            .view
+            .peers
+            .get(&to)
+            .filter(|_| !is_too_old && !self.view.serving.is_outvoted);
         let address = peer.map(|peer| peer.link.address());
         self.ports.start(Task::SendSnapshot {
             cluster: self.view.cluster,
@@ -109,10 +117,13 @@ impl<P: Ports> Group<P> {
         let is_ready =
             self.disk_loss_check.is_finished(self.view.now.instant) && !self.is_restoring();
         if self.ports.record_disk_claim(from, starts, None) && is_ready {
-            self.step(Input::SnapshotReceived { from, message });
+            if !self.record_snapshot_for_rebuild(last) {
+                self.step(Input::SnapshotReceived { from, message });
+            }
             wanted = self.snapshots.is_recording(last);
         }
         if wanted {
+            self.become_copy(last.index);
             self.observer.snapshot(SnapshotEvent::Received);
             tracing::info!(peer = %from, %last, "installing a snapshot from node {from}");
         } else {

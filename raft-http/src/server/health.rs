@@ -87,7 +87,9 @@ async fn readyz(State(shared): State<Arc<Shared>>, node: Node) -> Result<&'stati
 fn stops_applying(warning: &HealthWarning) -> bool {
     matches!(
         warning,
-        HealthWarning::DatabaseLocked { .. } | HealthWarning::ProgramTooOld { .. }
+        HealthWarning::DatabaseLocked { .. }
+            | HealthWarning::ProgramTooOld { .. }
+            | HealthWarning::Outvoted { .. }
     )
 }
 

@@ -39,6 +39,8 @@ impl Abilities {
     pub const ORDERED_FORWARDING: u64 = 1 << 2;
     /// In [`features`](Self::features): the node answers a peer that makes a report of the cluster.
     pub const REPORTS: u64 = 1 << 3;
+    /// In [`features`](Self::features): the node compares its state with those of its peers.
+    pub const COMPARISONS: u64 = 1 << 4;
 
     /// Whether the node has all of `features`.
     #[must_use]

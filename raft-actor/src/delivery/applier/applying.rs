@@ -32,6 +32,10 @@ impl<P: ApplierPorts> Applier<P> {
         let (began, mut settled) = (self.ports.now(), Vec::new());
         if let Err(failure) = self.apply_batch(began, &mut settled) {
             self.backlog.set_beginning_index(LogIndex::ZERO);
+            let last = self.applied_index();
+            if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
+                self.ports.send_to_node(FromDelivery::BatchFailed(last));
+            }
             self.fail(failure);
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
@@ -87,13 +91,24 @@ impl<P: ApplierPorts> Applier<P> {
                     self.backlog.record_applied(&run);
                 }
                 match self.next_run(replica) {
-                    Some(next) if !batch.is_full() && !self.is_time_up(began) => run = next,
+                    Some(next)
+                        if !batch.is_full()
+                            && !self.is_at_marker
+                            && first > replica.notes.failed_batch
+                            && !self.is_time_up(began) =>
+                    {
+                        run = next
+                    }
                     Some(_) => break self.resume_later(),
                     None => break,
                 }
             }
             Ok(())
         })?;
+        if std::mem::take(&mut self.is_at_marker) && replica.has_machine() {
+            self.ports
+                .send_to_node(FromDelivery::Pinned(Box::new(replica.pin())));
+        }
         if let Some(journal) = &mut replica.journal {
             self.backlog
                 .add_growth(std::mem::take(&mut journal.new_bytes));
@@ -112,7 +127,8 @@ impl<P: ApplierPorts> Applier<P> {
     /// Returns the committed entries that come next, if they are in memory. Otherwise requests them from the log.
     fn next_run(&mut self, replica: &Replica) -> Option<Arc<[Entry]>> {
         let next = replica.last_applied().index.next();
-        if replica.is_waiting_for_upgrade() || next > self.commit_index {
+        if replica.is_waiting_for_upgrade() || replica.notes.is_outvoted || next > self.commit_index
+        {
             return None;
         }
         let through = match self.committed_batches.front() {
@@ -159,6 +175,10 @@ impl<P: ApplierPorts> Applier<P> {
             self.digests.push(entry.id.index, replica.ledger.digest());
             if has_callers {
                 settled.push((entry.id, settlement));
+            }
+            self.is_at_marker = crate::compare::is_marker(entry);
+            if self.is_at_marker || entry.id.index <= replica.notes.failed_batch {
+                break;
             }
         }
         self.ports.log().recent.borrow_mut().extend(run, start..end);
@@ -219,6 +239,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
+        self.digests.forget_reports();
         self.commit_index = self.commit_index.max(last.index);
         // Clear the cached entries: the snapshot has replaced the old log, and does not record which of the old
         // commands were skipped, for example as duplicates.

@@ -21,6 +21,8 @@ const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct DigestDisagreement {
     /// A gauge that is 1 while the replicas differ and no majority agrees.
     replicas_differ: Gauge,
+    /// Whether the fingerprints have found a tie, about which the node warns by itself.
+    is_tied: bool,
     /// The last entry for which a majority had the same digest, as far as this process knows.
     last_agreed_index: LogIndex,
     /// When the voters' digests were first seen to differ.
@@ -35,6 +37,7 @@ impl DigestDisagreement {
         replicas_differ.set(0.0);
         Self {
             replicas_differ,
+            is_tied: false,
             last_agreed_index: LogIndex::ZERO,
             differ_since: None,
             logged_warning: None,
@@ -53,7 +56,7 @@ impl DigestDisagreement {
         if let Some(index) = agreed.filter(|index| *index > self.last_agreed_index) {
             self.last_agreed_index = index;
             if self.logged_warning.take().is_some() {
-                self.replicas_differ.set(0.0);
+                self.replicas_differ.set_count(self.is_tied.into());
                 tracing::info!(%index, "a majority of the replicas agrees again");
             }
         }
@@ -91,7 +94,15 @@ impl DigestDisagreement {
     }
 
     pub(super) fn warning(&self) -> Option<HealthWarning> {
-        self.logged_warning.map(|(warning, _)| warning)
+        self.logged_warning
+            .filter(|_| !self.is_tied)
+            .map(|(warning, _)| warning)
+    }
+
+    pub(super) fn set_tied(&mut self, is_tied: bool) {
+        self.is_tied = is_tied;
+        self.replicas_differ
+            .set_count((is_tied || self.logged_warning.is_some()).into());
     }
 }
 

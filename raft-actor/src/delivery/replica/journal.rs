@@ -200,7 +200,16 @@ impl Replica {
             Ok(applied)
         });
         let mut result =
-            committed.unwrap_or_else(|message| Err(NodeFailure::StateMachine { index, message }));
+            committed.unwrap_or_else(|mut message| {
+            let last = self.last_applied().index;
+            if last > index {
+                message += &format!(
+                    ". The cause can be any of the entries {index} to {last}: after a restart, the node applies them \
+                     one at a time, and names the entry that fails"
+                );
+            }
+            Err(NodeFailure::StateMachine { index, message })
+        });
         if let Err(NodeFailure::StateMachine { message, .. }) = &mut result {
             message.push_str(
                 ". Correct the cause, and start the node again. Only if its database is damaged, first move `state` out \

@@ -13,6 +13,7 @@ use super::{
     DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, copy_file, damaged_database, has_files,
     prefix,
 };
+use crate::FingerprintWriter;
 use crate::machine::{
     ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine, apply_encoded,
 };
@@ -89,6 +90,10 @@ impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
 
     fn version_changed(&mut self, _: u32, to: u32) {
         self.version = to;
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        self.database.as_ref().ok_or(NOT_OPEN)?.fingerprint()
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {

@@ -6,8 +6,8 @@
 //!          | 4 not the leader: nil | 5 error: (number, ids, ids)
 //! ```
 //!
-//! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Request kind 6 is a
-//! [`StatusReport`](crate::serving::StatusReport), and kind 16 belongs to [reports](crate::report::summary).
+//! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Further kinds belong
+//! to [other protocols](crate::group::manage).
 //!
 //! Invariant: a peer can request only what the application on that peer could request. These requests cannot make a
 //! node a member or a voter.

@@ -1,0 +1,43 @@
+//! The methods of [`Raft`] that compare the replicas.
+
+use actix::{Handler, Message, ResponseFuture};
+
+use super::actor::forward;
+use crate::{Compare, CompareError, Comparison, NodeId, Raft, RaftActor};
+
+impl Raft {
+    /// Compares the [fingerprints](crate::StateMachine::fingerprint) of all replicas at one log entry. The cluster also
+    /// does this [once a day](crate::Config::compare_every), and after a node has received a snapshot.
+    ///
+    /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
+    /// this call waits for that. Commands continue meanwhile. A minority that differs twice in a row is
+    /// [outvoted](crate::HealthWarning::Outvoted), and rebuilds its state.
+    ///
+    /// # Errors
+    /// [`CompareError`]. You can always repeat the call.
+    pub async fn compare(&self) -> Result<Comparison, CompareError> {
+        self.addr()
+            .send(Compare::default())
+            .await
+            .unwrap_or(Err(CompareError::NodeEnded))
+    }
+
+    /// Compares the replicas, and declares the state of the voter `node` right. Use it to end a [tie](crate::Verdict::Tie).
+    ///
+    /// All running members that differ from `node`, or are outvoted, stop serving at once. They set their states aside,
+    /// and receive the right state in a snapshot. They keep voting meanwhile. If `node` itself is outvoted, it serves
+    /// again, and all other members rebuild. The call returns the comparison, and does not wait for the rebuilds.
+    ///
+    /// # Errors
+    /// [`CompareError`]. You can always repeat the call.
+    pub async fn trust(&self, node: NodeId) -> Result<Comparison, CompareError> {
+        self.addr()
+            .send(Compare::trusting(node))
+            .await
+            .unwrap_or(Err(CompareError::NodeEnded))
+    }
+}
+
+forward! {
+    Compare => node, Err(CompareError::NodeEnded);
+}

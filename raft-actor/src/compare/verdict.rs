@@ -1,0 +1,211 @@
+//! Decides from the fingerprints of one comparison which replicas are right.
+//!
+//! Invariants:
+//! - A copy, a learner and a missing fingerprint have no vote.
+//! - A majority needs at least two votes, so one edited database never outvotes another node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::membership::Configuration;
+use raft_core::quorum::majority;
+use raft_core::{LogIndex, NodeId};
+
+use super::status::ReplicaStatus;
+use crate::PartHash;
+use crate::machine::fingerprint::Parts;
+
+/// The result of comparing the replicas at one log entry; see [`Raft::compare`](crate::Raft::compare).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// The index of the entry after which the states were compared.
+    pub index: LogIndex,
+    /// Whether the replicas differ, and whether a majority agrees.
+    pub verdict: Verdict,
+    /// `false` if the state machine has no [fingerprint](crate::StateMachine::fingerprint), so that only its responses
+    /// were compared.
+    pub covers_state: bool,
+    /// All members, in the order of their ids.
+    pub members: Vec<ComparedMember>,
+}
+
+/// What a [`Comparison`] has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// All voters were compared, and no member differs.
+    Equal,
+    /// No difference was found, but not all voters were compared.
+    Incomplete,
+    /// A majority of the voters agrees, and other members differ from it. If the next comparison confirms this, these
+    /// members are outvoted.
+    MinorityDiffers,
+    /// The replicas differ, and no majority agrees. All nodes keep serving until you [trust](crate::Raft::trust) one.
+    Tie,
+}
+
+/// One member in a [`Comparison`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ComparedMember {
+    /// The id of the member.
+    pub id: NodeId,
+    /// Why the member was not compared, or `None` if it was.
+    pub missing: Option<String>,
+    /// Whether its state came from another node's snapshot, and was not confirmed since. A copy has no vote.
+    pub is_copy: bool,
+    /// Whether it differs from a majority of the voters.
+    pub is_in_minority: bool,
+    /// Its fingerprint of each part in which any members differ. The part `(responses)` covers all responses so far.
+    pub parts: BTreeMap<String, PartHash>,
+}
+
+impl Comparison {
+    /// Compares what the members have reported for the marker at `index`.
+    pub(super) fn of<'a>(
+        index: LogIndex,
+        configuration: &Configuration,
+        status_of: impl Fn(NodeId) -> Option<&'a ReplicaStatus>,
+    ) -> Self {
+        let ids = configuration.members();
+        let current = |id: &NodeId| status_of(*id).filter(|it| it.marker == index);
+        let versions = ids.iter().filter_map(current).map(|it| it.version);
+        let count = |version: &Option<u32>| {
+            (
+                versions.clone().filter(|it| it == version).count(),
+                *version,
+            )
+        };
+        let version = versions.clone().max_by_key(count).flatten();
+        let parts_of =
+            |id: &NodeId| match current(id).and_then(|it| Some((it.version, it.parts.as_ref()?))) {
+                Some((_, Err(why))) => Err(why.as_str()),
+                Some((own, Ok(parts))) if own == version => Ok(parts),
+                Some(_) => Err("its program has another version"),
+                None if status_of(*id).is_some_and(|it| it.is_outvoted) => Err("it is outvoted"),
+                None => {
+                    Err("it is unreachable, is behind, has just restarted, or has an older release")
+                }
+            };
+        let is_copy = |id: &NodeId| current(id).is_some_and(|it| it.is_copy);
+        let groups = [&configuration.voters, &configuration.voters_outgoing];
+        let has_majority = |parts: &&Parts| {
+            groups.iter().all(|voters| {
+                let votes = voters
+                    .iter()
+                    .filter(|id| !is_copy(id) && parts_of(id) == Ok(parts));
+                voters.is_empty() || votes.count() >= majority(voters.len()).max(2)
+            })
+        };
+        let all: Vec<_> = ids.iter().filter_map(|id| parts_of(id).ok()).collect();
+        let right = all.iter().copied().find(has_majority);
+        let names: BTreeSet<_> = all.iter().flat_map(|parts| parts.keys()).collect();
+        let differs = |name: &&String| {
+            all.iter()
+                .any(|parts| parts.get(*name) != all[0].get(*name))
+        };
+        let names: Vec<_> = names.into_iter().filter(differs).collect();
+        let select = |parts: &Parts| {
+            let hashes = names.iter().map(|name| {
+                (
+                    (*name).clone(),
+                    parts.get(*name).copied().unwrap_or_default(),
+                )
+            });
+            hashes.collect()
+        };
+        let members = ids.iter().map(|id| ComparedMember {
+            id: *id,
+            missing: parts_of(id).err().map(str::to_owned),
+            is_copy: is_copy(id),
+            is_in_minority: parts_of(id)
+                .ok()
+                .zip(right)
+                .is_some_and(|(own, right)| own != right),
+            parts: parts_of(id).map(select).unwrap_or_default(),
+        });
+        let verdict = match (names.is_empty(), right) {
+            (true, _) if groups.into_iter().flatten().all(|id| parts_of(id).is_ok()) => {
+                Verdict::Equal
+            }
+            (true, _) => Verdict::Incomplete,
+            (false, Some(_)) => Verdict::MinorityDiffers,
+            (false, None) => Verdict::Tie,
+        };
+        Self {
+            index,
+            verdict,
+            covers_state: version.is_some(),
+            members: members.collect(),
+        }
+    }
+
+    pub(super) fn compared(&self) -> impl Iterator<Item = &ComparedMember> {
+        self.members.iter().filter(|it| it.missing.is_none())
+    }
+
+    /// Lists the first few parts that differ, for a log line.
+    pub(super) fn describe_parts(&self) -> String {
+        let names = self.compared().take(1).flat_map(|it| it.parts.keys());
+        format!("{:?}", Vec::from_iter(names.take(10)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is the state of one member. `*` marks a copy, `~` a learner, `+` a newer version, and `-` no answer.
+    fn compare(states: &str) -> (Verdict, Vec<u64>) {
+        let (mut configuration, mut statuses) = (Configuration::default(), BTreeMap::new());
+        for (id, word) in (1..).map(NodeId).zip(states.split(' ')) {
+            match word.contains('~') {
+                true => configuration.learners.insert(id),
+                false => configuration.voters.insert(id),
+            };
+            let hash = PartHash {
+                rows: 1,
+                hash: word.as_bytes()[0].into(),
+            };
+            let status = ReplicaStatus {
+                marker: LogIndex(if word == "-" { 8 } else { 9 }),
+                parts: Some(Ok([("table".to_owned(), hash)].into())),
+                version: Some(word.contains('+').into()),
+                is_copy: word.contains('*'),
+                ..ReplicaStatus::default()
+            };
+            statuses.insert(id, status);
+        }
+        let found = Comparison::of(LogIndex(9), &configuration, |id| statuses.get(&id));
+        (
+            found.verdict,
+            found
+                .compared()
+                .filter(|it| it.is_in_minority)
+                .map(|it| it.id.0)
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn only_independent_votes_of_a_majority_outvote_a_member() {
+        use Verdict::*;
+        for (states, verdict, minority) in [
+            ("a", Equal, &[][..]),
+            ("a a* a*", Equal, &[]),
+            ("a a -", Incomplete, &[]),
+            ("a a b+", Incomplete, &[]),
+            ("b a a", MinorityDiffers, &[1]),
+            ("b b* a a a", MinorityDiffers, &[1, 2]),
+            ("a a a b~", MinorityDiffers, &[4]),
+            ("b b* a", Tie, &[]),
+            ("a b -", Tie, &[]),
+            ("a b c", Tie, &[]),
+            ("a a b - -", Tie, &[]),
+            ("a b - a~", Tie, &[]),
+            ("b a~", Tie, &[]),
+        ] {
+            assert_eq!(compare(states), (verdict, minority.to_vec()), "{states}");
+        }
+    }
+}

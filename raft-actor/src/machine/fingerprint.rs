@@ -1,0 +1,128 @@
+//! Fingerprints: hashes of a whole state, with which replicas are [compared](crate::compare).
+//!
+//! Invariants:
+//! - A fingerprint does not depend on the order of its rows.
+//! - Nodes of different releases compare fingerprints, so the hashes must never change.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
+
+use super::{call_catching_panic, stack};
+
+/// The limits that let a fingerprint fit into one frame.
+const MAX_PARTS: usize = 400;
+const MAX_NAME_BYTES: usize = 100;
+/// The part that has the rows of all parts beyond [`MAX_PARTS`].
+const OTHER_PARTS: &str = "(other parts)";
+/// The work pauses after this many bytes. A row counts as at least [`MIN_ROW_BYTES`].
+const STEP_BYTES: usize = 64 << 10;
+const MIN_ROW_BYTES: usize = 64;
+
+pub(crate) type Parts = BTreeMap<String, PartHash>;
+
+/// A function that adds all rows of a pinned state to a [`Fingerprint`]. It runs on a separate thread.
+pub type FingerprintWriter = Box<dyn FnOnce(&mut Fingerprint) -> io::Result<()> + Send>;
+
+/// The fingerprint of one part of a state, such as a table or a field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PartHash {
+    /// The number of rows.
+    pub rows: u64,
+    /// The sum of the hashes of the rows.
+    pub hash: u128,
+}
+
+impl PartHash {
+    fn add(&mut self, other: Self) {
+        self.rows += other.rows;
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+}
+
+/// Collects the rows of a state. Two states are equal if each of their parts has the same rows, in any order.
+#[derive(Debug, Default)]
+pub struct Fingerprint {
+    parts: Parts,
+    other_parts: PartHash,
+    /// The work is cancelled when the other end is dropped.
+    requester: Option<Weak<()>>,
+    bytes_per_second: Option<u64>,
+    step_bytes: usize,
+    step_began: Option<Instant>,
+}
+
+impl Fingerprint {
+    /// Adds a row to the named part, such as a table. It sometimes sleeps, so that the work does not slow down writes.
+    ///
+    /// # Errors
+    /// The comparison was cancelled. Return this error.
+    pub fn add(&mut self, part: &str, row: &[u8]) -> io::Result<()> {
+        let row_hash = PartHash {
+            rows: 1,
+            hash: XxHash3_128::oneshot(row),
+        };
+        let end = (0..=part.len().min(MAX_NAME_BYTES)).rfind(|end| part.is_char_boundary(*end));
+        let name = &part[..end.unwrap_or(0)];
+        match self.parts.get_mut(name) {
+            Some(known) => known.add(row_hash),
+            None => drop(self.parts.insert(name.to_owned(), row_hash)),
+        }
+        if self.parts.len() > MAX_PARTS
+            && let Some((_, last)) = self.parts.pop_last()
+        {
+            self.other_parts.add(last);
+        }
+        self.pace(row.len())
+    }
+
+    /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
+    fn pace(&mut self, bytes: usize) -> io::Result<()> {
+        if self
+            .requester
+            .as_ref()
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            return Err(io::Error::other("the comparison was cancelled"));
+        }
+        self.step_bytes += bytes.max(MIN_ROW_BYTES);
+        if let Some(rate) = self
+            .bytes_per_second
+            .filter(|_| self.step_bytes >= STEP_BYTES)
+        {
+            let due =
+                Duration::from_secs_f64(std::mem::take(&mut self.step_bytes) as f64 / rate as f64);
+            let worked = self.step_began.map_or(Duration::ZERO, |at| at.elapsed());
+            std::thread::sleep(due.saturating_sub(worked));
+            self.step_began = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Runs `writer` to its end, unless `requester` is dropped. A panic becomes an error.
+    pub(crate) fn compute(
+        writer: FingerprintWriter,
+        bytes_per_second: Option<u64>,
+        requester: Option<Weak<()>>,
+    ) -> Result<Parts, String> {
+        let mut fingerprint = Self {
+            requester,
+            bytes_per_second,
+            ..Self::default()
+        };
+        call_catching_panic(|| stack::with_large_stack(|| writer(&mut fingerprint)))?
+            .map_err(|error| error.to_string())?;
+        let Self {
+            mut parts,
+            other_parts,
+            ..
+        } = fingerprint;
+        parts.extend((other_parts.rows > 0).then(|| (OTHER_PARTS.to_owned(), other_parts)));
+        Ok(parts)
+    }
+}
