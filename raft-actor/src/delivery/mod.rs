@@ -135,6 +135,10 @@ impl ApplierPorts for ActorPorts {
     type Link = PeerSender;
 
     fn now(&self) -> Instant {
+        #[cfg(feature = "simulation")]
+        if let Some(now) = crate::simulation::recording::applier_time(self.id) {
+            return now;
+        }
         Instant::now()
     }
 

@@ -125,12 +125,13 @@ impl WriteReport {
 
 impl WriteListener for WriteReporter {
     fn hear(&mut self, WriteResult(result): WriteResult) {
+        let now = Instant::now();
         #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_sync(self.own_id);
+        crate::simulation::recording::record_sync(self.own_id, now);
         let mut state = self.shared.lock_state();
         let messages = match result {
             Ok(DurableWrites { through, messages }) => {
-                state.written.durable.push((through, Instant::now()));
+                state.written.durable.push((through, now));
                 if state.is_muted { Vec::new() } else { messages }
             }
             Err(error) => {

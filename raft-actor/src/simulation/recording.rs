@@ -250,8 +250,27 @@ pub(crate) fn record_deadline_check(node: NodeId) {
     record_action(node, || Action::DeadlineCheck(Now::read()));
 }
 
-pub(crate) fn record_sync(node: NodeId) {
-    record_action(node, || Action::DiskSynced(Now::read()));
+pub(crate) fn record_sync(node: NodeId, instant: Instant) {
+    record_action(node, || {
+        Action::DiskSynced(Now {
+            instant,
+            ..Now::read()
+        })
+    });
+}
+
+/// Returns the recorded time of the applier's current work, if `node` is being recorded. With any other time, the applier
+/// could decide differently than in the replay.
+pub(crate) fn applier_time(node: NodeId) -> Option<Instant> {
+    TAPE.with_borrow(|tape| {
+        let (_, tape) = tape.as_ref().filter(|(recorded, _)| *recorded == node)?;
+        tape.0.iter().rev().find_map(|action| match action {
+            Action::NodeCreated(now) | Action::ApplierWork(now, _) | Action::DeadlineCheck(now) => {
+                Some(now.instant)
+            }
+            _ => None,
+        })
+    })
 }
 
 pub(crate) fn record_sent_frame(node: NodeId, to: NodeId, frame: &Frame) {

@@ -56,11 +56,9 @@ fn a_membership_change_without_a_quorum_reports_the_missing_nodes() {
         .filter(|id| *id != leader)
         .collect();
     cluster.kill(&others).unwrap();
-    // A leader that has not noticed the loss yet would begin the change.
-    for id in &others {
-        let lost = format!("lost the connection to node {id}");
-        node.wait_log(&[&lost], TIMEOUT).unwrap();
-    }
+    // Until it has stepped down, the leader would begin the change, or refuse it for another reason.
+    let has_no_leader = || node.status(TIMEOUT).unwrap().leader.is_none().then_some(());
+    processes::wait_for(TIMEOUT, has_no_leader).unwrap();
     let remove = format!("/remove {}", others[0]);
     node.send_command(&remove);
     let failed = format!("failed {remove}: ");
