@@ -136,7 +136,8 @@ fn unknown(error: impl std::error::Error) -> (StatusCode, String) {
 
 /// Runs one node of a replicated key-value store, with an HTTP server. The short form is `kv HTTP AT DATA [JOIN...]`.
 ///
-/// For example: kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start lead
+/// If the command line has --http but not --cluster-start, every failure has the exit code 1.
+/// An example: kv --http 127.0.0.1:8001 --at 127.0.0.1:7001 --data data/1 --cluster-start lead
 #[derive(Parser)]
 #[command(name = "kv", next_line_help = true, mut_arg("http", |flag| flag.required(true)))]
 #[command(mut_arg("cluster_start", |flag| flag.visible_alias("cluster")))]
@@ -159,8 +160,7 @@ fn service(words: &[OsString]) -> Result<Service, raft_actor::Fatal> {
         config if args.join.is_empty() => config?,
         config => config?.join(args.join),
     };
-    let http = args.server.config()?.ok_or("--http is missing")?;
-    let service = Service::new(config, http.keep_own_routes_open());
+    let service = Service::with_open_routes(config, args.node, args.server);
     Ok(service.on_serving(|id, server| {
         let scheme = server.url().split(':').next().unwrap_or("http");
         for address in server.addresses() {

@@ -258,6 +258,20 @@ impl Raft {
         Ok(Self::new(system, MachineKind::Bytes).await)
     }
 
+    /// For raft-http: like [`start_with`](Self::start_with), but the node runs in the caller's actix system.
+    #[doc(hidden)]
+    pub async fn start_in_system(
+        config: Config,
+        machine: impl BytesStateMachine,
+    ) -> Result<Self, StartError> {
+        let machine_kind = MachineKind::of(&machine);
+        let raft = Self::from_addr(RaftActor::start_with(config, machine).await?).await?;
+        Ok(Self {
+            machine_kind,
+            ..raft
+        })
+    }
+
     /// Returns the node's [`Config::propose_timeout`].
     #[must_use]
     pub fn propose_timeout(&self) -> Duration {

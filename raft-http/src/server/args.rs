@@ -54,6 +54,24 @@ pub struct HttpArgs {
 }
 
 impl HttpArgs {
+    /// Returns the flag whose value has caused `error`.
+    pub(super) fn flag_of(&self, error: &ServeError) -> Option<&'static str> {
+        let files = [
+            (&self.http_tokens, "http-tokens"),
+            (&self.http_cert, "http-cert"),
+            (&self.http_key, "http-key"),
+            (&self.http_client_ca, "http-client-ca"),
+        ];
+        match error {
+            ServeError::Listen { .. } | ServeError::Unprotected(_) => Some("http"),
+            ServeError::Origin(_) => Some("http-origin"),
+            ServeError::File { path, .. } => {
+                Some(files.iter().find(|it| it.0.as_ref() == Some(path))?.1)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the settings, or `None` without `--http`.
     ///
     /// # Errors

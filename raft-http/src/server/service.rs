@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raft_actor::service::{Signals, exit_code, parse_args};
-use raft_actor::{BytesStateMachine, Config, ConfigArgs, Fatal, NotReady, Raft, RaftActor};
+use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, NotReady, Raft};
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
@@ -72,8 +72,8 @@ struct NoFlags;
 #[must_use = "a service does nothing until you call `run`"]
 pub struct Service {
     settings: Result<(Config, HttpConfig), Fatal>,
-    /// Tells which line of the file has a wrong address.
-    sources: ConfigArgs,
+    /// Tells which line of the file has a wrong value.
+    sources: Option<(ConfigArgs, HttpArgs)>,
     startup: Vec<Task>,
     tasks: Vec<Task>,
     announce: Option<Announcement>,
@@ -83,7 +83,7 @@ impl Service {
     /// Reads the settings of the node and the server. After `--help` or an unknown flag, the process exits.
     pub fn from_args() -> Self {
         match parse_args::<ServiceArgs<NoFlags>>() {
-            Ok(args) => Self::from_parsed(args.node, &args.server),
+            Ok(args) => Self::from_parsed(args.node.config(), args.node, args.server),
             Err(error) => Self::from_settings(Err(error.into())),
         }
     }
@@ -95,7 +95,10 @@ impl Service {
             print_error(&error);
             std::process::exit(CANNOT_START.into())
         });
-        (Self::from_parsed(args.node, &args.server), args.own)
+        (
+            Self::from_parsed(args.node.config(), args.node, args.server),
+            args.own,
+        )
     }
 
     /// Uses these settings, and reads no flags.
@@ -103,11 +106,26 @@ impl Service {
         Self::from_settings(Ok((node, http.into())))
     }
 
-    fn from_parsed(node: ConfigArgs, server: &HttpArgs) -> Self {
-        let http = server.config().map_err(|error| locate(error, &node));
-        let settings = http.and_then(|http| Ok((node.config()?, http.ok_or("--http is missing")?)));
+    /// For the example `kv`, whose earlier versions served its own routes to any host.
+    #[doc(hidden)]
+    pub fn with_open_routes(config: Config, node: ConfigArgs, server: HttpArgs) -> Self {
+        let mut service = Self::from_parsed(Ok(config), node, server);
+        service.settings = service
+            .settings
+            .map(|(node, http)| (node, http.keep_own_routes_open()));
+        service
+    }
+
+    fn from_parsed(
+        config: Result<Config, ConfigArgsError>,
+        node: ConfigArgs,
+        server: HttpArgs,
+    ) -> Self {
+        let (http, sources) = (server.config(), Some((node, server)));
+        let http = http.map_err(|error| locate(error, sources.as_ref()));
+        let settings = http.and_then(|http| Ok((config?, http.ok_or("--http is missing")?)));
         Self {
-            sources: node,
+            sources,
             ..Self::from_settings(settings)
         }
     }
@@ -115,7 +133,7 @@ impl Service {
     fn from_settings(settings: Result<(Config, HttpConfig), Fatal>) -> Self {
         Self {
             settings,
-            sources: ConfigArgs::default(),
+            sources: None,
             startup: Vec::new(),
             tasks: Vec::new(),
             announce: None,
@@ -196,11 +214,10 @@ impl Service {
     ) -> Result<(), Failure> {
         let mut signals = Signals::listen().map_err(Failure::of)?;
         let (config, http) = self.settings.map_err(Failure::at_start)?;
-        let server =
-            Server::bind(http).map_err(|error| Failure::at_start(locate(error, &self.sources)))?;
-        let start = async { Raft::from_addr(RaftActor::start_with(config, machine).await?).await };
+        let server = Server::bind(http)
+            .map_err(|error| Failure::at_start(locate(error, self.sources.as_ref())))?;
         let raft = tokio::select! {
-            raft = start => raft.map_err(Failure::of)?,
+            raft = Raft::start_in_system(config, machine) => raft.map_err(Failure::of)?,
             () = signals.wait_for_shutdown(|| server.reload()) => return Ok(()),
         };
         let program = async {
@@ -260,9 +277,13 @@ async fn run_when_ready(code: Task, raft: &Raft, runtime: &Handle) -> Result<(),
     while !is_ready().await {
         tokio::time::sleep(READINESS_INTERVAL).await;
     }
+    let term = async || raft.status().await.map(|status| status.term);
+    let first_term = term().await;
     match run_tasks(vec![code], raft, runtime).await {
         Ok(()) => Ok(()),
-        Err(error) if is_ready().await => Err(Failure::at_start(error)),
+        Err(error) if is_ready().await && term().await == first_term => {
+            Err(Failure::at_start(error))
+        }
         Err(error) => Err(Failure(ExitCode::FAILURE, error)),
     }
 }
@@ -280,13 +301,11 @@ async fn run_tasks(tasks: Vec<Task>, raft: &Raft, runtime: &Handle) -> Result<()
 }
 
 /// Adds the flag, or the line of the settings file, that has caused `error`.
-fn locate(error: ServeError, sources: &ConfigArgs) -> Fatal {
-    let flag = match error {
-        ServeError::Listen { .. } | ServeError::Unprotected(_) => "http",
-        ServeError::Origin(_) => "http-origin",
-        _ => return error.into(),
-    };
-    format!("{}: {error}", sources.source_of_flag(flag)).into()
+fn locate(error: ServeError, sources: Option<&(ConfigArgs, HttpArgs)>) -> Fatal {
+    match sources.and_then(|(node, server)| Some(node.source_of_flag(server.flag_of(&error)?))) {
+        Some(source) => format!("{source}: {error}").into(),
+        None => error.into(),
+    }
 }
 
 fn print_error(error: &dyn std::error::Error) {

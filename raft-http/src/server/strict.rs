@@ -46,7 +46,7 @@ pub(super) fn parse_command<T: Serialize + DeserializeOwned>(json: &Json) -> Res
     };
     let mut missing = BTreeMap::new();
     find_missing(&sent, &kept, &mut Vec::new(), &mut missing);
-    for (name, pointer) in missing {
+    for ((name, _), pointer) in missing {
         let mut changed = sent.clone();
         if let Some(value) = changed.pointer_mut(&pointer) {
             *value = json!([[["another value"]]]);
@@ -71,7 +71,7 @@ fn find_missing<'a>(
     sent: &'a Value,
     kept: &Value,
     path: &mut Vec<String>,
-    missing: &mut BTreeMap<&'a str, String>,
+    missing: &mut BTreeMap<(&'a str, bool), String>,
 ) {
     for (position, item) in sent.as_array().into_iter().flatten().enumerate() {
         path.push(format!("/{position}"));
@@ -81,7 +81,12 @@ fn find_missing<'a>(
     for (name, value) in sent.as_object().into_iter().flatten() {
         path.push(format!("/{}", name.replace('~', "~0").replace('/', "~1")));
         if kept.get(name).is_none() && missing.len() < MAX_TRIALS {
-            missing.entry(name).or_insert_with(|| path.concat());
+            // An empty value is often left out on purpose, so it must not stand in for another value.
+            let is_empty =
+                [json!(null), json!(false), json!(0), json!(""), json!([])].contains(value);
+            missing
+                .entry((name, is_empty))
+                .or_insert_with(|| path.concat());
         }
         find_missing(value, &kept[name], path, missing);
         path.pop();

@@ -121,9 +121,9 @@ impl NodeSystem {
             Either::Right((Err(_), sent)) => sent.await,
         };
         let ending = match answer {
-            Ok(ending) => ending,
+            Ok(ending) if ending != actor_died_error() => ending,
             // The message was not delivered because the node has already ended, so return the node's stored result.
-            Err(_) => self.wait_for_end().await,
+            _ => self.wait_for_end().await,
         };
         self.stop_token.cancel();
         ending

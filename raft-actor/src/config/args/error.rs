@@ -97,19 +97,21 @@ fn missing_setting_hint(setting: &str) -> String {
 /// Returns advice for the error about an unknown key. `flags` has the keys of the program's own flags.
 pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
     let words = normalize(key);
-    let is_about_nodes = words.split('_').all(|word| {
-        let word = word.trim_end_matches('s');
-        matches!(
-            word,
-            "cluster" | "initial" | "node" | "member" | "seed" | "list" | "addresse"
-        )
-    });
+    let is_about_nodes = match words.split_once("cluster") {
+        Some((_, rest)) => rest != "_id" && strsim::jaro(rest, "_name") < 0.8,
+        None => matches!(words.as_str(), "nodes" | "members" | "seeds"),
+    };
+    let is_about_http = matches!(
+        words.strip_prefix("http_"),
+        Some("port" | "listen" | "address" | "addr" | "bind")
+    );
     match (words.as_str(), find_similar_key(key, flags)) {
         (_, Some(name)) if name == words => format!("did you mean {name}?"),
         ("join", _) => "did you mean cluster_start = \"join=HOST:PORT\"?".to_owned(),
+        _ if is_about_http && flags.iter().any(|it| it == "http") => "did you mean http = \"HOST:PORT\"?".to_owned(),
         ("lead", _) => "did you mean cluster_start = \"lead\"?".to_owned(),
         // `cluster_name` would accept a list of addresses, and the node would then found a cluster of its own.
-        _ if is_about_nodes && words != "node" => {
+        _ if is_about_nodes => {
             "did you mean cluster_start, which lists the addresses of the nodes?".to_owned()
         }
         (_, Some(name)) => format!("did you mean {name}?"),

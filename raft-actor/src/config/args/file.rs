@@ -171,8 +171,12 @@ fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<St
 
 /// Returns the words that give `value` to the flag `--long`.
 fn flag_words(flag: &Arg, long: &str, value: &DeValue<'_>) -> Result<Vec<OsString>, String> {
-    let items = items(value)
+    let mut items = items(value)
         .ok_or("a table is not allowed here. Write --some-flag as some_flag = value")?;
+    if let (DeValue::String(list), Some(delimiter)) = (value, flag.get_value_delimiter()) {
+        items =
+            vec![Vec::from_iter(list.split(delimiter).map(str::trim)).join(&delimiter.to_string())];
+    }
     let name = OsString::from(format!("--{long}"));
     let expand = |item: &String| match flag.get_value_parser().type_id()
         == std::any::TypeId::of::<PathBuf>()
@@ -200,7 +204,9 @@ fn flag_words(flag: &Arg, long: &str, value: &DeValue<'_>) -> Result<Vec<OsStrin
                 .chain(items.iter().map(expand))
                 .collect()
         }
-        (ArgAction::Append, _) | (_, [_]) => items.iter().map(assign).collect(),
+        (action, _) if matches!(action, ArgAction::Append) || !value.is_array() => {
+            items.iter().map(assign).collect()
+        }
         _ => Err("write one value instead of a list".to_owned()),
     }
 }

@@ -10,11 +10,11 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _};
 
-use super::file::{self, FileFlag};
+use super::file;
 use super::flags::flag_id;
 use super::{ConfigArgs, ConfigArgsError, FILE_SETTING, SETTINGS, Setting};
 use crate::config::wording::FLAG_PREFIX;
@@ -87,28 +87,50 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
     let content = Arg::new(FILE_VALUES_ID).long(FILE_VALUES_ID).hide(true);
     let command =
         command.arg(content.value_parser(move |_: &str| Ok::<_, Infallible>(values.clone())));
-    let mut words = words.into_iter();
-    let mut line = Vec::from_iter(words.next());
-    line.extend(flags.iter().flat_map(|flag| flag.words.clone()));
-    line.push(format!("--{FILE_VALUES_ID}=").into());
-    line.extend(words);
-    let matches = command.try_get_matches_from(line);
-    matches.map_err(|error| locate(&error, &flags).unwrap_or_else(|| error.exit()))
+    let parse = |without: Option<&clap::Id>| {
+        let used = flags.iter().filter(|flag| Some(&flag.id) != without);
+        let added = used
+            .flat_map(|flag| flag.words.clone())
+            .chain([format!("--{FILE_VALUES_ID}=").into()]);
+        let mut line = words.clone();
+        line.splice(1..1, added);
+        command.clone().try_get_matches_from(line)
+    };
+    parse(None).map_err(|error| {
+        // The wrong line is the one without which this error goes away.
+        let is_same = |other: clap::Error| {
+            other.kind() == error.kind() && describe(&other).contains(&subject(&error))
+        };
+        match flags
+            .iter()
+            .find(|flag| !parse(Some(&flag.id)).is_err_and(is_same))
+        {
+            Some(flag) => ConfigArgsError::Value {
+                origin: flag.origin.clone(),
+                problem: describe(&error),
+            },
+            None => error.exit(),
+        }
+    })
 }
 
-/// Returns `error` with the line of the file, if it is about one of the `flags` from there.
-fn locate(error: &clap::Error, flags: &[FileFlag]) -> Option<ConfigArgsError> {
-    let usage = error.get(ContextKind::InvalidArg)?.to_string();
-    let long = usage.strip_prefix("--")?.split([' ', '=', '[']).next()?;
-    let flag = flags
-        .iter()
-        .find(|flag| flag.long == long && error.kind() != ErrorKind::UnknownArgument)?;
+/// Returns the first flag that `error` is about.
+fn subject(error: &clap::Error) -> String {
+    let flags = error
+        .get(ContextKind::InvalidArg)
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    flags.split(", ").take(1).collect()
+}
+
+/// Returns the first paragraph of `error` as one line.
+fn describe(error: &clap::Error) -> String {
     let text = error.to_string();
-    let first_paragraph = text.trim_start_matches("error: ").split("\n\n").next()?;
-    Some(ConfigArgsError::Value {
-        origin: flag.origin.clone(),
-        problem: first_paragraph.replace("\n ", ""),
-    })
+    text.trim_start_matches("error: ")
+        .split("\n\n")
+        .take(1)
+        .collect::<String>()
+        .replace("\n ", "")
 }
 
 #[cfg(test)]
@@ -128,7 +150,7 @@ mod tests {
         hall: Vec<String>,
         #[arg(long)]
         dry: bool,
-        #[arg(long, num_args = 2)]
+        #[arg(long, num_args = 2, requires = "dry")]
         range: Vec<f64>,
     }
 
@@ -142,8 +164,8 @@ mod tests {
 
     #[test]
     fn one_file_sets_the_node_and_the_program_however_it_is_written() {
-        let common = "at = 'a:1'\ndata = 'd'\nmax_seats = -1_000\nrange = [1, 2.5]\nsession_timeout = '9s'\n";
-        let plain = format!("{common}cluster_start = 'a:1,b:1'\nhall = 'x,y'\ndry = 'on'");
+        let common = "at = 'a:1'\ndata = 'd'\nmax_seats = -1_000\nrange = [1, 2.5]\nsession_timeout = '19s'\n";
+        let plain = format!("{common}cluster_start = 'a:1,b:1'\nhall = 'x, y'\ndry = 'on'");
         let arrays = format!(
             "\u{feff}# A\n{common}cluster_start = [\n'a:1', # B\n'b:1',\n]\nhall = ['x', 'y']\ndry = true"
         );
@@ -159,7 +181,7 @@ mod tests {
                 config.start_mode,
                 StartMode::List(vec!["a:1".into(), "b:1".into()])
             );
-            assert_eq!(config.session_timeout, Duration::from_secs(9));
+            assert_eq!(config.session_timeout, Duration::from_secs(19));
 
             let args = parse(&content, &["--hall=z", "--max-seats=7"]).unwrap();
             assert_eq!((args.max_seats, args.hall), (7, vec!["z".to_owned()]));
@@ -173,8 +195,10 @@ mod tests {
             ("max-seats = 1", "did you mean max_seats?"),
             ("seats = 1", "did you mean max_seats?"),
             ("cluster = 'a:1,b:1'", "did you mean cluster_start,"),
-            ("cluster_nodes = ['a:1']", "did you mean cluster_start,"),
+            ("cluster_peers = ['a:1']", "did you mean cluster_start,"),
             ("join = 'a:1'", "did you mean cluster_start = \"join="),
+            ("cluster_nam = 'a'", "did you mean cluster_name?"),
+            ("range = [1, 2]\nmax_seats = 1", "were not provided: --dry"),
             ("help = true", "--help lists the flags"),
             (
                 "max_seats = 'many'",

@@ -296,17 +296,34 @@ impl Replica {
             match read_records(disk, empty.last)?.as_slice() {
                 [] => replica.commit(disk.begin(true)?, &empty, Vec::new())?,
                 [own] if (own.last, own.digest) == (empty.last, empty.digest) => {}
+                _ if empty.last == 1 => replica.replace_records(disk, &empty)?,
                 _ => {
                     disk.clear()?;
-                    return Err(match empty.last {
-                        1 => "it contains the records of a cluster: delete them first",
-                        _ => "it contains later transactions: `snapshot` must pin the state before it returns",
-                    }
-                    .into());
+                    return Err("it contains later transactions: `snapshot` must pin the state before it returns".into());
                 }
             }
             replica.read_deadline(disk)
         })
+    }
+
+    /// Replaces the records that a first state has from an earlier cluster with `own`.
+    fn replace_records(&mut self, disk: &mut dyn DiskHook, own: &BatchRecord) -> Result<(), Fatal> {
+        let (mut keys, mut next) = (Vec::new(), 0);
+        while let records = read_records(disk, next)?
+            && let Some(newest) = records.last()
+        {
+            next = newest.last + 1;
+            keys.extend(records.iter().map(|record| record.last));
+        }
+        // Each commit stores a record, and the key of `own` may still be in use.
+        let temporary = BatchRecord {
+            last: next,
+            ..self.empty_record()
+        };
+        self.commit(disk.begin(false)?, &temporary, keys)?;
+        self.commit(disk.begin(true)?, own, vec![next])?;
+        self.journal.get_or_insert_default().lowest_key = 0;
+        Ok(())
     }
 
     /// Asks the database for its deadline, without which an idle cluster would fire no timer.
