@@ -102,8 +102,8 @@ impl Raft {
             let members = self.members().await?.members;
             let found = members.iter().find(|member| member.id == new);
             let mut change = ChangeMembership::new().remove(old);
-            // If the admission has already removed `old`, it has also passed on the priority.
-            if let Some(old) = members.iter().find(|it| it.id == old && it.role.is_some()) {
+            // If the admission has begun to remove `old`, it has passed on the priority, and `old` has none left.
+            if let Some(old) = members.iter().find(|it| it.id == old && it.priority > 0) {
                 change = change.priority(new, old.priority);
             }
             match found.map(|member| member.role) {
