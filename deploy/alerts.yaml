@@ -51,7 +51,22 @@ groups:
         expr: raft_replicas_differ == 1
         labels: { severity: critical }
         annotations:
-          summary: The replicas of {{ $labels.job }} differ. See "Replicas that differ" in docs/operations.md.
+          summary: The replicas of {{ $labels.job }} differ. Replace no node, and follow docs/compare.md.
+
+      # A small state is rebuilt within seconds, but someone must still find the cause. So the alert lasts an hour.
+      - alert: RaftOutvoted
+        expr: max_over_time(raft_outvoted[1h]) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The state of node {{ $labels.node }} was found wrong. Keep its data folder, and follow docs/compare.md.
+
+      # The metric is 0 after a start, so `for` measures most of the time. It is -1 if no comparison is scheduled.
+      - alert: RaftReplicasNotCompared
+        expr: time() - max by (job) (raft_last_agreement_timestamp_seconds >= 0) > 3600
+        for: 49h # more than twice compare_every
+        labels: { severity: warning }
+        annotations:
+          summary: No comparison has found the replicas of {{ $labels.job }} equal for two days. Run `raftctl compare`.
 
       - alert: RaftDamageFound
         expr: increase(raft_damage_found_total[1h]) > 0

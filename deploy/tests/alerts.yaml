@@ -13,6 +13,8 @@ tests:
       - { series: 'raft_failure_tolerance_possible{job="kv", node="1"}', values: "1x9 NaN 1x19" }
       - { series: 'raft_member_healthy{job="kv", node="1", peer="2"}', values: "1x9 NaN 0 0 1x17" }
       - { series: 'raft_replicas_differ{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_outvoted{job="kv", node="1"}', values: "0x30" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_damage_found_total{job="kv", node="1"}', values: "0x30" }
       - { series: 'raft_damaged{job="kv", node="1"}', values: "0x9 1 1 0x18" }
       - { series: 'raft_members_replaced_total{job="kv", node="1"}', values: "0x30" }
@@ -125,7 +127,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
-              summary: The replicas of kv differ. See "Replicas that differ" in docs/operations.md.
+              summary: The replicas of kv differ. Replace no node, and follow docs/compare.md.
 
   - name: the leader changes every minute
     interval: 1m
@@ -314,3 +316,35 @@ tests:
           - exp_labels: { job: kv, node: "1", severity: warning }
             exp_annotations:
               summary: The HTTP certificate of node 1 is valid for less than 14 days. Renew it.
+
+  - name: a node is outvoted, and rebuilds its state within a minute
+    interval: 1m
+    input_series:
+      - { series: 'raft_outvoted{job="kv", node="1"}', values: "0x9 1 0x80" }
+    alert_rule_test:
+      - alertname: RaftOutvoted
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: kv, node: "1", severity: critical }
+            exp_annotations:
+              summary: The state of node 1 was found wrong. Keep its data folder, and follow docs/compare.md.
+      - { alertname: RaftOutvoted, eval_time: 80m, exp_alerts: [] }
+
+  - name: two days without an agreement cause an alert, but restarts and disabled comparisons do not
+    interval: 4m # 360 values a day
+    input_series:
+      - { series: 'raft_last_agreement_timestamp_seconds{job="never", node="1"}', values: "0x780" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="once", node="1"}', values: "0 240x779" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="restarted", node="1"}', values: "0x359 86400x9 0x410" }
+      - { series: 'raft_last_agreement_timestamp_seconds{job="disabled", node="1"}', values: "-1+0x780" }
+    alert_rule_test:
+      - { alertname: RaftReplicasNotCompared, eval_time: 49h, exp_alerts: [] }
+      - alertname: RaftReplicasNotCompared
+        eval_time: 51h
+        exp_alerts:
+          - exp_labels: { job: never, severity: warning }
+            exp_annotations:
+              summary: No comparison has found the replicas of never equal for two days. Run `raftctl compare`.
+          - exp_labels: { job: once, severity: warning }
+            exp_annotations:
+              summary: No comparison has found the replicas of once equal for two days. Run `raftctl compare`.

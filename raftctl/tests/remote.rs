@@ -14,7 +14,9 @@ use std::{fs, thread};
 use common::{run, told};
 use processes::{Capture, Process, Signal, wait_for};
 use raft_actor::testing::TestCluster;
-use raft_actor::{Config, NodeId, Raft};
+use raft_actor::{
+    ApplyError, Config, EntryContext, Fatal, FingerprintWriter, NodeId, Raft, SimpleStateMachine,
+};
 use raft_http::wire::{
     ClusterReport, Code, HistoryEvent, MemberReport, MemberState, NodeReport, Problem,
 };
@@ -179,7 +181,7 @@ fn the_status_shows_the_name_the_labels_and_the_version() {
     ] {
         cluster.until(&["status"], 0, text);
     }
-    cluster.until(&["upgrade", "--yes"], 0, "");
+    cluster.until(&["upgrade"], 0, "");
     for text in ["machine 0, library 2\n", "  version switched  "] {
         cluster.until(&["status"], 0, text);
     }
@@ -696,4 +698,109 @@ fn wrong_arguments_are_explained_and_completions_have_all_commands() {
         ended.status.success() && ended.stdout.contains("transfer:"),
         "{ended:?}"
     );
+}
+
+/// A state that is one byte, in a part whose name would clear a terminal. Without the byte, it has no fingerprint.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Byte {
+    value: Option<u8>,
+}
+
+impl SimpleStateMachine for Byte {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, (): ()) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(self
+            .value
+            .map(|byte| -> FingerprintWriter { Box::new(move |to| to.add("odd\x1b[2J", &[byte])) }))
+    }
+}
+
+/// Starts the nodes 1, 2 and 3 with these states.
+fn cluster_of(values: [Option<u8>; 3]) -> Cluster {
+    let (runtime, places) = (Runtime::new().unwrap(), TestCluster::new(3).unwrap());
+    let start = async |(config, value)| {
+        let raft = Raft::start_with(config, Byte { value }).await.unwrap();
+        let server = raft_http::serve("127.0.0.1:0", &raft, Api::new()).await;
+        (raft, server.unwrap())
+    };
+    let nodes = places
+        .configs()
+        .into_iter()
+        .zip(values)
+        .map(|it| runtime.block_on(start(it)))
+        .collect();
+    let cluster = Cluster {
+        runtime,
+        nodes,
+        places,
+    };
+    cluster.until(&["status"], 0, "One more voter can fail");
+    cluster
+}
+
+#[test]
+fn a_tie_is_shown_until_a_node_is_trusted() {
+    let cluster = cluster_of([1, 2, 3].map(Some));
+    for command in ["compare", "status"] {
+        let output = cluster.until(&[command], 3, "node 1 against node 2 against node 3");
+        assert!(
+            output.contains("odd") && !output.contains('\x1b'),
+            "{output}"
+        );
+    }
+    cluster.until(&["compare", "--yes"], 2, "--trust");
+    cluster.until(&["compare", "--trust", "9"], 1, "not a running voter");
+    cluster.until(&["compare", "--trust", "2"], 2, "from node 2: 1, 3.");
+    cluster.until(
+        &["status"],
+        3,
+        "\nThe replicas differ, and no majority agrees.",
+    );
+
+    assert_eq!(
+        cluster.json(&["compare", "--trust", "2", "--yes", "--timeout", "60s"])["verdict"],
+        "equal"
+    );
+    cluster.until(&["status"], 0, "the replicas are equal");
+    cluster.until(&["status", "--json"], 0, r#""kind":"outvoted""#);
+    let has_rebuilt = |id| {
+        cluster
+            .places
+            .data_dir(NodeId(id))
+            .join("set-aside")
+            .exists()
+    };
+    assert_eq!([1, 2, 3].map(has_rebuilt), [true, false, true]);
+}
+
+#[test]
+fn a_node_that_may_not_rebuild_itself_is_shown_as_outvoted() {
+    let cluster = cluster_of([1, 1, 3].map(Some));
+    let folder = cluster.places.data_dir(NodeId(3)).join("set-aside");
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join("entry-0"), "an earlier state").unwrap();
+    cluster.until(&["compare"], 3, "Node 3 was not compared: it is outvoted.");
+    cluster.until(&["status"], 3, "Node 3 is outvoted");
+    cluster.until(&["members"], 0, "  outvoted  ");
+    cluster.until(&["compare", "--trust", "3"], 2, "from node 3: 1, 2.");
+    cluster.until(
+        &["compare", "--trust", "1", "--yes", "--timeout", "60s"],
+        0,
+        "are equal",
+    );
+}
+
+#[test]
+fn a_comparison_says_what_it_has_left_out() {
+    let cluster = cluster_of([None; 3]);
+    cluster.until(&["compare"], 0, "Only the responses were compared");
+    cluster.stop(2);
+    cluster.until(&["compare"], 3, "Node 3 was not compared");
+    Cluster::start().until(&["compare"], 1, "no state machine");
 }

@@ -328,6 +328,31 @@ test("only a token with the right to administer shows actions", async (t) => {
   assert.equal(await actions.count(), 0);
 });
 
+test("the page shows a tie, an outvoted member, and the name, version, labels and database size", async (t) => {
+  const { leader } = await startCluster(t);
+  const page = await open(t, leader.url);
+  // The chat has no database that could be edited, so a real report is changed.
+  const report = await call(`${leader.url}/v1/cluster`);
+  const summary = "At entry 9, the replicas differ in `<b class=x>accounts</b>`: nodes 1, 2 (a copy) against node 3.";
+  report.comparison = { verdict: "tie", summary };
+  Object.assign(report.node, { replicas_differ: true, cluster_name: "shop", database_bytes: 5 << 20 });
+  report.node.versions.machine = 3;
+  report.members[0].labels.zone = "north";
+  await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
+  await waitForText(page, "#comparison .warn", /<b class=x>accounts<\/b>.* against node 3/);
+  await waitForText(page, "#verdict .warn", /can fail/);
+  await waitForText(page, "#cluster", /^shop /);
+  await waitForText(page, "#committed", /^version 3 /);
+  await waitForText(page, "#members tr[data-node='1']", /zone=north/);
+  await waitForText(page, "#disk", /Database\s+5 MiB/);
+
+  report.members[2].outvoted = true;
+  await waitForText(page, "#members tr[data-node='3'] .tag.warn", /^Outvoted$/);
+  await checkAppearance(page, "differ");
+  await page.setViewportSize(PHONE);
+  await eventually(() => checkAppearance(page, "differ-phone"));
+});
+
 test("thirty members fit", async (t) => {
   const { nodes } = await startCluster(t, { ids: ["1"] });
   const page = await open(t, nodes[0].url);

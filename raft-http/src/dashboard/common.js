@@ -10,17 +10,17 @@
  *   unreachable_ms: number?, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
  *   damaged: boolean?, too_old: boolean?, labels: Record<string, string>, missing_disk_bytes: number?,
- *   age_ms: number? }} Member
+ *   outvoted: boolean?, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
  *   snapshot: number, warnings: string[], log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,
  *   subscriber_count: number, subscribers: { name: string?, position: number, lag: number }[],
  *   cluster_name: string?, database_bytes: number?, versions: { machine: number, waits_for_program: boolean },
- *   age_ms: number? }} NodeReport
+ *   replicas_differ: boolean?, age_ms: number? }} NodeReport
  * @typedef {{ sequence: number, time_ms: number, kind: string, node: string, term: number, cause: string,
  *   duration_ms: number? }} HistoryEvent
  * @typedef {{ verdict: string, reason: string, time_ms: number, node: NodeReport, commit: number, members: Member[],
  *   tolerance: { voters: number, healthy: number, needed: number, can_fail: number }, latency_limits_ms: number[],
- *   history: HistoryEvent[] }} ClusterReport
+ *   history: HistoryEvent[], comparison: { verdict: string, summary: string }? }} ClusterReport
  * @typedef {{ status: number, code: string, title: string, detail: string, effect: string }} Problem
  * @typedef {Error & { problem?: Problem }} RequestError
  * @typedef {Record<string, string | number>} Attributes

@@ -44,10 +44,12 @@ function showAdvice(details, shortfall) {
 
 /** @param {ClusterReport} report */
 function showReport(report) {
-  const { node, tolerance, members } = report;
-  const isHealthy = tolerance.can_fail > 0 && members.every(member => member.state === "healthy" && !member.damaged);
+  const { node, tolerance, members, comparison } = report;
+  const isHealthy = tolerance.can_fail > 0 && !node.replicas_differ && members.every(it => toneOf(it) === "good");
   const works = tolerance.voters > 0 && tolerance.healthy >= tolerance.needed && !/ has failed/.test(report.verdict);
   showVerdict(report.verdict, !works ? "bad" : isHealthy && node.leader ? "good" : "warn", report.reason);
+  const tone = comparison?.verdict === "equal" ? "muted" : "warn";
+  show("comparison", comparison ? span(tone, `Last comparison: ${comparison.summary}`) : "");
   show("connection", span("dot good", `Live from node ${node.id}`));
   const name = `${node.cluster_name ?? "cluster"} `;
   show("cluster", ...node.cluster ? [name, span("mono", node.cluster.slice(0, 8))] : []);

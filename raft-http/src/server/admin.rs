@@ -55,14 +55,14 @@ struct TransferParameters {
     dry_run: bool,
 }
 
-fn optional_json<T: Default + DeserializeOwned>(body: &Body) -> Result<T, Problem> {
+pub(super) fn optional_json<T: Default + DeserializeOwned>(body: &Body) -> Result<T, Problem> {
     match body.bytes.is_empty() {
         true => Ok(T::default()),
         false => body.json(),
     }
 }
 
-fn parse_id(text: &str) -> Result<NodeId, Problem> {
+pub(super) fn parse_id(text: &str) -> Result<NodeId, Problem> {
     let id = text.parse().ok().filter(|id: &u64| id.to_string() == text);
     let detail = "a node id is a decimal number below 2^64, without a sign or leading zeros";
     id.map(NodeId)

@@ -10,16 +10,17 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{Stream, stream};
 use http::HeaderMap;
 use raft_actor::{
-    ClusterReport, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role, UnhealthyReason,
+    ClusterReport, HealthWarning, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role,
+    UnhealthyReason,
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
 
-use super::events;
 use super::node::Node;
 use super::request::wants_events;
 use super::response::Reply;
 use super::routes::Routes;
+use super::{compare, events};
 use crate::wire::{self, Code, MemberState, Problem};
 
 /// How often a stream sends a report if nothing changes.
@@ -162,6 +163,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         warnings: warnings
             .chain(node.token_file.as_ref().and_then(|file| file.warning()))
             .collect(),
+        replicas_differ: Some(is_tied(report)),
         log_bytes: resources.log_bytes,
         database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,
@@ -196,6 +198,7 @@ async fn cluster_report(node: &Node) -> Result<wire::ClusterReport, Problem> {
             can_fail: report.tolerance.now as u64,
         },
         members,
+        comparison: report.comparison.as_ref().map(compare::describe),
         latency_limits_ms: limits.filter(|it| *it < Duration::MAX).map(ms).collect(),
         history,
     })
@@ -227,6 +230,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         reason: member.unhealthy.as_ref().map(ToString::to_string),
         damaged: Some(member.is_damaged),
         too_old: Some(member.is_too_old),
+        outvoted: Some(member.is_outvoted),
         labels: member.labels.clone(),
         unreachable_ms: member.unreachable_for.map(whole_ms),
         lag: member.lag,
@@ -255,6 +259,11 @@ fn history_event(event: &HistoryEvent) -> wire::HistoryEvent {
         cause: event.cause.clone(),
         duration_ms: event.duration.map(whole_ms),
     }
+}
+
+fn is_tied(report: &ClusterReport) -> bool {
+    let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
+    warnings.any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
 }
 
 /// Returns the verdict and its reason.
@@ -294,6 +303,9 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
         let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
         problems.push(format!("{more} more members are not healthy."));
     }
+    if is_tied(report) {
+        problems.insert(0, "The replicas differ, and no majority agrees.".to_owned());
+    }
     let reason = match voters {
         _ if !problems.is_empty() => problems.join(" "),
         1 => "There is only one voter.".to_owned(),
@@ -307,6 +319,9 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
     let problem = match member.state {
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
+        _ if member.outvoted == Some(true) && missing_mib == 0 => {
+            "is outvoted, and does not serve until it has rebuilt its state"
+        }
         _ if member.too_old == Some(true) => {
             "runs a program that is too old for the cluster's version: start the newer one"
         }

@@ -18,6 +18,7 @@ mod backup;
 mod budget;
 mod cluster;
 mod commands;
+mod compare;
 mod config;
 mod connection;
 mod dashboard;

@@ -23,7 +23,7 @@ use super::observe::{Administrative, observe};
 use super::request::{receive, wants_events};
 use super::response::{JSON, PROBLEM_JSON};
 use super::tokens::end_when_revoked;
-use super::{Api, Right, admin, backup, budget, cluster, commands, events, health, log};
+use super::{Api, Right, admin, backup, budget, cluster, commands, compare, events, health, log};
 use crate::wire::{Code, Problem};
 
 /// Some routes with their descriptions.
@@ -74,6 +74,7 @@ fn guarded_routes(shared: &Arc<Shared>, api: Option<&mut Api>) -> Router {
         (Right::Admin, Group::Operators, cluster::admin_routes()),
         (Right::Admin, Group::Operators, admin::routes()),
         (Right::Admin, Group::Operators, backup::routes()),
+        (Right::Admin, Group::Operators, compare::routes()),
     ] {
         all = all.merge(describe(routes, Some(right)).route_layer(guard(right, group)));
     }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Comparison;
+
 wire_types! {
     /// What one node knows without asking the others.
     pub struct NodeReport {
@@ -42,6 +44,8 @@ wire_types! {
         pub versions: Versions,
         /// Problems that do not stop the node but need an operator's attention.
         pub warnings: Vec<String>,
+        /// Whether the node knows of a tie: the replicas differ, and no majority agrees.
+        pub replicas_differ: Option<bool>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
         /// The size of the state machine's database, if it has one.
@@ -105,6 +109,8 @@ wire_types! {
         pub tolerance: ToleranceReport,
         /// The members, in the order of their ids.
         pub members: Vec<MemberReport>,
+        /// The last comparison of the replicas that the node knows of.
+        pub comparison: Option<Comparison>,
         /// The upper limits of the buckets in `latency_counts`.
         pub latency_limits_ms: Vec<f64>,
         /// The newest 32 events of each kind, the oldest first.
@@ -144,6 +150,8 @@ wire_types! {
         pub damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
         pub too_old: Option<bool>,
+        /// Whether the member's state was found wrong, so that it applies nothing until it has rebuilt that state.
+        pub outvoted: Option<bool>,
         /// The labels that the member publishes.
         #[serde(default)]
         pub labels: BTreeMap<String, String>,
@@ -183,7 +191,7 @@ wire_types! {
         /// When the event happened.
         pub time_ms: u64,
         /// `election`, `transfer`, `stepped_down`, `connection_lost`, `connection_regained`, `member_changed`,
-        /// `snapshot_taken`, `snapshot_installed` or `version_switched`.
+        /// `snapshot_taken`, `snapshot_installed`, `version_switched` or `outvoted`.
         pub kind: String,
         /// The node that the event is about, such as the new leader.
         pub node: String,

@@ -22,6 +22,7 @@ macro_rules! wire_types {
 mod admin;
 mod cluster;
 mod commands;
+mod compare;
 mod log;
 mod problem;
 mod values;
@@ -29,6 +30,7 @@ mod values;
 pub use admin::*;
 pub use cluster::*;
 pub use commands::*;
+pub use compare::*;
 pub use log::*;
 pub use problem::*;
 pub use values::*;

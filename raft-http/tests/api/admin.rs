@@ -500,3 +500,27 @@ async fn snapshots_and_upgrades_concern_the_node_that_is_asked() {
     assert!(follower.versions().await.unwrap().automatic);
     assert!(!served.raft(leader).versions().await.unwrap().automatic);
 }
+
+#[tokio::test]
+async fn a_comparison_is_returned_and_then_appears_in_the_report() {
+    let served = Served::counters(3).await;
+    let http = served.http(2);
+    let compare = async || http.send("POST", "/v1/compare", "").await.ok();
+    let found =
+        eventually(async || Some(compare().await).filter(|it| it["verdict"] == "equal")).await;
+    assert_eq!(found["members"].as_array().unwrap().len(), 3);
+    assert_eq!(http.get("/v1/cluster").await.ok()["comparison"], found);
+
+    for (path, body, status, code) in [
+        ("/v1/compare", json!({"trust": "9"}), 409, "conflict"),
+        ("/v1/compare", json!({"trusted": "1"}), 400, "invalid"),
+        (
+            "/v1/compare?dry_run=true",
+            json!({"trust": "1"}),
+            400,
+            "invalid",
+        ),
+    ] {
+        http.post(path, body).await.problem(status, code, "none");
+    }
+}

@@ -6,6 +6,7 @@
 
 use std::env;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use raft_http::{Client, ClientConfig};
 
@@ -95,11 +96,17 @@ impl NodeArgs {
 pub(crate) enum ClusterCommand {
     /// Show the leader of a running cluster, how many voters can fail, the members, and the latest events.
     ///
-    /// The exit code is 0 if all members are healthy, 3 if a node leads but a member is not healthy, 4 if there is no
-    /// leader or no healthy majority or the URLs belong to different clusters, and 1 if no node answers within 5 s.
+    /// The exit code is 0 if all members are healthy, 3 if a node leads but a member is not healthy or the replicas
+    /// differ, 4 if there is no leader or no healthy majority or the URLs belong to different clusters, and 1 if no node
+    /// answers within 5 s.
     Status,
     /// Show the status every second, until you press ctrl-c. In a pipe, print it whenever the cluster changes.
     Watch,
+    /// Compare the states of all replicas, and name the nodes and the parts that differ.
+    ///
+    /// Each node reads its whole state, which can take minutes. A minority that differs rebuilds its state by itself.
+    /// The exit code is 0 if the replicas are equal, and 3 if they differ or not all voters were compared.
+    Compare(CompareArgs),
     /// Add a node that was started with `join` and without addresses, and is waiting.
     Add {
         /// The address at which the new node waits for the other nodes (its --at), as HOST:PORT.
@@ -164,4 +171,17 @@ pub(crate) struct ChangeArgs {
     /// Make the change even if it leaves no majority of healthy voters, so that the cluster commits nothing.
     #[arg(long)]
     pub(super) force: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CompareArgs {
+    /// The id or the address (HOST:PORT) of the voter whose state is right. All nodes that differ receive its state.
+    #[arg(long, value_name = "NODE")]
+    pub(super) trust: Option<MemberArg>,
+    /// Carry out --trust, wait for the rebuilds, and compare again. Without it, --trust only says what would happen.
+    #[arg(long, requires = "trust")]
+    pub(super) yes: bool,
+    /// How long to wait for each comparison, and for the rebuilds. The nodes continue after this time.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
+    pub(super) timeout: Duration,
 }

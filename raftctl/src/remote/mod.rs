@@ -7,6 +7,7 @@
 
 mod args;
 mod backup;
+mod compare;
 mod nodes;
 mod status;
 
@@ -153,6 +154,7 @@ async fn run_command(
     let answer = match command {
         ClusterCommand::Status => return status::status(nodes, out).await,
         ClusterCommand::Watch => return status::watch(nodes, out).await,
+        ClusterCommand::Compare(args) => return compare::run(nodes, &args, out).await,
         ClusterCommand::Upgrade => return upgrade(nodes, out).await,
         ClusterCommand::Add {
             address,

@@ -30,12 +30,17 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
         return Ok(Exit::Unavailable);
     };
     let report = cluster.report();
-    let is_healthy =
-        |it: &MemberReport| it.state == MemberState::Healthy && it.damaged != Some(true);
+    let is_healthy = |it: &MemberReport| {
+        it.state == MemberState::Healthy && it.damaged != Some(true) && it.outvoted != Some(true)
+    };
+    let is_tied = cluster
+        .0
+        .iter()
+        .any(|(_, it)| it.node.replicas_differ == Some(true));
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) {
+        } else if report.members.iter().all(is_healthy) && !is_tied {
             Exit::Good
         } else {
             Exit::Degraded
@@ -118,6 +123,7 @@ fn watched_state(cluster: &Cluster<'_>) -> Value {
         report.verdict,
         members.collect::<Vec<_>>(),
         last_event,
+        report.comparison.as_ref().map(|it| &it.verdict),
         warnings(cluster)
     ])
 }
@@ -155,8 +161,8 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
     warnings
 }
 
-/// Describes the versions, the labels, the size of each listed node's database, and when its background check last
-/// finished.
+/// Describes the versions, the labels, the size of each listed node's database, when its background check last
+/// finished, and the last comparison.
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);
@@ -195,6 +201,14 @@ fn describe_details(cluster: &Cluster<'_>) -> String {
         None => format!("not yet on node {}", node.id),
     });
     add("Checked for damage", checks.collect());
+    add(
+        "Last comparison",
+        report
+            .comparison
+            .iter()
+            .map(|it| it.summary.clone())
+            .collect(),
+    );
     lines.join("\n")
 }
 
@@ -288,6 +302,9 @@ fn state(member: &MemberReport) -> String {
             .snapshot_received_bytes
             .zip(member.snapshot_total_bytes),
     ) {
+        (state, ..) if member.outvoted == Some(true) && state != MemberState::Unreachable => {
+            "outvoted".to_owned()
+        }
         (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),
@@ -303,7 +320,10 @@ fn state(member: &MemberReport) -> String {
     }
 }
 
-fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header);
     table.add_rows(rows.map(|row| row.map(|cell| printable(&cell))));

@@ -1,0 +1,137 @@
+//! The route that compares the replicas, and the description of a comparison.
+
+use raft_actor::{CompareError, ComparedMember, Comparison, PartHash, Verdict};
+use utoipa_axum::routes;
+
+use super::admin::{optional_json, parse_id};
+use super::node::Node;
+use super::request::{Body, Nothing, Query};
+use super::response::Reply;
+use super::routes::Routes;
+use crate::wire::{self, Code, CompareReplicas, Problem};
+
+/// A summary names at most this many parts.
+const MAX_NAMED_PARTS: usize = 5;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().routes(routes!(compare_replicas))
+}
+
+/// Compare the replicas
+///
+/// The response comes when each node has read its whole state, which can take minutes. If the client leaves, the work
+/// continues, and `/v1/cluster` has the result. With `trust`, the response describes the states before their rebuilds.
+#[utoipa::path(
+    post,
+    path = "/v1/compare",
+    request_body(content = Option<CompareReplicas>),
+    responses((status = 200, description = "The result, also if the replicas differ", body = wire::Comparison)),
+)]
+async fn compare_replicas(
+    node: Node,
+    _: Query<Nothing>,
+    body: Body,
+) -> Result<Reply<wire::Comparison>, Problem> {
+    let request: Option<CompareReplicas> = optional_json(&body)?;
+    let trusted = request.and_then(|request| request.trust);
+    let (found, was_outvoted) = match trusted.as_deref().map(parse_id).transpose()? {
+        None => (node.raft.compare().await, false),
+        Some(id) => {
+            let members = node.raft.local_report().await?.members;
+            (
+                node.raft.trust(id).await,
+                members.iter().any(|it| it.id == id && it.is_outvoted),
+            )
+        }
+    };
+    let code = |error: &CompareError| match error {
+        CompareError::Busy => Code::Busy,
+        // Trust in an outvoted node takes effect before the comparison.
+        _ if was_outvoted => Code::OutcomeUnknown,
+        CompareError::NoLeader | CompareError::NodeEnded if trusted.is_some() => {
+            Code::OutcomeUnknown
+        }
+        CompareError::NoLeader => Code::NoLeader,
+        CompareError::NodeEnded => Code::ShuttingDown,
+        _ => Code::Conflict,
+    };
+    Ok(Reply(describe(
+        &found.map_err(|error| Problem::new(code(&error), error))?,
+    )))
+}
+
+pub(super) fn describe(found: &Comparison) -> wire::Comparison {
+    let (verdict, text) = match found.verdict {
+        Verdict::Equal => ("equal", "the replicas are equal".to_owned()),
+        Verdict::MinorityDiffers => (
+            "minority_differs",
+            format!("a minority differs in {}", differences(found)),
+        ),
+        Verdict::Tie => (
+            "tie",
+            format!(
+                "the replicas differ in {}. No majority agrees",
+                differences(found)
+            ),
+        ),
+        _ => (
+            "incomplete",
+            "no difference was found, but not all voters were compared".to_owned(),
+        ),
+    };
+    let mut summary = format!("At entry {}, {text}.", found.index);
+    if !found.covers_state && found.members.iter().any(|it| it.missing.is_none()) {
+        summary +=
+            " Only the responses were compared, because the state machine has no fingerprint.";
+    }
+    let part = |(name, it): (&String, &PartHash)| {
+        let (rows, hash) = (it.rows, format!("{:032x}", it.hash));
+        (name.clone(), wire::PartHash { rows, hash })
+    };
+    let members = found.members.iter().map(|it| wire::ComparedMember {
+        id: it.id.to_string(),
+        missing: it.missing.clone(),
+        is_copy: it.is_copy,
+        is_in_minority: it.is_in_minority,
+        parts: it.parts.iter().map(part).collect(),
+    });
+    wire::Comparison {
+        index: found.index.0,
+        verdict: verdict.to_owned(),
+        covers_state: found.covers_state,
+        members: members.collect(),
+        summary,
+    }
+}
+
+/// Names the parts that differ, and the groups of members that agree with each other. A minority comes first.
+fn differences(found: &Comparison) -> String {
+    let mut groups: Vec<Vec<&ComparedMember>> = Vec::new();
+    for member in found.members.iter().filter(|it| it.missing.is_none()) {
+        match groups.iter_mut().find(|it| it[0].parts == member.parts) {
+            Some(group) => group.push(member),
+            None => groups.push(vec![member]),
+        }
+    }
+    groups.sort_by_key(|group| !group[0].is_in_minority);
+    let parts = groups.iter().take(1).flat_map(|it| it[0].parts.keys());
+    let mut parts: Vec<_> = parts.map(|name| format!("`{name}`")).collect();
+    if parts.len() > MAX_NAMED_PARTS {
+        let more = parts.split_off(MAX_NAMED_PARTS - 1).len();
+        parts.push(format!("and {more} more parts"));
+    }
+    let name =
+        |it: &&ComparedMember| format!("{}{}", it.id, if it.is_copy { " (a copy)" } else { "" });
+    let groups = groups.iter().map(|group| {
+        let plural = if group.len() == 1 { "" } else { "s" };
+        format!(
+            "node{plural} {}",
+            Vec::from_iter(group.iter().map(name)).join(", ")
+        )
+    });
+    format!(
+        "{}: {}",
+        parts.join(", "),
+        Vec::from_iter(groups).join(" against ")
+    )
+}

@@ -1,0 +1,193 @@
+//! `compare`: compares the replicas, and ends a tie.
+//!
+//! Invariant: `--trust` without `--yes` starts no comparison, because that could outvote the node to be trusted.
+
+use std::time::{Duration, Instant};
+
+use raft_http::wire::{ClusterReport, Comparison, MemberReport, MemberState};
+use raft_http::{Client, Method};
+use serde_json::json;
+
+use super::args::CompareArgs;
+use super::nodes::{self, Candidates};
+use super::{Failure, printable, resolve, send, status};
+use crate::out::{Exit, Out};
+
+const PATH: &str = "/v1/compare";
+/// Also leaves the nodes time to learn of a decision before their states are checked for the first time.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a rebuild waits for a member that may be restarting.
+const RESTART_MS: u64 = 30_000;
+
+pub(super) async fn run(
+    nodes: &[Client],
+    args: &CompareArgs,
+    out: &mut Out,
+) -> anyhow::Result<Exit> {
+    let mut node = Candidates::find(nodes).await?.ready();
+    if let Some(member) = &args.trust {
+        let trusted = resolve(node, member).await?;
+        let before = report(nodes).await.map_err(Failure::of_change)?;
+        if !args.yes {
+            return preview(&before, &trusted, out);
+        }
+        let body = Some(json!({ "trust": trusted }));
+        let found =
+            serde_json::from_value(send(node, Method::POST, PATH, body, args.timeout).await?)?;
+        let wrong = members_to_rebuild(&before, Some(&found), &trusted);
+        out.line(printable(&format!(
+            "Node {trusted} is trusted. Nodes that rebuild their states: {}.",
+            list(&wrong)
+        )))?;
+        out.finish()?;
+        if !wait_for_rebuilds(nodes, &wrong, args.timeout).await {
+            out.line("The rebuilds have not finished within --timeout. They continue.")?;
+        }
+        // A `Failure` would say that the command had no effect.
+        let candidates = Candidates::find(nodes).await.map_err(not_confirmed)?;
+        node = candidates.ready();
+    }
+    let found = node
+        .with_timeout(args.timeout)
+        .call::<Comparison>(Method::POST, PATH, None)
+        .await;
+    let found = found.map_err(|error| match args.trust {
+        Some(_) => not_confirmed(error.into()),
+        None => Failure::from(error).into(),
+    })?;
+    out.json(|| json!(found))?;
+    print(&found, out)?;
+    out.line(match found.verdict.as_str() {
+        "equal" => return Ok(Exit::Good),
+        "tie" => {
+            "\nAll nodes keep serving, and their answers can differ. Do not replace a node: it may have the only right state.\n\
+             Find out which node is right, and run `raftctl compare --trust NODE`."
+        }
+        "minority_differs" => {
+            "\nIf a second comparison confirms this, the minority sets its state aside and rebuilds it. That needs no command.\n\
+             Follow it with `raftctl status`, and then compare again."
+        }
+        _ => "\nCheck these nodes with `raftctl status`, and compare again when they serve.",
+    })?;
+    Ok(Exit::Degraded)
+}
+
+fn not_confirmed(failure: Failure) -> anyhow::Error {
+    anyhow::anyhow!(
+        "the node is trusted, but the result is not confirmed, so run `raftctl compare` later: {failure}"
+    )
+}
+
+async fn report(nodes: &[Client]) -> Result<ClusterReport, Failure> {
+    Ok(nodes::clusters(nodes).await?[0].report().clone())
+}
+
+/// Says what trusting a node would do, according to the last comparison.
+fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Result<Exit> {
+    let can_be_trusted =
+        |it: &MemberReport| it.id == trusted && it.votes && it.state != MemberState::Unreachable;
+    anyhow::ensure!(
+        report.members.iter().any(can_be_trusted),
+        "cannot trust node {trusted}, because it is not a running voter"
+    );
+    let last = report.comparison.as_ref();
+    let wrong = members_to_rebuild(report, last, trusted);
+    out.json(
+        || json!({ "dry_run": true, "trust": trusted, "rebuild": wrong, "comparison": last }),
+    )?;
+    out.line(printable(&format!(
+        "Nodes that are known to differ from node {trusted}: {}.",
+        list(&wrong)
+    )))?;
+    out.line(
+        "After a new comparison, each node that differs would stop serving, set its state aside, and receive the trusted one.\n\
+         Nothing was changed. To do this, add --yes.",
+    )?;
+    Ok(Exit::NotDone)
+}
+
+fn members_to_rebuild<'a>(
+    report: &'a ClusterReport,
+    found: Option<&Comparison>,
+    trusted: &str,
+) -> Vec<&'a str> {
+    let is_outvoted = |id| {
+        report
+            .members
+            .iter()
+            .any(|it| it.id == id && it.outvoted == Some(true))
+    };
+    let parts = |id| {
+        Some(
+            &found?
+                .members
+                .iter()
+                .find(|it| it.id == id && it.missing.is_none())?
+                .parts,
+        )
+    };
+    let differs = |id| {
+        parts(id)
+            .zip(parts(trusted))
+            .is_some_and(|(own, right)| own != right)
+    };
+    let ids = report.members.iter().map(|it| it.id.as_str());
+    ids.filter(|&id| id != trusted && (is_outvoted(trusted) || is_outvoted(id) || differs(id)))
+        .collect()
+}
+
+/// Waits until the members `ids` serve or are gone. Returns `false` after `timeout`.
+async fn wait_for_rebuilds(nodes: &[Client], ids: &[&str], timeout: Duration) -> bool {
+    let is_done = |it: &MemberReport| {
+        let serves = it.state == MemberState::Healthy && it.outvoted != Some(true);
+        serves || it.unreachable_ms > Some(RESTART_MS) || !ids.contains(&it.id.as_str())
+    };
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if report(nodes)
+            .await
+            .is_ok_and(|it| it.members.iter().all(is_done))
+        {
+            return true;
+        }
+    }
+    false
+}
+
+fn list(ids: &[&str]) -> String {
+    if ids.is_empty() {
+        "none".to_owned()
+    } else {
+        ids.join(", ")
+    }
+}
+
+fn print(found: &Comparison, out: &mut Out) -> anyhow::Result<()> {
+    out.line(printable(&found.summary))?;
+    let mut rows = Vec::new();
+    for member in &found.members {
+        let id = &member.id;
+        if let Some(why) = &member.missing {
+            out.line(printable(&format!("Node {id} was not compared: {why}.")))?;
+        } else if member.is_copy && found.verdict != "equal" {
+            out.line(printable(&format!(
+                "Node {id} has no vote, because its state is a copy of another node's."
+            )))?;
+        }
+        for (name, part) in &member.parts {
+            rows.push([
+                name.clone(),
+                id.clone(),
+                part.rows.to_string(),
+                format!("{:.8}", part.hash),
+            ]);
+        }
+    }
+    rows.sort_by(|a, b| a[0].cmp(&b[0]));
+    if !rows.is_empty() {
+        let table = status::table(["PART", "NODE", "ROWS", "HASH"], rows.into_iter());
+        out.line(format!("\n{table}"))?;
+    }
+    Ok(())
+}
