@@ -1,14 +1,17 @@
 //! One replica's state machine corrupts one bit of one response. That replica must report its divergence within a
 //! second and stop serving, while the others continue. The test runs on both the leader and a follower.
+//!
+//! After a restart, the replica must rebuild its state. If it diverges again, it must wait for an operator.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use super::create_replicas;
 use crate::replicas::client::{RequestError, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
+use crate::replicas::comparisons::{states_set_aside, wait_rebuilt};
 use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::protocol::{ProposalKey, Request};
@@ -22,7 +25,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     let rounds = report.full_or_quick(10, 2);
     let (mut slowest, mut detected, mut served, mut continued) = (Duration::ZERO, 0, 0, 0);
     for round in 0..rounds {
-        let replicas = create_replicas(report, &format!("{round}"), &[])?;
+        let replicas = create_replicas(report, &format!("{round}"), &["--log"])?;
         let leader = replicas.start_all()?;
         let (of, victim) = match round % 2 {
             0 => ("a follower", leader % 3 + 1),
@@ -88,6 +91,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
             Ok(()) => report.record_fault("another node failed too"),
             Err(error) => report.record_fault(&format!("{error:#}")),
         }
+        expect_one_rebuild(&replicas, victim, &others, &workload)?;
     }
     let figures = &mut report.metrics;
     figures.add_exactly("diverged_named", detected, "count", rounds);
@@ -100,6 +104,41 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     );
     figures.add_exactly("diverged_served", served, "count", 0);
     figures.add_exactly("diverged_others_went_on", continued, "count", rounds);
+    Ok(())
+}
+
+/// Restarts a node that has diverged, and then makes it diverge and restart once more.
+fn expect_one_rebuild(
+    replicas: &Replicas,
+    victim: u64,
+    others: &[u64],
+    workload: &Workload,
+) -> Result<()> {
+    let slot = replicas.replica(victim);
+    let restart = || slot.kill().and_then(|()| replicas.start_and_wait(&slot));
+    restart()?;
+    wait_rebuilt(replicas, &slot)?;
+    let counter =
+        |id| replicas.retry_request(&replicas.replica(id), &Request::Counter { stale: false });
+    ensure!(
+        counter(victim)? == counter(others[0])?,
+        "{slot} has rebuilt a wrong state"
+    );
+
+    replicas.retry_request(&slot, &Request::Flip)?;
+    let diverge = || replicas.wait_status(&slot, "to diverge again", |it| it.is_diverged);
+    with_load(replicas, others, workload, diverge).0?;
+    restart()?;
+    replicas.wait_until("the refusal to rebuild again", || {
+        slot.read_log().find("has differed before")
+    })?;
+    let stale_read = slot.link.call(Request::Counter { stale: true }, TIMEOUT);
+    ensure!(
+        stale_read.is_err(),
+        "{slot} is outvoted but answers {stale_read:?}"
+    );
+    let files = states_set_aside(&slot);
+    ensure!(files.len() == 1, "{slot} has set aside {files:?}");
     Ok(())
 }
 

@@ -3,6 +3,8 @@
 //! Each node has its own simulated disk. A fault hits one node, all nodes at once, or a node that is restoring a
 //! snapshot. One proposal is recorded before each fault, and its retries must return the first response. With SQLite,
 //! further faults hit nodes that are applying a migration.
+//!
+//! The replicas are compared throughout, and must raise no alarm. At the end, they must find a planted difference.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use crate::crash::replica::MountedReplica;
 use crate::random::Random;
 use crate::replicas::client::Session;
 use crate::replicas::cluster::{Network, Replicas, WAIT_TIMEOUT};
+use crate::replicas::comparisons::{self, EQUAL};
 use crate::replicas::machine::Command;
 use crate::replicas::marks::with_exactly_once_load;
 use crate::replicas::program::Database;
@@ -30,11 +33,13 @@ use crate::report::Report;
 
 /// The pause must outlast Raft's delay after failed transfers. Otherwise a checkpoint replaces each full snapshot before
 /// it is sent.
-const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000";
+const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000 --compare-every-ms 1000";
 /// A power loss comes within this many calls that change or sync the disk.
 const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
 /// How many times a fault is aimed at a restore or a migration again, if no fault of its kind has hit one yet.
 const MAX_EXTRA_ROUNDS: u64 = 20;
+/// Faults interrupt most comparisons, so the test waits for a complete one after this many rounds.
+const ROUNDS_PER_AGREEMENT: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -106,6 +111,9 @@ pub(super) fn run(
             };
             let target = TARGETS[test.counts[fault as usize].all as usize % TARGETS.len()];
             test.run_round(report, fault, target, random)?;
+            if (round + 1) % ROUNDS_PER_AGREEMENT == 0 {
+                wait_for_agreement(&replicas)?;
+            }
         }
         for fault in [Fault::Kill, Fault::PowerLoss] {
             for _ in 0..MAX_EXTRA_ROUNDS {
@@ -138,10 +146,19 @@ pub(super) fn run(
     if let Some(migrations) = &migrations {
         migrations.check_rows()?;
     }
+    let agreements = comparisons::count(&replicas, EQUAL);
+    wait_for_agreement(&replicas)?;
+    test.find_planted_difference(&mut random)?;
     tables::compare_and_stop(report, &replicas, database)?;
 
     let figures = &mut report.metrics;
     let [killed, lost_power] = test.counts;
+    figures.add_at_least(
+        "agreements",
+        agreements,
+        "count",
+        (kills + losses) / ROUNDS_PER_AGREEMENT,
+    );
     figures.add_at_least("kills", killed.all, "count", kills);
     figures.add_at_least("kills_in_restores", killed.in_restore, "count", 1);
     figures.add_at_least("power_losses", lost_power.all, "count", losses);
@@ -178,6 +195,11 @@ pub(super) fn run(
     figures.add_exactly("lost", stats.lost_count, "count", 0);
     figures.add_exactly("twice", stats.twice, "count", 0);
     Ok(())
+}
+
+fn wait_for_agreement(replicas: &Replicas) -> Result<()> {
+    let agreed = comparisons::wait_for_next(replicas, EQUAL);
+    comparisons::expect_no_alarm(replicas).and(agreed)
 }
 
 /// Whether the node's disk has the folder into which a snapshot is restored.
@@ -324,6 +346,25 @@ impl FaultTest<'_> {
             }
         }
         bail!("{} restores nothing:\n{}", node.slot, node.slot.log_tail())
+    }
+
+    /// Adds a row on one node, without changing a response. Only that node may rebuild its state.
+    fn find_planted_difference(&mut self, random: &mut Random) -> Result<()> {
+        let victim = self.replicas.replica(1 + random.below(3));
+        self.replicas.retry_request(&victim, &Request::Flip)?;
+        self.record_proposal(Command::Add(0))?;
+        comparisons::wait_rebuilt(self.replicas, &victim)?;
+        comparisons::wait_for_next(self.replicas, EQUAL)?;
+        let files = Vec::from_iter(
+            self.nodes
+                .iter()
+                .flat_map(|it| comparisons::states_set_aside(&it.slot)),
+        );
+        ensure!(
+            files.len() == 1,
+            "only {victim} differed, but {files:?} were set aside"
+        );
+        Ok(())
     }
 
     fn record_proposal(&mut self, command: Command) -> Result<()> {

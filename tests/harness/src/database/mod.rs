@@ -5,8 +5,10 @@
 //! - [`read_only`]: SQLite needs no folder other than the data folder.
 //! - [`full_disk`]: a full disk stops one node, even if the command ignores SQLite's error.
 //! - [`transfer`]: a node without data receives a full snapshot, whose transfer is interrupted.
+//! - [`edited`]: a row that was edited on one node is found, and the untouched data survives.
 //! - [`tables`]: compares the application's tables at the end of each scenario.
 
+mod edited;
 mod faults;
 mod full_disk;
 mod migrations;
@@ -41,6 +43,8 @@ pub(crate) enum Scenario {
     ReadOnly,
     /// Only SQLite: a command ignores that one node's disk is full.
     FullDisk,
+    /// Only SQLite: a row is edited on one of three or five nodes.
+    Edited,
 }
 
 pub(crate) fn run_database_tests(
@@ -55,7 +59,12 @@ pub(crate) fn run_database_tests(
     for database in databases {
         let mut parts = parts.clone();
         if database != Database::Sqlite {
-            parts.retain(|part| !matches!(part, Scenario::ReadOnly | Scenario::FullDisk));
+            parts.retain(|part| {
+                !matches!(
+                    part,
+                    Scenario::ReadOnly | Scenario::FullDisk | Scenario::Edited
+                )
+            });
         }
         if parts.is_empty() {
             println!("SKIPPED: this part does not exist for {}", database.name());
@@ -76,6 +85,7 @@ pub(crate) fn run_database_tests(
             report.run_scenarios(&parts, |part, report, random| match part {
                 Scenario::Faults => faults::run(report, random, database, ignore_sync),
                 Scenario::Emptied | Scenario::Late => transfer::run(report, database, *part),
+                Scenario::Edited => edited::run(report, random),
                 Scenario::ReadOnly => read_only::run(report),
                 Scenario::FullDisk => full_disk::run(report),
             })

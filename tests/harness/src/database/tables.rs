@@ -1,6 +1,7 @@
 //! Compares the application's tables of all nodes.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::command;
@@ -75,19 +76,34 @@ pub(super) fn expect_equal(replicas: &Replicas, sql: &str) -> Result<()> {
 
 /// Checks the integrity of a stopped node's database, and returns the number and the hash of the application's rows.
 fn summarize_with_sqlite3(slot: &Slot) -> Result<(usize, u64)> {
+    let sql = "PRAGMA integrity_check; SELECT key, hex(value) FROM items ORDER BY key";
+    let output = sqlite3(&database_file(slot)?, sql)?;
+    let rows = output.strip_prefix("ok\n");
+    let rows =
+        rows.with_context(|| format!("sqlite3 rejects the database of {slot}: {output:.500}"))?;
+    Ok((rows.lines().count(), FnvHasher::hash_bytes(rows.as_bytes())))
+}
+
+/// Returns the path of a node's current SQLite database.
+pub(super) fn database_file(slot: &Slot) -> Result<PathBuf> {
     let state = slot.data_dir.join("state");
     let numbers = fs::read_dir(&state)?.flatten();
     let numbers = numbers.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
     let newest = numbers.max().context("the node has no database")?;
+    Ok(state.join(newest.to_string()).join("db"))
+}
+
+/// Runs `sql` with the program `sqlite3`, and returns its output.
+pub(super) fn sqlite3(file: &Path, sql: &str) -> Result<String> {
     let mut sqlite3 = command("sqlite3");
-    sqlite3.args(["-init", "/dev/null", "-bail"]);
-    sqlite3.arg(state.join(newest.to_string()).join("db"));
-    sqlite3.arg("PRAGMA integrity_check; SELECT key, hex(value) FROM items ORDER BY key");
+    sqlite3.args(["-init", "/dev/null", "-bail", "-cmd", ".timeout 50000"]);
+    sqlite3.arg(file).arg(sql);
     let ended = processes::run("sqlite3", sqlite3, WAIT_TIMEOUT)?;
-    let rows = ended.stdout.strip_prefix("ok\n");
-    let rows = rows.filter(|_| ended.status.success()).with_context(|| {
-        let (stdout, stderr) = (&ended.stdout, &ended.stderr);
-        format!("sqlite3 rejects the database of {slot}: {stdout:.500} {stderr}")
-    })?;
-    Ok((rows.lines().count(), FnvHasher::hash_bytes(rows.as_bytes())))
+    ensure!(
+        ended.status.success(),
+        "sqlite3 fails on {}: {}",
+        file.display(),
+        ended.stderr
+    );
+    Ok(ended.stdout)
 }

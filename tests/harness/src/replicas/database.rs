@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use actix::Addr;
 use anyhow::{Result, anyhow};
 use examples::rocks::{self, Rocks};
 use raft_actor::{
-    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, LogIndex, OnDisk, Raft,
-    RaftActor, Read, Record, SnapshotWriter,
+    ApplyError, Consistency, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex,
+    OnDisk, Raft, RaftActor, Read, Record, SnapshotWriter,
 };
 use raft_sqlite::rusqlite::functions::FunctionFlags;
 use raft_sqlite::rusqlite::{self, OptionalExtension as _};
@@ -28,6 +29,9 @@ const COUNTER_KEY: &str = "counter";
 const MARK_PREFIX: &str = "mark/";
 /// The logs of released replicas have no migrations, so this is an initial schema.
 const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value BLOB NOT NULL)";
+
+/// Set by [`Request::Flip`].
+static PLANTS_ROW: AtomicBool = AtomicBool::new(false);
 
 type Rows = BTreeMap<String, Vec<u8>>;
 type Outcome<E> = Result<Result<Response, ApplyError>, E>;
@@ -61,6 +65,10 @@ pub(super) async fn answer(
     arguments: &ReplicaArgs,
     request: &Request,
 ) -> Option<Result<Reply>> {
+    if arguments.database.is_some() && matches!(request, Request::Flip) {
+        PLANTS_ROW.store(true, Ordering::Relaxed);
+        return Some(Ok(Reply::Done));
+    }
     if arguments.database == Some(Database::Sqlite)
         && let Some(reply) = answer_sql(raft, arguments, request).await.transpose()
     {
@@ -168,6 +176,9 @@ fn apply<E>(
     index: LogIndex,
     command: &Command,
 ) -> Outcome<E> {
+    if PLANTS_ROW.swap(false, Ordering::Relaxed) {
+        put("planted", b"only on this node")?;
+    }
     match *command {
         Command::Add(amount) => {
             let sum = decode_counter(get(COUNTER_KEY)?.as_ref()).wrapping_add(amount);
@@ -293,6 +304,10 @@ impl<M: DiskStateMachine> DiskStateMachine for NeverSyncs<M> {
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         self.inner.snapshot()
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        self.inner.fingerprint()
     }
 
     fn restore(empty: &Path, version: u32, from: &mut dyn io::Read) -> Result<(), Fatal> {

@@ -8,6 +8,7 @@
 //! - [`program`] one node in its own process (`harness replica`); [`sink`] its subscribers, which record their events;
 //! - [`client`] connections to replicas, and sessions, in the harness's process;
 //! - [`slot`] the addresses, folder and process of one replica, and [`cluster`] a cluster of replicas;
+//! - `comparisons` what the logs and folders show about comparisons of the replicas;
 //! - [`faults`] kills, pauses or partitions a leader;
 //! - [`load`] clients that propose in the background, and [`marks`] clients whose proposals are counted at the end;
 //! - [`memory`] the memory usage of a process.
@@ -16,6 +17,7 @@
 
 pub mod client;
 pub mod cluster;
+pub(crate) mod comparisons;
 #[cfg(feature = "rocksdb")]
 mod database;
 pub mod faults;

@@ -119,6 +119,12 @@ pub struct ReplicaArgs {
     /// How long checkpoints pause after a full snapshot [default: the library's default].
     #[arg(long, requires = "database")]
     pub snapshot_pause_ms: Option<u64>,
+    /// How often the replicas are compared [default: the library's default].
+    #[arg(long)]
+    pub compare_every_ms: Option<u64>,
+    /// Serves HTTP on a free port of loopback, and logs the URL.
+    #[arg(long, requires = "database")]
+    pub http: bool,
 }
 
 /// A database in which a replica can keep its state.
@@ -145,6 +151,9 @@ impl Database {
 pub const EXIT_NOT_STARTED: i32 = 2;
 /// The exit code of the replica if the node did not start because it has left the cluster or was removed.
 pub const EXIT_REMOVED: i32 = 3;
+
+/// The beginning of the log line that ends with the replica's URL.
+pub const SERVES_HTTP: &str = "replica: serves HTTP at ";
 
 /// The maximum number of requests in flight on one connection. At the limit, the replica stops reading.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -231,6 +240,9 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
     if let Some(pause) = arguments.snapshot_pause_ms {
         config = config.snapshot_pause(Duration::from_millis(pause));
     }
+    if let Some(every) = arguments.compare_every_ms {
+        config = config.compare_every(Duration::from_millis(every));
+    }
     if let Some(address) = &arguments.listen {
         config = config.listen(address);
     }
@@ -297,6 +309,13 @@ async fn start_node_and_serve(arguments: &ReplicaArgs) -> Result<()> {
         #[cfg(not(feature = "rocksdb"))]
         Some(_) => bail!("--database needs the feature rocksdb"),
     };
+    #[cfg(feature = "rocksdb")]
+    if arguments.http {
+        let server = raft_http::serve("127.0.0.1:0", &raft, raft_http::Api::new()).await?;
+        // A single write keeps the lines of other threads out of this line.
+        let line = format!("{SERVES_HTTP}{}\n", server.url());
+        eprint!("{line}");
+    }
     let replica = Rc::new(Replica {
         raft: raft.clone(),
         #[cfg(feature = "rocksdb")]

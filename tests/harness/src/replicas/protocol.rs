@@ -87,6 +87,7 @@ pub enum Request {
     /// Returns the node's metrics.
     Metrics,
     /// Makes this node's state machine return a wrong response to the next command, to simulate divergence.
+    /// With a database, the response is right, but the command writes an additional row.
     Flip,
     /// Returns the numbers for which this node has applied [`Command::Mark`] never or more than once.
     Marks {

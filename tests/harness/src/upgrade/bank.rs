@@ -4,6 +4,7 @@
 //! - Every node receives commands that succeed and commands that are refused, in every phase.
 //! - A snapshot passes from a released node to a current one, and another in the opposite direction.
 //! - The cluster switches to version 1 once all nodes are upgraded, and not earlier.
+//! - Current nodes compare their databases every second. No node reports a difference, and in the end all agree.
 //!
 //! A node is stopped only between its own commands, so every command has a known outcome, and the totals are exact.
 
@@ -21,6 +22,7 @@ use super::{Setup, Version};
 use crate::database::{RESTORED, TOOK_CHECKPOINT, TOOK_FULL_SNAPSHOT};
 use crate::programs;
 use crate::replicas::cluster::WAIT_TIMEOUT;
+use crate::replicas::comparisons::{ALARMS, EQUAL};
 use crate::report::{Report, create_empty_folder};
 
 /// The log keeps 100 entries before a checkpoint. The timeouts are long, so that a busy machine causes no election and
@@ -57,6 +59,12 @@ pub(super) fn test_bank_upgrade(settings: &Setup, report: &mut Report) -> Result
     cluster.check_totals()?;
     cluster.restart_all(Version::Current)?;
     cluster.check_totals()?;
+    for alarm in ALARMS {
+        ensure!(
+            (0..3).all(|n| cluster.count_in_log(n, alarm) == 0),
+            "bank: a node has logged the false alarm {alarm:?}"
+        );
+    }
     let customers = cluster.customers.load(Relaxed);
     report.print_progress(&format!(
         "bank: {0} commands applied and {0} refused, none lost",
@@ -104,6 +112,7 @@ impl Cluster<'_> {
         self.take(sender)?.shut_down()?;
         self.add(sender, self.spawn(sender, Version::Current)?)?;
         self.wait_until("the switch to version 1", || switched() == 3)?;
+        self.wait_until("equal replicas", || self.count_in_log(0, EQUAL) > 0)?;
         self.wait_for_customers()
     }
 
@@ -186,6 +195,7 @@ impl Cluster<'_> {
             .arg("--data")
             .arg(self.folder.join(format!("node{id}")))
             .args(ARGS.split(' '))
+            .args((version == Version::Current).then_some("--compare-every=1s"))
             .env("RUST_LOG", "info")
             .env("NO_COLOR", "1")
             .stdin(Stdio::piped())

@@ -124,10 +124,23 @@ impl Setup {
     /// Starts the replica of `version` in `slot`, and waits until it is running. The replica does not switch the
     /// cluster's version, so a rollback stays possible.
     fn start(&self, members: &Replicas, slot: &Slot, version: Version) -> Result<()> {
+        self.start_with(members, slot, version, &[])
+    }
+
+    /// Like [`Self::start`], with further arguments that only the current version receives.
+    fn start_with(
+        &self,
+        members: &Replicas,
+        slot: &Slot,
+        version: Version,
+        current_args: &[&str],
+    ) -> Result<()> {
         slot.set_binary(self.replica_path(version));
         match version {
             Version::Released => members.start(slot, &[])?,
-            Version::Current => members.start(slot, &["--no-automatic-upgrade"])?,
+            Version::Current => {
+                members.start(slot, &[current_args, &["--no-automatic-upgrade"]].concat())?
+            }
         }
         members.wait_running(slot).map(drop)
     }

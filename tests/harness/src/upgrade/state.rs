@@ -4,6 +4,7 @@
 //!   the state passes between the versions as a snapshot, in both directions.
 //! - After each change, a client retries a proposal from before the first change and must get the same response.
 //! - In the mixed cluster, a node of each version joins through a leader of the other version, then leaves.
+//! - Current nodes compare their databases every second, and no node may report a difference.
 
 use std::sync::Arc;
 use std::thread;
@@ -15,6 +16,7 @@ use super::{Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
+use crate::replicas::comparisons::{self, EQUAL, INCOMPLETE};
 use crate::replicas::machine::{Command, Response};
 use crate::replicas::marks::{Timeline, with_exactly_once_load};
 use crate::replicas::program::Database;
@@ -30,6 +32,7 @@ const FREQUENT_CHECKPOINT_ARGS: [&str; 3] = [
     "--margin=1",
     "--snapshot-pause-ms=1000",
 ];
+const COMPARISON_ARGS: [&str; 2] = ["--compare-every-ms=1000", "--log"];
 /// Creates enough data that a snapshot is sent in several chunks.
 const FILL_COMMAND: Command = Command::Fill { chunks: 3, seed: 7 };
 
@@ -59,6 +62,7 @@ pub(super) fn test_state_machine_upgrade(
                 .map(|at| (at, Version::Released))
                 .collect(),
             first_proposals: Vec::new(),
+            has_fingerprints: database.is_some(),
         };
         state.make_first_proposals(&session)?;
         let targets = [Version::Current, Version::Released, Version::Current];
@@ -70,6 +74,7 @@ pub(super) fn test_state_machine_upgrade(
         }
         Ok(())
     })?;
+    comparisons::expect_no_alarm(&members)?;
     report.print_progress(&format!("{name}: {joined} joined and left, {stats}"));
     let figures = &mut report.metrics;
     figures.add_exactly(&format!("{name}_lost"), stats.lost_count, "count", 0);
@@ -149,6 +154,7 @@ struct RollingUpgrade<'a> {
     settings: &'a Setup,
     replicas: &'a Replicas,
     timeline: &'a Timeline,
+    has_fingerprints: bool,
     nodes: Vec<(Arc<Slot>, Version)>,
     /// The proposals made before the first version change, with their responses.
     first_proposals: Vec<RecordedProposal<'a>>,
@@ -185,6 +191,14 @@ impl<'a> RollingUpgrade<'a> {
             let at = next.or_else(|| left.next()).context("a node")?;
             self.change_node_version(at, to, changed == 0, random)?;
             let is_mixed = changed + 1 < self.nodes.len();
+            if self.has_fingerprints && to == Version::Current {
+                // Only a current leader starts comparisons.
+                self.transfer_to_version(to)?;
+                comparisons::wait_for_next(
+                    self.replicas,
+                    if is_mixed { INCOMPLETE } else { EQUAL },
+                )?;
+            }
             // With `--quick`, only one node joins during an upgrade and one during a rollback.
             if is_mixed && (!self.settings.is_quick || changed == 0) {
                 for version in [to, to.opposite_version()] {
@@ -238,7 +252,8 @@ impl<'a> RollingUpgrade<'a> {
                     (*metrics.get("raft_log_start_index")? > last_index).then_some(())
                 })?;
         }
-        self.settings.start(self.replicas, &slot, to)?;
+        self.settings
+            .start_with(self.replicas, &slot, to, &COMPARISON_ARGS)?;
         self.wait_caught_up(&slot)?;
         if by_snapshot {
             let received = slot

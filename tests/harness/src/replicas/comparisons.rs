@@ -1,0 +1,69 @@
+//! What the logs and the folders of replicas show about their comparisons.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+
+use super::cluster::Replicas;
+use super::slot::Slot;
+
+/// Parts of the log lines with which a node reports a difference.
+pub(crate) const ALARMS: [&str; 3] = ["replicas differ", "no longer uses its state", "diverged"];
+/// Parts of the log lines for two verdicts. The index of the comparison follows them.
+pub(crate) const EQUAL: &str = "the replicas are equal";
+pub(crate) const INCOMPLETE: &str = "not all voters were compared";
+/// The folder, inside the data folder, in which a node saves a disputed state.
+pub(crate) const SET_ASIDE: &str = "set-aside";
+
+/// Fails if any node has ever logged a difference.
+pub(crate) fn expect_no_alarm(replicas: &Replicas) -> Result<()> {
+    for slot in replicas.ids().map(|id| replicas.replica(id)) {
+        let is_alarm = |line: &&str| ALARMS.iter().any(|alarm| line.contains(alarm));
+        if let Some(line) = slot.read_log().lines().find(is_alarm) {
+            bail!("{slot} has raised a false alarm: {line}");
+        }
+    }
+    Ok(())
+}
+
+/// Counts the comparisons for which any node has logged `verdict`.
+pub(crate) fn count(replicas: &Replicas, verdict: &str) -> u64 {
+    let logs: String = replicas
+        .ids()
+        .map(|id| replicas.replica(id).read_log())
+        .collect();
+    let indexes = logs
+        .lines()
+        .filter_map(|line| Some(line.split_once(verdict)?.1));
+    BTreeSet::from_iter(indexes).len() as u64
+}
+
+/// Waits for one more comparison with `verdict`.
+pub(crate) fn wait_for_next(replicas: &Replicas, verdict: &str) -> Result<()> {
+    let before = count(replicas, verdict);
+    replicas.wait_until(&format!("the verdict {verdict:?}"), || {
+        (count(replicas, verdict) > before).then_some(())
+    })
+}
+
+/// Returns the complete files with states that the node has set aside.
+pub(crate) fn states_set_aside(slot: &Slot) -> Vec<PathBuf> {
+    let files = slot
+        .data_dir
+        .join(SET_ASIDE)
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .flatten();
+    let files = files.filter(|file| file.file_name().to_string_lossy().starts_with("entry-"));
+    files.map(|file| file.path()).collect()
+}
+
+/// Waits until the node has set a state aside, and is no longer outvoted.
+pub(crate) fn wait_rebuilt(replicas: &Replicas, slot: &Slot) -> Result<()> {
+    replicas.wait_until(&format!("{slot} to rebuild its state"), || {
+        states_set_aside(slot).first()?;
+        (*slot.link.metrics().ok()?.get("raft_outvoted")? == 0).then_some(())
+    })
+}
