@@ -1,8 +1,10 @@
 //! Starts a cluster of child processes and measures its performance.
 //!
+//! - [`comparing`] writes while the replicas are compared
 //! - [`database`] compares clusters whose databases differ in size
 //! - [`scenarios`] a slow disk, a snapshot, and a follower that returns
 
+pub(crate) mod comparing;
 pub(crate) mod database;
 pub(crate) mod scenarios;
 

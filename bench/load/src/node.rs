@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use crate::clients;
 use crate::cluster::SecondThreadNodes;
+use crate::cluster::comparing::compare_during;
 use crate::command_counter::CommandCounter;
 use crate::commands::{Commands, fill_state};
 use crate::key_value::State;
@@ -239,6 +240,7 @@ impl LocalNode {
 /// Handles requests from the parent process. If `same_thread` is set, closed-loop clients run on the current thread.
 async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()> {
     let mut requests = read_requests();
+    let mut comparing = None;
     let raft = |node: usize| Some(members.get(node)?.raft.clone());
     while let Some(request) = requests.recv().await {
         let response = match request? {
@@ -297,6 +299,17 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                     let _ = take_snapshot(raft).await;
                 });
                 Ok(Response::Done)
+            }
+            Request::StartComparing { load } => {
+                let raft = raft(0).context("no such node")?;
+                comparing = Some(actix_rt::spawn(compare_during(raft, load)));
+                Ok(Response::Done)
+            }
+            Request::FinishComparing => {
+                comparing
+                    .take()
+                    .context("no comparison has started")?
+                    .await?
             }
             Request::SlowDisk { ms } => {
                 slow_store::set_delay(ms);

@@ -52,6 +52,10 @@ pub(crate) enum Request {
     Snapshot,
     /// Takes a snapshot later. The child responds with [`Response::Done`] at once.
     ScheduleSnapshot { after_ms: u64 },
+    /// Compares the replicas during `load`, which must start next. The child responds with [`Response::Done`] at once.
+    StartComparing { load: Workload },
+    /// Waits for the last of those comparisons. The child responds with [`Response::Compared`].
+    FinishComparing,
     /// Adds this time to every sync of the log. The child responds with [`Response::Done`].
     SlowDisk { ms: u64 },
     /// Asks what a node with a database has used. The child responds with [`Response::Usage`].
@@ -70,6 +74,10 @@ pub(crate) enum Response {
     /// A replay has finished. `seconds` is the time from subscribing until the last delivery.
     Replayed {
         seconds: f64,
+    },
+    /// The duration of each comparison that has ended during the measurement.
+    Compared {
+        seconds: Vec<f64>,
     },
     Done,
     Usage(Usage),

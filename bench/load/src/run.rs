@@ -81,6 +81,10 @@ pub(crate) struct Options {
     /// After each measurement, stop a follower until it needs a snapshot, and let it return under the same load.
     #[arg(long, requires = "state", conflicts_with_all = ["memory", "reads", "at", "http", "http_client", "subscribers", "slow_disk"])]
     returning_follower: bool,
+    /// Repeat each measurement while the replicas are compared. Fail if the 99th percentile more than doubles, or if a
+    /// node's memory grows by 100 MiB. `--secs` must be longer than one comparison.
+    #[arg(long, requires = "state", conflicts_with_all = ["memory", "reads", "at", "json"])]
+    compare: bool,
     /// The number of subscribers per node [default: 1; 0 with a state machine].
     #[arg(long)]
     subscribers: Option<usize>,
@@ -190,6 +194,7 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         catch_ups: Vec::new(),
     };
     let mut clusters = ClusterCache::default();
+    let mut is_within_limits = true;
     if !options.json {
         println!("{}\n{}", report.heading(), Row::TABLE_HEADER);
     }
@@ -198,6 +203,9 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         let row = cluster.measure(options.reads.unwrap_or(options.at), workload)?;
         if !options.json {
             println!("{row}");
+        }
+        if options.compare {
+            is_within_limits &= cluster.measure_comparing(workload, &row)?;
         }
         report.rows.push(row);
         if options.returning_follower {
@@ -222,5 +230,5 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         std::fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
         std::fs::write(file, plot_svg(&title, &report.series())?)?;
     }
-    Ok(figures.overall_result() == Outcome::Ok && delivered)
+    Ok(figures.overall_result() == Outcome::Ok && delivered && is_within_limits)
 }
