@@ -10,6 +10,7 @@
 //! - A node is outvoted only by its own conclusion, or by an operator. It then sends no fingerprint for a later marker.
 //! - A fingerprint never ends a node.
 
+mod markers;
 mod notes;
 mod rebuild;
 mod request;
@@ -21,47 +22,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId};
-use raft_net::Abilities;
+use raft_core::{LogId, LogIndex};
 use raft_storage::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
 
+pub(crate) use self::markers::is_marker;
 pub(crate) use self::notes::Notes;
 pub(crate) use self::request::CompareReply;
 pub use self::request::{Compare, CompareError};
 pub(crate) use self::status::ReplicaStatus;
 pub use self::verdict::{ComparedMember, Comparison, Verdict};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
-use crate::ledger::Request;
+use crate::group::ports::{Ports, Task, ToDelivery};
 use crate::machine::fingerprint::Parts;
 use crate::machine::stack::DropOnLargeStack;
 use crate::metrics::{Gauge, Registry};
 use crate::report::summary::clean_text;
-use crate::{FingerprintWriter, HealthWarning, HistoryKind, PartHash, SessionId};
+use crate::{FingerprintWriter, HealthWarning, HistoryKind, PartHash};
 
-/// A marker closes this session, which never exists. So it has no effect in any release.
-const MARKER_SESSION: SessionId = SessionId(u64::MAX);
 /// The part that holds the ledger's digest.
 const RESPONSES: &str = "(responses)";
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the status is repeated. It is also the shortest time between two comparisons, so that every node sees all
 /// results of one comparison before the next one replaces them.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a comparison waits for a member that is behind and cannot serve.
-const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
-/// How long a comparison waits for a fingerprint. Without a limit, one that hangs would prevent all further comparisons.
-const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_secs(24 * 60 * 60);
-
-#[inline]
-pub(crate) fn is_marker(entry: &Entry) -> bool {
-    entry.data.ends_with(&MARKER_SESSION.0.to_be_bytes())
-        && entry.kind == EntryKind::Command
-        && matches!(
-            Request::decode_borrowed(&entry.data),
-            Ok((_, Request::Close { .. }))
-        )
-}
-
 /// The state at a marker.
 pub(crate) struct PinnedState {
     pub(crate) index: LogIndex,
@@ -75,7 +58,7 @@ pub(crate) struct PinnedState {
 pub(crate) struct Comparer {
     notes: BTreeMap<String, LogIndex>,
     has_fingerprints: bool,
-    /// The markers up to this index are from before the start of this process, or before its current state.
+    /// The markers up to this index are from before this node's current state.
     ignored_through: LogIndex,
     own: ReplicaStatus,
     /// The status that the peers have received last, and when.
@@ -108,7 +91,6 @@ impl Comparer {
         view: &crate::view::GroupView<L>,
         notes: BTreeMap<String, LogIndex>,
         has_fingerprints: bool,
-        last_index: LogIndex,
         metrics: &Registry,
     ) -> Self {
         let (now, is_scheduled) = (
@@ -120,7 +102,7 @@ impl Comparer {
         Self {
             notes,
             has_fingerprints,
-            ignored_through: last_index,
+            ignored_through: LogIndex::ZERO,
             own: ReplicaStatus::default(),
             sent: (ReplicaStatus::default(), now),
             hashing: None,
@@ -139,7 +121,7 @@ impl Comparer {
         }
     }
 
-    fn note(&self, name: &str) -> Option<LogIndex> {
+    pub(crate) fn note(&self, name: &str) -> Option<LogIndex> {
         self.notes.get(name).copied()
     }
 
@@ -156,60 +138,22 @@ impl Comparer {
 
     fn record_marker(&mut self, index: LogIndex, now: Instant) {
         if index > self.marker.0 {
+            self.own.newest_marker = index;
             (self.marker, self.busy_at) = ((index, now), Some(now));
         }
     }
 }
 
 impl<P: Ports> Group<P> {
-    fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
-        match self.view.peers.get(&id) {
-            Some(peer) => peer
-                .record
-                .replica
-                .as_ref()
-                .filter(|_| peer.abilities.has(Abilities::COMPARISONS)),
-            None => (id == self.view.id).then_some(&self.comparer.own),
-        }
-    }
-
-    /// Returns the statuses of this node, and of the members that are running.
-    fn live_statuses(&self) -> impl Iterator<Item = (NodeId, &ReplicaStatus)> {
-        let peers = self
-            .view
-            .peers
-            .iter()
-            .filter(|(id, peer)| !peer.is_provisional && self.view.has_reported(**id));
-        let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
-        ids.filter_map(|id| Some((id, self.replica_status(id)?)))
-    }
-
-    pub(crate) fn is_outvoted(&self, id: NodeId) -> bool {
-        self.replica_status(id).is_some_and(|it| it.is_outvoted)
-    }
-
-    pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {
-        if let Some(peer) = self
-            .view
-            .peers
-            .get_mut(&from)
-            .filter(|peer| !peer.is_provisional)
-            && self.view.life.running().is_some()
-            && let Some(status) = ReplicaStatus::decode(data)
-        {
-            self.comparer
-                .record_marker(status.marker, self.view.now.instant);
-            if let Some(decision) = peer.record.replica.insert(status).decision.clone() {
-                self.follow_decision(&decision);
-            }
-        }
-    }
-
     /// Starts to hash the state at a marker, and cancels the work for an earlier one.
     pub(crate) fn on_state_pinned(&mut self, pinned: PinnedState) {
         let (comparer, index) = (&mut self.comparer, pinned.index);
         comparer.marker_time_ms = comparer.marker_time_ms.max(pinned.log_time_ms);
-        if index <= comparer.ignored_through || comparer.own.is_outvoted {
+        let is_old = index
+            <= comparer
+                .ignored_through
+                .max(self.view.serving.last_at_start);
+        if is_old || comparer.own.is_outvoted {
             return;
         }
         comparer.record_marker(index, self.view.now.instant);
@@ -282,24 +226,6 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether a running member has yet to deliver its result for the newest marker.
-    fn is_comparing(&self) -> bool {
-        let ((marker, since), view) = (self.comparer.marker, &self.view);
-        let waited = view.now.instant - since;
-        let is_awaited = |(id, status): (NodeId, &ReplicaStatus)| {
-            if status.is_outvoted || status.marker == marker {
-                return !status.is_outvoted && status.parts.is_none();
-            }
-            let report = view.peers.get(&id).and_then(|peer| peer.report());
-            let is_behind = report.map_or(view.serving.progress.index, |it| it.applied) < marker;
-            waited < 2 * STATUS_INTERVAL
-                || is_behind && (view.can_serve(id) || waited < MAX_WAIT_FOR_MARKER)
-        };
-        marker > LogIndex::ZERO
-            && waited < MAX_WAIT_FOR_FINGERPRINT
-            && self.live_statuses().any(is_awaited)
-    }
-
     /// Acts on the verdict for the newest marker. A late result or a change of the members can change it again.
     fn conclude_comparison(&mut self) {
         let (index, id) = (self.comparer.marker.0, self.view.id);
@@ -335,6 +261,9 @@ impl<P: Ports> Group<P> {
             .compared()
             .find(|it| it.id == id)
             .map(|it| it.is_in_minority);
+        let lacks_only_outvoted = found.members.iter().all(|it| {
+            it.missing.is_none() || self.is_outvoted(it.id) || !raft.configuration().votes(it.id)
+        });
         self.comparer.last = Some(found);
         // A result does not count if it is about an earlier state of this node, or if an operator has overruled it.
         let Some(is_in_minority) =
@@ -346,12 +275,18 @@ impl<P: Ports> Group<P> {
             Verdict::Equal => {
                 tracing::info!(%index, "the replicas are equal");
                 self.comparer.agreed = index;
+                self.end_decision();
+                self.ports.deliver(ToDelivery::Agreed(index));
                 self.comparer.agreement_gauge.set_to_current_time();
                 self.set_note(COPY, None);
                 self.set_note(TIE, None);
             }
             Verdict::Incomplete => {
-                tracing::info!(%index, "no replica differs, but not all voters were compared")
+                tracing::info!(%index, "no replica differs, but not all voters were compared");
+                // The outvoted nodes wait for a snapshot, which a leader does not send during a tie.
+                if lacks_only_outvoted {
+                    self.set_note(TIE, None);
+                }
             }
             Verdict::MinorityDiffers => {
                 tracing::warn!(%index, "a minority of the replicas differs in {parts}");
@@ -380,78 +315,6 @@ impl<P: Ports> Group<P> {
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
             (self.comparer.hashing, self.comparer.in_minority_at) = (None, None);
             self.set_note(OUTVOTED, Some(index));
-        }
-    }
-
-    /// Returns the index after which this node needs a comparison.
-    fn wanted_marker(&self) -> Option<LogIndex> {
-        let (comparer, marker) = (&self.comparer, self.comparer.marker.0);
-        // A further comparison can settle a doubt only if a member has missed the last one.
-        let has_missed = |(id, it): (NodeId, &ReplicaStatus)| {
-            it.marker < marker.max(LogIndex(1)) && self.view.can_serve(id)
-        };
-        let has_doubt = comparer.note(COPY).or(comparer.note(TIE)).is_some()
-            && self.view.can_serve(self.view.id)
-            && !self.is_comparing()
-            && self.live_statuses().any(has_missed);
-        has_doubt
-            .then_some(marker)
-            .max(comparer.in_minority_at)
-            .max(comparer.requests.wanted_marker())
-    }
-
-    fn write_due_marker(&mut self) {
-        let (comparer, now, applied) =
-            (&self.comparer, self.view.now.instant, self.ports.applied());
-        let is_current =
-            self.view.leads() && self.view.raft().is_some_and(|it| it.term() == applied.term);
-        if !is_current
-            || comparer.own.is_outvoted
-            || comparer
-                .busy_at
-                .is_some_and(|at| now < at + STATUS_INTERVAL)
-        {
-            return;
-        }
-        let newest = comparer.marker.0;
-        let is_wanted = self
-            .live_statuses()
-            .any(|(_, it)| it.wants_marker_after >= Some(newest));
-        // The periods are fixed in log time, so restarts and elections do not postpone a comparison.
-        let every = self
-            .view
-            .config
-            .compare_every
-            .filter(|_| comparer.has_fingerprints);
-        let period = |time_ms| every.map(|every| u128::from(time_ms) / every.as_millis());
-        let is_due = period(comparer.marker_time_ms) < period(self.log_time_ms());
-        let is_pending = self.comparer.written > Some(LogId::new(applied.term, applied.index));
-        if (is_wanted || is_due) && !is_pending {
-            self.comparer.written = self.write_empty_entry(MARKER_SESSION);
-            self.comparer.busy_at = Some(now);
-        }
-    }
-
-    fn send_replica_status(&mut self) {
-        let (comparer, now) = (&mut self.comparer, self.view.now.instant);
-        if comparer.own == comparer.sent.0 && now < comparer.sent.1 + STATUS_INTERVAL {
-            return;
-        }
-        comparer.sent = (comparer.own.clone(), now);
-        for id in Vec::from_iter(self.view.peers.keys().copied()) {
-            self.send_replica_status_to(id);
-        }
-    }
-
-    pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
-        if self.incoming_snapshots.has_machine
-            && self
-                .view
-                .peers
-                .get(&id)
-                .is_some_and(|peer| peer.abilities.has(Abilities::COMPARISONS))
-        {
-            self.send_without_answer(id, self.comparer.own.encode());
         }
     }
 }

@@ -4,7 +4,7 @@
 //! that snapshot as if it had taken it, and restores it.
 //!
 //! Invariants:
-//! - A node asks for the snapshot only after its own state is durably set aside.
+//! - A node whose state is disputed accepts a snapshot only after that state is durably set aside.
 //! - A leader whose own state is in doubt sends no snapshot for a rebuild.
 //! - After a crash at any step, the node is still outvoted, and begins again.
 
@@ -18,6 +18,7 @@ use super::set_aside::{SetAside, SetAsideError};
 use crate::delivery::Apply;
 use crate::group::Group;
 use crate::group::ports::{Ports, ToDelivery};
+use crate::view::Lifecycle;
 
 /// The pause before a leader sends a snapshot again, and before a node checks again whether it may rebuild itself.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -27,8 +28,10 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 #[derive(Default)]
 pub(super) struct Rebuild {
     stage: Stage,
-    /// Whether an operator has asked for this rebuild.
-    is_ordered: bool,
+    /// Whether an operator has asked for this rebuild, or the log needs a snapshot anyway.
+    is_required: bool,
+    /// The index of the dispute for which the state was set aside.
+    saved_for: Option<LogIndex>,
     /// Set if the state could not be set aside.
     retry_at: Option<Instant>,
     /// When this leader may next send a snapshot to each outvoted peer.
@@ -39,7 +42,7 @@ pub(super) struct Rebuild {
 enum Stage {
     #[default]
     Idle,
-    SettingAside,
+    SettingAside(LogIndex),
     AwaitingSnapshot,
     Recording(SnapshotMeta),
     Restoring(LogIndex),
@@ -56,7 +59,7 @@ impl Rebuild {
     }
 
     pub(super) fn allow(&mut self) {
-        (self.is_ordered, self.retry_at) = (true, None);
+        (self.is_required, self.retry_at) = (true, None);
     }
 }
 
@@ -67,11 +70,7 @@ impl<P: Ports> Group<P> {
         };
         let rebuild = &mut self.comparer.rebuild;
         match &rebuild.stage {
-            Stage::Idle if rebuild.retry_at <= Some(self.view.now.instant) => {
-                let is_required = rebuild.is_ordered;
-                rebuild.stage = Stage::SettingAside;
-                self.set_state_aside(index, is_required);
-            }
+            Stage::Idle => self.set_state_aside(index),
             // A database must never be ahead of the snapshot that the log records.
             Stage::Recording(meta) if !self.snapshots.has_pending_write() => {
                 self.outbox.applies.push(Apply::Restore(meta.clone()));
@@ -86,7 +85,26 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    fn set_state_aside(&mut self, index: LogIndex, is_required: bool) {
+    /// Whether a snapshot may replace the state. A node can also need one because it is far behind. If its state is
+    /// disputed, it may be the right one, so the node first sets it aside, and the leader sends the snapshot again.
+    pub(crate) fn prepare_for_snapshot(&mut self) -> bool {
+        let comparer = &mut self.comparer;
+        let disputed_at = comparer.note(OUTVOTED).or(comparer.note(TIE));
+        let Some(index) = disputed_at.filter(|_| disputed_at != comparer.rebuild.saved_for) else {
+            return true;
+        };
+        comparer.rebuild.is_required |= comparer.own.is_outvoted;
+        self.set_state_aside(index);
+        false
+    }
+
+    fn set_state_aside(&mut self, index: LogIndex) {
+        let rebuild = &mut self.comparer.rebuild;
+        if !matches!(rebuild.stage, Stage::Idle) || rebuild.retry_at > Some(self.view.now.instant) {
+            return;
+        }
+        rebuild.stage = Stage::SettingAside(index);
+        let is_required = rebuild.is_required || !self.comparer.own.is_outvoted;
         let data_dir = self.view.config.data_folder().map(Into::into);
         self.ports.deliver(ToDelivery::SetAside(SetAside {
             data_dir,
@@ -110,16 +128,20 @@ impl<P: Ports> Group<P> {
         {
             tracing::error!("cannot set this node's state aside: {error}");
         }
-        if matches!(rebuild.stage, Stage::SettingAside) {
-            rebuild.retry_at = delay.map(|delay| self.view.now.instant + delay);
-            rebuild.stage = if result.is_ok() {
-                Stage::AwaitingSnapshot
-            } else {
-                Stage::Idle
-            };
-            self.comparer.own.wants_snapshot_after = result
-                .ok()
-                .and_then(|applied| outvoted_at.max(Some(applied)));
+        let Stage::SettingAside(index) = rebuild.stage else {
+            return;
+        };
+        rebuild.retry_at = delay.map(|delay| self.view.now.instant + delay);
+        (rebuild.stage, rebuild.saved_for) = (Stage::Idle, result.is_ok().then_some(index));
+        if let Ok(applied) = result
+            && outvoted_at == Some(index)
+        {
+            tracing::warn!(
+                "waiting for the leader's snapshot. If none arrives, transfer the leadership to a node with this \
+                 release. If no node serves, run `raftctl compare --trust` with the node whose state is right"
+            );
+            rebuild.stage = Stage::AwaitingSnapshot;
+            self.comparer.own.wants_snapshot_after = Some(index.max(applied));
         }
     }
 
@@ -141,6 +163,11 @@ impl<P: Ports> Group<P> {
         let Some(meta) = meta.filter(|meta| is_wanted && meta.last == last) else {
             return false;
         };
+        // The snapshot's ledger may have forgotten which earlier commands were duplicates, so subscribers must not
+        // receive those entries from this node's log.
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(0, 0);
+        }
         self.step(Input::SnapshotTaken(meta.clone()));
         self.comparer.rebuild.stage = Stage::Recording(meta);
         true
@@ -149,8 +176,6 @@ impl<P: Ports> Group<P> {
     /// Called when a peer's snapshot is about to replace this node's state.
     pub(crate) fn become_copy(&mut self, last: LogIndex) {
         let comparer = &mut self.comparer;
-        // A node can also need a snapshot because it is far behind. If its state is disputed, it may be the right one.
-        let disputed_at = comparer.note(OUTVOTED).or(comparer.note(TIE));
         if comparer.own.is_outvoted && !matches!(comparer.rebuild.stage, Stage::Recording(_)) {
             comparer.rebuild.stage = Stage::Restoring(last);
         }
@@ -166,9 +191,6 @@ impl<P: Ports> Group<P> {
         ) = (last, None, None);
         if comparer.has_fingerprints {
             self.set_note(COPY, Some(last));
-        }
-        if let Some(index) = disputed_at {
-            self.set_state_aside(index, true);
         }
     }
 

@@ -76,6 +76,7 @@ pub(super) struct Requests {
     /// The index of the last decision that this node has followed.
     pub(super) decided_at: LogIndex,
     repeats_decision_until: Option<Instant>,
+    ignores_digests_until: Option<Instant>,
 }
 
 impl Requests {
@@ -107,7 +108,7 @@ impl<P: Ports> Group<P> {
             }
             _ => {
                 let (after, since) = (
-                    raft.last().index.max(self.comparer.marker.0),
+                    raft.commit().max(self.comparer.marker.0),
                     self.view.now.instant,
                 );
                 // An outvoted node must apply entries again before it can be compared, and all others differ from it.
@@ -118,8 +119,11 @@ impl<P: Ports> Group<P> {
                         .into_iter()
                         .filter(|id| *id != trusted)
                         .collect();
+                    let index = after
+                        .max(raft.last().index)
+                        .max(self.comparer.requests.decided_at.next());
                     self.decide(Decision {
-                        index: after,
+                        index,
                         trusted,
                         wrong,
                     });
@@ -190,6 +194,17 @@ impl<P: Ports> Group<P> {
         Ok(())
     }
 
+    /// Whether the digests of peers may come from states that an operator has just declared wrong.
+    pub(crate) fn ignores_digests(&self) -> bool {
+        self.comparer.requests.ignores_digests_until > Some(self.view.now.instant)
+    }
+
+    /// Called when the replicas agree, so that a node that restarts does not follow the decision a second time.
+    pub(super) fn end_decision(&mut self) {
+        self.comparer.own.decision = None;
+        self.comparer.requests.ignores_digests_until = None;
+    }
+
     fn decide(&mut self, decision: Decision) {
         self.follow_decision(&decision);
         self.comparer.own.decision = Some(decision);
@@ -210,6 +225,7 @@ impl<P: Ports> Group<P> {
             return;
         }
         (comparer.requests.decided_at, comparer.in_minority_at) = (*index, None);
+        comparer.requests.ignores_digests_until = Some(self.view.now.instant + DECISION_TIME);
         if *trusted == self.view.id {
             tracing::warn!(%index, "an operator has decided that this node's state is right");
             (comparer.rebuild, comparer.own.wants_snapshot_after) = (Rebuild::default(), None);

@@ -5,14 +5,20 @@
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
+use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
+use super::STATUS_INTERVAL;
 use crate::CodecError;
+use crate::group::Group;
 use crate::group::manage::COMPARISON_TAG;
+use crate::group::ports::Ports;
 use crate::machine::fingerprint::Parts;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
+    /// The newest marker that the sender knows. After restarts, it may be one that no running node has hashed.
+    pub(super) newest_marker: LogIndex,
     /// The last marker that the sender has applied to its current state since its start, or 0.
     pub(super) marker: LogIndex,
     /// The fingerprint at that marker, or why there is none. It is `None` while the sender computes it.
@@ -51,5 +57,73 @@ impl ReplicaStatus {
 
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         rmp_serde::from_slice(data.strip_prefix(&COMPARISON_TAG)?).ok()
+    }
+}
+
+impl<P: Ports> Group<P> {
+    pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
+        match self.view.peers.get(&id) {
+            Some(peer) => peer
+                .record
+                .replica
+                .as_ref()
+                .filter(|_| peer.abilities.has(Abilities::COMPARISONS)),
+            None => (id == self.view.id).then_some(&self.comparer.own),
+        }
+    }
+
+    /// Returns the statuses of this node, and of the members that are running.
+    pub(super) fn live_statuses(&self) -> impl Iterator<Item = (NodeId, &ReplicaStatus)> {
+        let peers = self
+            .view
+            .peers
+            .iter()
+            .filter(|(id, peer)| !peer.is_provisional && self.view.has_reported(**id));
+        let ids = peers.map(|(id, _)| *id).chain([self.view.id]);
+        ids.filter_map(|id| Some((id, self.replica_status(id)?)))
+    }
+
+    pub(crate) fn is_outvoted(&self, id: NodeId) -> bool {
+        self.replica_status(id).is_some_and(|it| it.is_outvoted)
+    }
+
+    pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {
+        if let Some(peer) = self
+            .view
+            .peers
+            .get_mut(&from)
+            .filter(|peer| !peer.is_provisional)
+            && self.view.life.running().is_some()
+            && let Some(status) = ReplicaStatus::decode(data)
+        {
+            self.comparer
+                .record_marker(status.newest_marker, self.view.now.instant);
+            if let Some(decision) = peer.record.replica.insert(status).decision.clone() {
+                self.follow_decision(&decision);
+            }
+        }
+    }
+
+    pub(super) fn send_replica_status(&mut self) {
+        let (comparer, now) = (&mut self.comparer, self.view.now.instant);
+        if comparer.own == comparer.sent.0 && now < comparer.sent.1 + STATUS_INTERVAL {
+            return;
+        }
+        comparer.sent = (comparer.own.clone(), now);
+        for id in Vec::from_iter(self.view.peers.keys().copied()) {
+            self.send_replica_status_to(id);
+        }
+    }
+
+    pub(crate) fn send_replica_status_to(&mut self, id: NodeId) {
+        if self.incoming_snapshots.has_machine
+            && self
+                .view
+                .peers
+                .get(&id)
+                .is_some_and(|peer| peer.abilities.has(Abilities::COMPARISONS))
+        {
+            self.send_without_answer(id, self.comparer.own.encode());
+        }
     }
 }

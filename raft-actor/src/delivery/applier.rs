@@ -113,7 +113,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     expects_slow_commands_until: Instant,
     answer_sender: AnswerSender,
     waiting_reads: WaitingReads,
-    pub(super) digests: Digests,
+    pub(crate) digests: Digests,
     is_leader: bool,
     digest_announced_at: Instant,
     /// The last applied entry, and when it was first seen or its digest was last repeated.
@@ -204,6 +204,7 @@ impl<P: ApplierPorts> Applier<P> {
                     self.resume_later();
                 }
             }
+            ToDelivery::Agreed(index) => self.digests.record_agreement(index, self.ports.now()),
             ToDelivery::SetAside(request) => {
                 let saved = request.run(|to| self.replica.borrow_mut().write_state(to));
                 let result = saved.map(|()| self.applied_index());

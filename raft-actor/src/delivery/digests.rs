@@ -120,6 +120,12 @@ impl Digests {
         self.unanswered.clear();
     }
 
+    /// Records that the fingerprints, which include the digests, were equal at `index`.
+    pub(crate) fn record_agreement(&mut self, index: LogIndex, now: Instant) {
+        self.reported = self.reported.split_off(&index);
+        self.disagreement.record_comparison(now, Some(index), None);
+    }
+
     /// Records whether the fingerprints have found a tie, which has the same metric and the same warning.
     pub(crate) fn set_tied(&mut self, is_tied: bool) {
         self.disagreement.set_tied(is_tied);

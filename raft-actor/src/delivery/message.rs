@@ -45,6 +45,8 @@ pub(crate) enum ToDelivery<L> {
     Digest(PeerDigest),
     /// The node's notes have changed.
     Notes(Notes),
+    /// A comparison has found all replicas equal at this index.
+    Agreed(LogIndex),
     SetAside(SetAside),
     /// Asks the applier to capture the state for a snapshot.
     CaptureState(SnapshotKind),

@@ -170,6 +170,7 @@ impl<P: Ports> Group<P> {
     /// place.
     fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
         if (!announced || self.view.leader() == Some(from))
+            && !self.ignores_digests()
             && let Some(peer) = self.view.peers.get(&from)
             && let Ok(permit) = Arc::clone(&peer.digest_permits).try_acquire_owned()
         {

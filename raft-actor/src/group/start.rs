@@ -335,13 +335,7 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::clone(&shared.queue),
             backlog: Backlog::new(Arc::clone(&shared.backlog_counters)),
             admissions: Admissions::new(config, uses_tls, now.instant),
-            comparer: Comparer::new(
-                &view,
-                self.notes,
-                self.has_fingerprints,
-                self.last_index,
-                &shared.metrics,
-            ),
+            comparer: Comparer::new(&view, self.notes, self.has_fingerprints, &shared.metrics),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(

@@ -160,7 +160,8 @@ impl Ports for Shell {
             }
             // If the storage actor has died, the node detects that on the next tick.
             Task::Record { update, then } => {
-                let sent = self.components.storage.send(update);
+                // A new address can always queue one message, even in a full mailbox. So no later write overtakes it.
+                let sent = self.components.storage.clone().send(update);
                 self.forward(sent, move |result| Event::MetadataWritten(then, result));
             }
             Task::WriteSnapshot { captured, meta } => self.write_snapshot(captured, meta),

@@ -183,7 +183,7 @@ pub(crate) struct Serving {
     /// Whether this node's state was [found wrong](crate::compare), and has not been replaced yet.
     pub(crate) is_outvoted: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
-    last_at_start: LogIndex,
+    pub(crate) last_at_start: LogIndex,
     /// When this process received its first status report.
     first_report_at: Option<Instant>,
     /// The highest [`PeerReportState::applied_at_start`] of the members. Unlike `due`, it is not required of them.

@@ -8,6 +8,7 @@
 //! - A node acts only within a call, and depends on neither a clock nor randomness.
 //! - The messages in each queue are handled in order, as in an actor's mailbox.
 
+mod compare;
 mod disk;
 pub mod joining;
 mod ports;

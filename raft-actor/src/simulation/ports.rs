@@ -187,6 +187,8 @@ impl Ports for SimPorts {
 
     fn deliver(&mut self, mut message: ToDelivery<SimLink>) {
         match (self.injected_bug, &mut message) {
+            // A simulated node has no data folder, but must rebuild itself as if it had one.
+            (_, ToDelivery::SetAside(request)) => request.is_required = true,
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
             (Some(Bug::LostAnswer), ToDelivery::LeadershipChanged { is_leader: false }) => {

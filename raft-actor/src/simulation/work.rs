@@ -77,6 +77,12 @@ impl Node {
 
     /// Passes all pending writes to the storage, and sends the messages that were waiting for those writes.
     fn sync_writes(&mut self, now: Now) {
+        // The real storage has one mailbox, so a note is durable before the writes that follow it.
+        let is_note =
+            |task: &Task| matches!(task, Task::Record { update, .. } if !update.cursors.is_empty());
+        while self.group.ports.pending_tasks.iter().any(is_note) {
+            self.run_next_task();
+        }
         let ports = &mut self.group.ports;
         self.disk.write(std::mem::take(&mut ports.pending_writes));
         while let Some(WriteResult(result)) = self.disk.next_write_result() {
@@ -116,6 +122,9 @@ impl Node {
                 meta,
                 took: Duration::from_millis(1),
             },
+            Task::SendSnapshot {
+                to, address: None, ..
+            } => Event::SnapshotNotSent(to),
             Task::SendSnapshot {
                 to, file, message, ..
             } => match self.transfer(to, file, message) {

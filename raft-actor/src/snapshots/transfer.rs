@@ -116,7 +116,10 @@ impl<P: Ports> Group<P> {
         let mut wanted = false;
         let is_ready =
             self.disk_loss_check.is_finished(self.view.now.instant) && !self.is_restoring();
-        if self.ports.record_disk_claim(from, starts, None) && is_ready {
+        if self.ports.record_disk_claim(from, starts, None)
+            && is_ready
+            && self.prepare_for_snapshot()
+        {
             if !self.record_snapshot_for_rebuild(last) {
                 self.step(Input::SnapshotReceived { from, message });
             }

@@ -10,6 +10,7 @@ mod bounds;
 mod changes;
 mod check;
 mod command_limits;
+mod compare;
 mod damage;
 mod database;
 mod delivery;

@@ -10,6 +10,7 @@ use raft_actor::{
 };
 
 use crate::callers::PendingRequest;
+use crate::comparisons::Edit;
 use crate::events::Event;
 use crate::machine::{ApplyDelay, CountingMachine};
 use crate::on_disk::DiskState;
@@ -51,6 +52,7 @@ pub(crate) struct Host {
     pub(crate) has_formed: bool,
 
     pub(crate) apply_delay: Arc<ApplyDelay>,
+    pub(crate) edit: Arc<Edit>,
     pub(crate) paused_until: Duration,
     pub(crate) has_slow_disk: bool,
     /// The disk syncs nothing until this time.
@@ -123,6 +125,7 @@ impl World {
             .max_pending_proposals([12, 48][at % 2], 1 << 20)
             .lease_reads(self.uses_lease_reads.then_some(Duration::from_millis(10)))
             .automatic_upgrade(self.is_upgrade_automatic)
+            .compare_every(self.comparisons.every)
             .snapshots(snapshots)
     }
 
@@ -137,6 +140,7 @@ impl World {
         let machine = CountingMachine::new(
             self.history.clone(),
             Arc::clone(&host.apply_delay),
+            Arc::clone(&host.edit),
             host.supported_version,
             host.on_disk.as_ref().map(|it| it.database.clone()),
         );
@@ -306,6 +310,7 @@ impl World {
         if sweeps {
             self.break_closed_connections(host_index);
             self.poll_subscribers(host_index);
+            self.watch_comparisons(host_index);
             self.check_answer_deadlines(host_index);
         }
     }
@@ -411,6 +416,7 @@ impl World {
                 self.check_applied_is_stored(at);
                 self.kill_node(at);
             }
+            NodeFailure::Diverged { .. } if host.edit.was_wrong() => self.on_diverged(at),
             NodeFailure::LostAcknowledged { .. } if host.has_lost_entries => {
                 self.counts.add(Event::LossNoticed);
                 self.lose_disk(at);

@@ -6,10 +6,12 @@
 //! Read the modules in this order: `simulation` and `hosts` (a run and its nodes); `faults`, `members`, `list_start`,
 //! `recovery`, `trials`, `busy` and `handovers` (what happens); `callers`, `sessions`, `subscribers`, `history`,
 //! `order`, `timers` and `log_time` (what is checked); `machine`, `database` and `on_disk` (the state machines);
+//! `comparisons` (replicas that differ);
 //! `connections`, `links` and `queue` (the network and the time); `events` (what must occur).
 
 mod busy;
 mod callers;
+mod comparisons;
 mod connections;
 mod database;
 mod events;

@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_actor::simulation::{DiskHook, spend};
-use raft_actor::{ApplyError, BytesStateMachine, EntryContext, SnapshotWriter};
+use raft_actor::{
+    ApplyError, BytesStateMachine, EntryContext, Fatal, FingerprintWriter, SnapshotWriter,
+};
 
+use crate::comparisons::Edit;
 use crate::database::SharedDatabase;
 use crate::events::Event;
 use crate::history::{AppliedCommand, CommandId, SharedHistory, extend_digest};
@@ -45,13 +48,26 @@ pub(crate) struct State {
     active_version: u32,
     applied_count: u64,
     digest: u64,
+    /// It is 0 unless the state has a planted difference.
+    pub(crate) edit: u64,
     pub(crate) deadlines: Deadlines,
+}
+
+impl State {
+    fn encode(&self) -> Vec<u8> {
+        let numbers = [self.applied_count, self.digest].into_iter();
+        let numbers = numbers
+            .chain(self.deadlines.to_numbers())
+            .chain([self.edit]);
+        numbers.flat_map(u64::to_be_bytes).collect()
+    }
 }
 
 /// A state machine that counts the commands and records them in the shared history.
 pub(crate) struct CountingMachine {
     history: SharedHistory,
     apply_delay: Arc<ApplyDelay>,
+    edit: Arc<Edit>,
     max_supported_version: u32,
     pub(crate) state: State,
     /// Set if the state is in a database.
@@ -62,12 +78,14 @@ impl CountingMachine {
     pub(crate) fn new(
         history: SharedHistory,
         apply_delay: Arc<ApplyDelay>,
+        edit: Arc<Edit>,
         max_version: u32,
         database: Option<SharedDatabase>,
     ) -> Self {
         Self {
             history,
             apply_delay,
+            edit,
             max_supported_version: max_version,
             state: State::default(),
             database,
@@ -149,7 +167,12 @@ impl BytesStateMachine for CountingMachine {
         }
         self.state.applied_count += 1;
         self.state.digest = extend_digest(self.state.digest, command.id);
+        self.edit
+            .apply(self.state.applied_count, &mut self.state.edit);
         match command.is_refused {
+            true if self.state.edit > 0 => {
+                Err(ApplyError::new(format!("edit {}", self.state.edit)))
+            }
             true => Err(ApplyError::new("refused on request")),
             false => Ok(Bytes::copy_from_slice(
                 &self.state.applied_count.to_be_bytes(),
@@ -174,14 +197,17 @@ impl BytesStateMachine for CountingMachine {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let numbers = [self.state.applied_count, self.state.digest].into_iter();
-        let numbers = numbers.chain(self.state.deadlines.to_numbers());
-        let state: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
+        let state = self.state.encode();
         let records = self.database.as_ref().map(|it| it.lock().snapshot());
         Box::new(move |to: &mut dyn Write| {
             to.write_all(&state)?;
             to.write_all(&records.transpose()?.unwrap_or_default())
         })
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        let state = self.state.encode();
+        Ok(Some(Box::new(move |to| to.add("state", &state))))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -190,6 +216,8 @@ impl BytesStateMachine for CountingMachine {
             self.state.digest,
             self.state.deadlines,
         ) = read_state(from)?;
+        [self.state.edit] = read_numbers(from)?;
+        self.edit.record_restored(self.state.edit);
         if let Some(database) = &self.database {
             database.lock().restore(self.state, from)?;
         }

@@ -133,6 +133,8 @@ impl World {
             "has a subscriber that is behind".to_owned()
         } else if host.on_disk.as_ref().is_some_and(|it| it.has_full_snapshot) {
             "keeps a full snapshot beside its database".to_owned()
+        } else if node.is_copy() {
+            "is still a copy".to_owned()
         } else if !host.pending_requests.is_empty()
             || now < host.paused_until.max(host.disk_stalled_until)
         {

@@ -12,6 +12,7 @@ use raft_actor::simulation::{Bug, Work, joining};
 use raft_actor::{ClusterId, Configuration, LogIndex, NodeId};
 use raft_net::Frame;
 
+use crate::comparisons::Comparisons;
 use crate::events::{Counts, Event};
 use crate::history::{CommandId, SharedHistory};
 use crate::hosts::Host;
@@ -105,6 +106,7 @@ pub(crate) struct World {
 
     // The observed state of the cluster.
     pub(crate) history: SharedHistory,
+    pub(crate) comparisons: Comparisons,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) leader: Option<usize>,
     /// The highest term that has had a leader.
@@ -210,6 +212,7 @@ impl World {
             callers_stop_at: Duration::from_millis(FAULT_PHASE_MS + random.below(1_000)),
             is_upgrade_automatic,
             is_upgrade_allowed: is_upgrade_automatic,
+            comparisons: Comparisons::new(&mut random),
             random,
             database_random,
             start_instant: Instant::now(),
@@ -260,7 +263,7 @@ impl World {
         self.after(FAULT_PHASE_MS, |world| {
             // A cluster that may have lost the disks of a majority cannot recover.
             world.is_finished = world.expendable_hosts.len() > 1;
-            world.heal_faults(Self::run_persistent_fault)
+            world.heal_faults(Self::maybe_plant_difference)
         });
     }
 
@@ -299,6 +302,9 @@ impl World {
     fn keep_injecting_faults(&mut self) {
         if !self.are_faults_healed {
             self.inject_fault();
+            if self.random.permille(100) {
+                self.request_comparison();
+            }
             let pause = self.random.between(10, 700);
             if self.random.permille(400) {
                 // The next fault hits while this sender has many commands in flight.

@@ -1,0 +1,269 @@
+//! Watches the comparisons of the replicas, and plants a difference in some runs.
+//!
+//! - `no-alarm`: no node reports a difference unless one was planted.
+//! - `right-survives`: a node that has never had a wrong state is not outvoted.
+//! - `repaired`: a planted difference is found and removed. An operator helps only if no majority is right.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use processes::Random;
+use raft_actor::simulation::{Node, Work};
+use raft_actor::{Compare, HealthWarning, LogIndex, Verdict};
+
+use crate::events::Event;
+use crate::machine::CountingMachine;
+use crate::simulation::{TIMEOUT, World, trace};
+
+const REQUEST: (&str, Duration) = ("a comparison", Duration::from_secs(20));
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the operator acts while a difference exists.
+const OPERATOR_INTERVAL: Duration = Duration::from_secs(4);
+
+/// The planted difference of one host. It is tied to a command, so it returns when the node replays its log.
+#[derive(Default)]
+pub(crate) struct Edit {
+    at_count: AtomicU64,
+    value: AtomicU64,
+    was_wrong: AtomicBool,
+}
+
+impl Edit {
+    /// Changes `value` if `count` is the number of the chosen command.
+    pub(crate) fn apply(&self, count: u64, value: &mut u64) {
+        if count == self.at_count.load(Relaxed) {
+            *value = self.value.load(Relaxed);
+        }
+    }
+
+    pub(crate) fn record_restored(&self, value: u64) {
+        self.was_wrong.fetch_or(value > 0, Relaxed);
+    }
+
+    /// Whether the host was edited, or has ever received an edited state.
+    pub(crate) fn was_wrong(&self) -> bool {
+        self.was_wrong.load(Relaxed)
+    }
+}
+
+/// What one run knows about its comparisons.
+#[derive(Default)]
+pub(crate) struct Comparisons {
+    pub(crate) every: Option<Duration>,
+    last_agreement: LogIndex,
+    is_difference_planted: bool,
+}
+
+impl Comparisons {
+    pub(crate) fn new(random: &mut Random) -> Self {
+        // Markers would hide the faults that only an idle cluster has, so some runs compare only on demand.
+        let seconds = random.pick(&[None, None, Some(1), Some(1), Some(3)]);
+        Self {
+            every: seconds.map(Duration::from_secs),
+            ..Self::default()
+        }
+    }
+}
+
+fn is_outvoted(node: &Node) -> bool {
+    matches!(node.difference(), Some(HealthWarning::Outvoted { .. }))
+}
+
+impl World {
+    pub(crate) fn request_comparison(&mut self) {
+        self.send_compare(Compare::default());
+    }
+
+    fn send_compare(&mut self, message: Compare) {
+        let at = self.random_host();
+        trace!(self, "n{at} is asked: {message:?}");
+        let request = |node: &mut Node, now| node.compare(now, message);
+        self.send_request(at, REQUEST, request, move |world, result| {
+            trace!(world, "n{at} has compared: {result:?}");
+            world
+                .counts
+                .add_if(result.is_ok(), Event::ComparedOnRequest);
+        });
+    }
+
+    /// Counts agreements, and checks `no-alarm` and `right-survives`.
+    pub(crate) fn watch_comparisons(&mut self, at: usize) {
+        let host = &self.hosts[at];
+        let Some(node) = &host.node else { return };
+        let (warning, last) = (node.difference(), node.last_comparison());
+        let differs =
+            last.is_some_and(|it| matches!(it.verdict, Verdict::Tie | Verdict::MinorityDiffers));
+        if !self.comparisons.is_difference_planted && (differs || warning.is_some()) {
+            self.fail(format!(
+                "no-alarm: n{at} reports {warning:?} after {last:?}"
+            ));
+        } else if is_outvoted(node) && !host.edit.was_wrong() {
+            self.fail(format!("right-survives: n{at} is outvoted after {last:?}"));
+        }
+        if let Some(last) = last
+            && last.verdict == Verdict::Equal
+            && last.covers_state
+            && last.index > self.comparisons.last_agreement
+            && last
+                .members
+                .iter()
+                .filter(|it| it.missing.is_none())
+                .count()
+                >= 3
+        {
+            trace!(self, "the replicas agree at entry {}", last.index);
+            self.comparisons.last_agreement = last.index;
+            self.counts.add(Event::ReplicasAgreed);
+            self.counts.add_if(
+                last.members.iter().any(|it| it.is_copy),
+                Event::CopyConfirmed,
+            );
+        }
+    }
+
+    /// Ends the process of a node that has diverged, usually after it has stored that fact.
+    pub(crate) fn on_diverged(&mut self, at: usize) {
+        self.counts.add(Event::Diverged);
+        if let Some(node) = &mut self.hosts[at].node
+            && self.random.permille(800)
+        {
+            node.run(Work::Task, self.queue.now());
+        }
+        self.kill_node(at);
+    }
+
+    /// Plants a difference in some runs, and then continues with the trial.
+    pub(crate) fn maybe_plant_difference(&mut self) {
+        match self.random.permille(150) {
+            // By then, no fault of the first phase is scheduled any more.
+            true => self.after(1_500, Self::plant_difference),
+            false => self.run_persistent_fault(),
+        }
+    }
+
+    fn plant_difference(&mut self) {
+        let first = self.pick_fault_target();
+        let mut hosts: Vec<_> = self.used_hosts().filter(|at| *at != first).collect();
+        hosts.insert(0, first);
+        let edited = self.random.pick(&[1, 1, 1, 2, hosts.len() - 1]);
+        trace!(self, "=== the hosts {:?} are edited", &hosts[..edited]);
+        self.counts.add(Event::DifferencePlanted);
+        (
+            self.comparisons.is_difference_planted,
+            self.are_faults_healed,
+        ) = (true, false);
+        let count = self.history.lock().len() + 1;
+        for (value, at) in (1..).zip(&hosts[..edited]) {
+            let edit = &self.hosts[*at].edit;
+            edit.at_count.store(count, Relaxed);
+            edit.value.store(value, Relaxed);
+            edit.was_wrong.store(true, Relaxed);
+        }
+        let (command, message) = self.command(Duration::ZERO);
+        self.propose(first, command, (message, TIMEOUT), |_, _| {});
+        if edited == 1 && self.random.permille(500) {
+            // This node returns after the log was compacted, and may receive the edited state.
+            let (away, until) = (hosts[1], self.queue.now() + Duration::from_secs(1));
+            self.hosts[away].down_until = until;
+            self.after(100, move |world| world.crash(away));
+            self.every_ms(8, move |world| {
+                let (command, message) = world.command(Duration::ZERO);
+                world.propose(first, command, (message, TIMEOUT), |_, _| {});
+                world.queue.now() < until
+            });
+        }
+        self.await_repair(edited, count);
+    }
+
+    /// Acts as the operator and disturbs the rebuilds, until all nodes have the right state with `count` commands or more.
+    fn await_repair(&mut self, edited: usize, count: u64) {
+        let (began, load) = (self.queue.now(), self.random.pick(&[0, 300]));
+        let (mut faults, mut outcome) = (self.random.below(5), Event::RepairedAlone);
+        let mut operator_at = began + Duration::from_millis(self.random.between(100, 2_000));
+        self.every_ms(50, move |world| {
+            let now = world.queue.now();
+            // A snapshot for a rebuild may need a further entry.
+            world.history.lock().empty_entries_until = now + Duration::from_secs(5);
+            let (wrong, right): (Vec<_>, Vec<_>) = world
+                .used_hosts()
+                .partition(|at| world.hosts[*at].edit.was_wrong());
+            let Some(unrepaired) = world.used_hosts().find(|at| !world.is_repaired(*at, count))
+            else {
+                world.counts.add(outcome);
+                world
+                    .counts
+                    .add_if(wrong.len() > edited, Event::DifferenceCopied);
+                world.comparisons.is_difference_planted = false;
+                world.heal_faults(Self::run_persistent_fault);
+                return false;
+            };
+            // Nodes that were far behind have all received a wrong state, so the right one is at best set aside.
+            world.is_finished = right.is_empty();
+            if now > began + REPAIR_TIMEOUT {
+                let node = world.hosts[unrepaired].node.as_ref();
+                let seen = node.map(|it| (it.difference(), it.last_comparison()));
+                world.fail(format!("repaired: n{unrepaired} remains at {seen:?}"));
+            }
+            if world.random.permille(load) {
+                world.propose_or_read();
+            }
+            if faults > 0 && world.random.permille(200) && world.disturb_rebuild() {
+                faults -= 1;
+            }
+            if now >= operator_at {
+                operator_at = now + OPERATOR_INTERVAL;
+                match world.trust_request(&right) {
+                    Some(message) => {
+                        outcome = Event::RepairedByTrust;
+                        world.send_compare(message);
+                    }
+                    None => world.request_comparison(),
+                }
+            }
+            true
+        });
+    }
+
+    /// Returns the request that ends a tie, if there is one that the `right` hosts cannot win with their votes.
+    fn trust_request(&self, right: &[usize]) -> Option<Compare> {
+        let nodes = right.iter().map(|at| self.hosts[*at].node.as_ref());
+        let votes = nodes
+            .clone()
+            .filter(|it| !it.is_some_and(Node::is_copy))
+            .count();
+        let tied = nodes.flatten().find(|it| it.difference().is_some())?;
+        (votes <= self.used_hosts().count() / 2).then(|| Compare::trusting(tied.id()))
+    }
+
+    fn is_repaired(&self, at: usize, count: u64) -> bool {
+        let is_right = |it: &CountingMachine| it.state.edit == 0 && it.applied_count() >= count;
+        self.hosts[at].node.as_ref().is_some_and(|node| {
+            node.inspect(is_right) == Some(true)
+                && node.difference().is_none()
+                && node
+                    .last_comparison()
+                    .is_some_and(|it| it.verdict == Verdict::Equal)
+        })
+    }
+
+    /// Injects a fault if a node is outvoted, and returns whether one is.
+    fn disturb_rebuild(&mut self) -> bool {
+        let Some(outvoted) = self
+            .used_hosts()
+            .find(|at| self.hosts[*at].node.as_ref().is_some_and(is_outvoted))
+        else {
+            return false;
+        };
+        trace!(self, "n{outvoted} is outvoted");
+        self.counts.add(Event::RebuildDisturbed);
+        let other = self.pick_fault_target();
+        match self.random.below(6) {
+            0 | 1 => self.crash(outvoted),
+            2 => self.shut_down(outvoted),
+            3 => self.end_leader(),
+            4 => self.pause(other, 800),
+            _ => self.crash(other),
+        }
+        true
+    }
+}
