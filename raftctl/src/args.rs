@@ -65,6 +65,9 @@ pub(crate) enum Command {
     ///
     /// Use this when all nodes are lost, or to make a copy of a cluster. Run it for one node only, on any machine. The
     /// other nodes then join that node with empty folders.
+    ///
+    /// With --before, the new cluster has only the entries before a command. That needs an earlier backup or snapshot,
+    /// and the log from there to the command. Find the index with `raftctl log entries DIR --last 15m`.
     Restore(RestoreArgs),
     /// Write the state machine's own bytes from a backup, a snapshot or a data folder to a file.
     ///
@@ -167,7 +170,9 @@ pub(crate) enum LogCommand {
     /// Print the entries of the log, one per line.
     ///
     /// MessagePack commands are shown as JSON, and all others as text. With --json, a MessagePack command is in the
-    /// field `command`.
+    /// field `command`. SQL is shown as text, and is in the field `sql`.
+    ///
+    /// The age of an entry is counted back from the last entry, not from now. Time without a leader does not count.
     Entries(EntriesArgs),
     /// Read and check every entry, every record and the snapshot, and list all problems.
     ///
@@ -188,6 +193,9 @@ pub(crate) struct EntriesArgs {
     /// The last entry to print [default: the last one in the log].
     #[arg(long, value_name = "INDEX")]
     pub(crate) through: Option<u64>,
+    /// Print only the entries up to this age, such as 15m or 2h.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) last: Option<std::time::Duration>,
     /// The maximum number of entries to print.
     #[arg(long, value_name = "COUNT")]
     pub(crate) limit: Option<u64>,
@@ -249,10 +257,17 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup: a file or a folder that `raftctl backup` has written. It is not changed.
+    /// The backup: a file or a folder that `raftctl backup` has written, or a data folder. It is not changed.
+    #[arg(value_name = "SOURCE")]
     pub(crate) file: PathBuf,
     /// The new data folder. It must be empty or not exist, and can be a mount point.
     pub(crate) dir: PathBuf,
+    /// Leave out this entry and all later ones.
+    #[arg(long, value_name = "INDEX")]
+    pub(crate) before: Option<u64>,
+    /// Data folders or backups of the same cluster, with the entries that SOURCE lacks. They are not changed.
+    #[arg(long, value_name = "FOLDER_OR_BACKUP", num_args = 1.., requires = "before")]
+    pub(crate) log: Vec<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]

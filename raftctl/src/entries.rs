@@ -1,5 +1,7 @@
 //! `raftctl log entries`: streams the log, one entry per line.
 
+use std::time::Duration;
+
 use raft_actor::{ClusterFormation, LogEntryData, ProposalId, SessionId, VersionSwitch};
 use raft_core::membership::Configuration;
 use raft_core::{Entry, EntryKind, LogIndex};
@@ -7,7 +9,7 @@ use raft_storage::offline::{self, EntryRange};
 use serde_json::{Value, json};
 
 use crate::args::EntriesArgs;
-use crate::command::Command;
+use crate::command::{Command, sql};
 use crate::out::{Exit, Out};
 use crate::{log, text};
 
@@ -37,10 +39,27 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     if left == 0 {
         return Ok(Exit::Good);
     }
+    let (mut end_ms, rest) = (
+        0,
+        EntryRange {
+            from,
+            through: LogIndex::MAX,
+        },
+    );
+    // The second pass reports an error, after the entries before it.
+    let _ = offline::entries(&args.dir, rest, |entry| {
+        end_ms = log_time_ms(&entry).unwrap_or(end_ms);
+        true
+    });
     let mut failed = None;
     let mut first = true;
     offline::entries(&args.dir, range, |entry| {
-        let shown = show(&entry, args.data, std::mem::take(&mut first), out);
+        let age_ms = log_time_ms(&entry).map(|time| end_ms.saturating_sub(time));
+        let is_older = |limit| age_ms.is_none_or(|age| Duration::from_millis(age) > limit);
+        if first && args.last.is_some_and(is_older) {
+            return true;
+        }
+        let shown = show(&entry, age_ms, args.data, std::mem::take(&mut first), out);
         failed = shown.err();
         left -= 1;
         failed.is_none() && left > 0
@@ -57,18 +76,26 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     Ok(Exit::Good)
 }
 
-fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Result<()> {
+/// Returns `None` for the entries of Raft itself, which have no time.
+fn log_time_ms(entry: &Entry) -> Option<u64> {
+    let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
+    let switch = VersionSwitch::decode(data).map(|(time, _)| time);
+    switch.or_else(|| Some(LogEntryData::decode(data)?.0))
+}
+
+fn show(
+    entry: &Entry,
+    age_ms: Option<u64>,
+    whole: bool,
+    first: bool,
+    out: &mut Out,
+) -> anyhow::Result<()> {
     let (id, size) = (entry.id, entry.data.len());
     let kind = kind(entry.kind);
-    let words = in_words(entry);
-    // Strip the library's envelope from a command. Data without an envelope is shown unchanged.
-    let (name, data) = match command(entry) {
-        Some((id, command)) => (id, command),
-        None => (None, entry.data.clone()),
-    };
-    let is_command = entry.kind == EntryKind::Command && words.is_none();
-    let decoded = is_command.then(|| Command::decode(&data)).flatten();
     if out.is_json() {
+        let (words, (name, data)) = (in_words(entry), unwrapped(entry));
+        let is_command = entry.kind == EntryKind::Command && words.is_none();
+        let decoded = is_command.then(|| Command::decode(&data)).flatten();
         return out.json(|| {
             let mut value = json!({
                 "index": id.index.0,
@@ -87,6 +114,12 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
             if let Some(decoded) = decoded {
                 value["command"] = json!(decoded);
             }
+            if let Some(sql) = sql(&data) {
+                value["sql"] = sql.into();
+            }
+            if let Some(age_ms) = age_ms {
+                value["age_ms"] = age_ms.into();
+            }
             if whole {
                 value["data_hex"] = text::hex(&data).into();
             }
@@ -95,27 +128,47 @@ fn show(entry: &Entry, whole: bool, first: bool, out: &mut Out) -> anyhow::Resul
     }
     if first {
         let (index, term, kind, bytes) = ("index", "term", "kind", "bytes");
-        out.line(format!("{index:>10} {term:>8} {kind:<13} {bytes:>9}  data"))?;
+        out.line(format!(
+            "{index:>10} {term:>8} {:>9} {kind:<13} {bytes:>9}  data",
+            "age"
+        ))?;
     }
-    let data = match (words, decoded) {
-        (Some((words, _)), _) => words,
-        (None, Some(decoded)) => {
-            let mut json = text::printable_json(&serde_json::to_string(&decoded)?);
-            if let Some((end, _)) = json.char_indices().nth(PREVIEW_CHARS).filter(|_| !whole) {
-                json.replace_range(end.., "…");
-            }
-            json
-        }
-        (None, None) => text::preview(&data, (!whole).then_some(PREVIEW_BYTES)),
+    let data = describe(entry, whole)?;
+    let age = match age_ms.map(|age| age / 1000) {
+        Some(s) => format!("{}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60),
+        None => "-".to_owned(),
     };
     let kind = match entry.kind {
         EntryKind::Birth => "first entry",
         _ => kind,
     };
     out.line(format!(
-        "{:>10} {:>8} {kind:<13} {size:>9}  {data}",
+        "{:>10} {:>8} {age:>9} {kind:<13} {size:>9}  {data}",
         id.index.0, id.term.0
     ))
+}
+
+/// Describes the data of an entry in one line. A long command is shortened unless `whole` is set.
+pub(crate) fn describe(entry: &Entry, whole: bool) -> anyhow::Result<String> {
+    if let Some((words, _)) = in_words(entry) {
+        return Ok(words);
+    }
+    let (_, data) = unwrapped(entry);
+    let decoded = Command::decode(&data).filter(|_| entry.kind == EntryKind::Command);
+    let mut line = text::printable_json(&match (sql(&data), decoded) {
+        (Some(sql), _) => Vec::from_iter(sql.trim().lines().map(str::trim)).join(" "),
+        (None, Some(decoded)) => serde_json::to_string(&decoded)?,
+        (None, None) => return Ok(text::preview(&data, (!whole).then_some(PREVIEW_BYTES))),
+    });
+    if let Some((end, _)) = line.char_indices().nth(PREVIEW_CHARS).filter(|_| !whole) {
+        line.replace_range(end.., "…");
+    }
+    Ok(line)
+}
+
+/// Strips the library's envelope from a command. Data without an envelope is returned unchanged.
+fn unwrapped(entry: &Entry) -> (Option<ProposalId>, bytes::Bytes) {
+    command(entry).unwrap_or_else(|| (None, entry.data.clone()))
 }
 
 /// Returns the proposal id, if any, and the command of an entry, or `None` if the entry contains no command.
@@ -162,6 +215,9 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                 }
                 (time_ms, LogEntryData::CloseSession(SessionId(0))) => {
                     (time_ms, "a timer of the state machine is due".to_owned())
+                }
+                (time_ms, LogEntryData::CloseSession(SessionId(u64::MAX))) => {
+                    (time_ms, "marker: the replicas are compared".to_owned())
                 }
                 (time_ms, LogEntryData::CloseSession(session)) => {
                     (time_ms, format!("session {session} is closed"))

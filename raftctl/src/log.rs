@@ -122,6 +122,12 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
     if content.has_departed() {
         lines.push(row("", "this node has left the cluster, or was removed"));
     }
+    if let Some(at) = content.outvoted_at() {
+        let words = format!(
+            "at entry {at}: the state differs from the other replicas, so the node does not serve"
+        );
+        lines.push(row("outvoted", words));
+    }
     lines.push(row("log", range(content)));
     let hidden = content.terms.len().saturating_sub(TERMS_SHOWN);
     if hidden > 0 {
@@ -145,7 +151,7 @@ fn content_lines(content: &DatabaseStatus, lines: &mut Vec<String>) {
         );
         lines.push(row("recovered", words));
     }
-    for (at, (name, index)) in content.cursors.iter().enumerate() {
+    for (at, (name, index)) in content.readers().enumerate() {
         let title = if at == 0 { "cursors" } else { "" };
         lines.push(row(
             title,
@@ -266,8 +272,7 @@ fn content_json(content: &DatabaseStatus) -> Value {
         .map(|range| json!({ "term": range.term.0, "first": range.first.0, "last": range.last.0 }))
         .collect();
     let cursors: Map<_, _> = content
-        .cursors
-        .iter()
+        .readers()
         .map(|(name, at)| (name.clone(), at.0.into()))
         .collect();
     json!({
@@ -295,6 +300,7 @@ fn content_json(content: &DatabaseStatus) -> Value {
             value
         }),
         "cursors": cursors,
+        "outvoted_at": content.outvoted_at().map(|at| at.0),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raft_core::NodeId;
-use raft_storage::offline::{self, Recovery, RecoveryResult};
+use raft_storage::offline::{self, FolderStatus, Recovery, RecoveryResult};
 use serde_json::json;
 
 use crate::args::RecoverArgs;
@@ -17,7 +17,7 @@ pub(crate) fn recover(args: &RecoverArgs, out: &mut Out) -> anyhow::Result<Exit>
     let costs = if recovery.done {
         Vec::new()
     } else {
-        costs(&recovery, offline::status(&args.dir)?.refusal.is_none())
+        costs(&recovery, &offline::status(&args.dir)?)
     };
     // Print the consequences before the folder is changed.
     let head = headline(args, &recovery);
@@ -127,13 +127,20 @@ fn headline(args: &RecoverArgs, recovery: &Recovery) -> String {
     )
 }
 
-/// Describes the consequences of this recovery. `can_start` is whether a node would start on the unrecovered folder.
-fn costs(recovery: &Recovery, can_start: bool) -> Vec<String> {
+/// Describes the consequences of this recovery. `status` describes the unrecovered folder.
+fn costs(recovery: &Recovery, status: &FolderStatus) -> Vec<String> {
     let before = &recovery.voters_before;
     let left = recovery.voters.intersection(before).count();
     let lost: BTreeSet<_> = before.difference(&recovery.voters).copied().collect();
     let mut costs = Vec::new();
-    if can_start && left > before.len() / 2 {
+    if let Some(at) = status.content.as_ref().and_then(|it| it.outvoted_at()) {
+        costs.push(format!(
+            "this node's state was outvoted at entry {at}, so prefer another folder or a backup. Unless another remaining \
+             node can replace the state, this node serves only after `raftctl compare --trust {} --yes`",
+            recovery.node
+        ));
+    }
+    if status.refusal.is_none() && left > before.len() / 2 {
         costs.push(format!(
             "a recovery is NOT needed: {left} of {} voters are a majority. Just start them",
             before.len()

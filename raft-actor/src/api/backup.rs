@@ -25,7 +25,10 @@ const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// A node with a state machine first takes a snapshot of these commands, as far as it has applied them, unless it
 /// already has one. If that fails, or if a stale backup finds the state machine blocked, the backup has the previous
-/// snapshot and the log. That is not possible if the previous snapshot is only the checkpoint of a database.
+/// snapshot and the log. That is not possible if the previous snapshot is only the checkpoint of a database. Like every
+/// snapshot, this one shortens the log to its [margin](crate::SnapshotPolicy::margin_entries).
+///
+/// An [outvoted](OfflineError::Outvoted) node gives no backup, not even a stale one.
 #[derive(Clone, Copy, Debug, Default, Message)]
 #[rtype(result = "Result<BackupStream, BackupError>")]
 #[non_exhaustive]

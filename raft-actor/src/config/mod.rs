@@ -58,9 +58,9 @@ pub struct SnapshotPolicy {
     pub every_bytes: u64,
     /// How many of the entries that the latest snapshot covers stay in the log. A node that was offline for a short
     /// time receives these entries instead of the whole snapshot. The default is 10,000. They are also limited to
-    /// about a quarter of `every_bytes`, or 64 MiB if that is more.
+    /// about a quarter of `every_bytes`, or 64 MiB if that is more, unless you set [`Config::snapshot_margin_bytes`].
     ///
-    /// A leader also keeps the entries that a connected follower still needs: up to 16 times that limit in bytes, or
+    /// A leader also keeps the entries that a connected follower still needs: up to 16 times that default size, or
     /// three times the size of the snapshot if that is more.
     pub margin_entries: u64,
 }

@@ -362,6 +362,20 @@ settings! {
         range: Count(0, MAX_ENTRIES_SETTING), "with more, the log would never be compacted";
     }
 
+    snapshot_margin_bytes: Option<u64> = None => {
+        flag: "SIZE", text::parse_byte_size;
+        help: "The maximum size of the entries that --snapshot-margin-entries keeps. The default is a quarter of \
+               --snapshot-every-bytes or 64MiB, whichever is more, and 16 times that with a database";
+        range: Bytes(1 << 20, MAX_BYTES_SETTING), "the size of the log is measured in steps of 1 MiB";
+        /// Limits the size of the entries that [stay in the log](SnapshotPolicy::margin_entries) after a snapshot. Raise
+        /// both limits if the log should reach back to the last backup, so that a command can be undone. Each start of
+        /// the node reads the whole log.
+        ///
+        /// The default is a quarter of [`every_bytes`](SnapshotPolicy::every_bytes) or 64 MiB, whichever is more, and 16
+        /// times that with a database. The range is 1 MiB to 1 TiB. Without a state machine, the setting has no effect.
+        pub fn snapshot_margin_bytes(bytes: u64) => Some(bytes);
+    }
+
     retention as "retention_entries": Option<u64> = None => {
         flag: "COUNT|off", text::allow_off(text::parse_number), default "off";
         help: "About how many entries the log keeps, for programs without a state machine. off keeps all of them";

@@ -48,7 +48,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// state, and may also read it back.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
 
-/// The lowest byte limit for the entries that the log keeps after a snapshot has covered them. The limit is otherwise a
+/// The lowest default limit for the entries that the log keeps after a snapshot has covered them. The limit is otherwise a
 /// quarter of the bytes between two snapshots.
 const MIN_MARGIN_BYTES: u64 = 64 * MIB;
 /// For lagging followers, a leader keeps up to this many times the usual amount of log behind a snapshot, or up to
@@ -416,10 +416,10 @@ impl<P: Ports> Group<P> {
     fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
         let (sizes, margin_bytes) = (self.backlog.log_sizes(), self.snapshots.margin_bytes);
         let max_margin_bytes = margin_bytes.saturating_mul(MAX_MARGIN_FACTOR);
-        let margin_bytes = if self.snapshots.is_on_disk {
-            max_margin_bytes
-        } else {
-            margin_bytes
+        let margin_bytes = match self.view.config.snapshot_margin_bytes {
+            Some(configured) => configured,
+            None if self.snapshots.is_on_disk => max_margin_bytes,
+            None => margin_bytes,
         };
         let mut margin = self.view.core_config.compaction_margin_entries;
         // Without a state machine, the log is the application's only data, so the log keeps the configured length.

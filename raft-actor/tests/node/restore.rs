@@ -4,12 +4,15 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    Config, GetHealth, GetHealthWarnings, HealthWarning, NodeId, RaftActor, TakeSnapshot, Term,
+    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, GetHealth, GetHealthWarnings,
+    HealthWarning, LogIndex, NodeFailure, NodeId, OnDisk, Raft, RaftActor, Record, SnapshotPolicy,
+    SnapshotWriter, TakeSnapshot, Term,
 };
 use raft_storage::offline;
 
+use crate::support::database::{Account, Command, FileDb};
 use crate::support::{
-    Adder, Cluster, Host, MANUAL_SNAPSHOTS, Node, Requests, TestCa, wait_for, wait_until,
+    Adder, Cluster, Host, MANUAL_SNAPSHOTS, Node, Requests, TestCa, in_time, wait_for, wait_until,
 };
 
 async fn start(config: Config) -> Node {
@@ -154,4 +157,134 @@ async fn a_restored_node_is_not_ready_while_most_of_its_list_is_in_another_clust
         is_ready(&restored).await && restored.ask(GetHealthWarnings).await.is_empty()
     })
     .await;
+}
+
+/// A database whose commit fails if the sum exceeds a million, like one with a deferred constraint.
+struct Limited(FileDb);
+
+impl DiskStateMachine for Limited {
+    type Command = i64;
+    type Response = i64;
+    type Transaction<'a> = (&'a mut FileDb, Account);
+
+    fn open(folder: &Path) -> Result<Self, Fatal> {
+        FileDb::open(folder).map(Self)
+    }
+
+    fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
+        self.0.records(from)
+    }
+
+    fn begin(&mut self, sync: bool) -> Result<Self::Transaction<'_>, Fatal> {
+        self.0.begin(sync)
+    }
+
+    fn apply(
+        transaction: &mut Self::Transaction<'_>,
+        at: EntryContext,
+        amount: i64,
+    ) -> Result<Result<i64, ApplyError>, Fatal> {
+        FileDb::<0>::apply(transaction, at, Command::Add(amount))
+    }
+
+    fn commit(transaction: Self::Transaction<'_>, record: &Record) -> Result<(), Fatal> {
+        match transaction.1.sum {
+            ..=1_000_000 => FileDb::<0>::commit(transaction, record),
+            _ => Err("the sum is too large".into()),
+        }
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
+        self.0.snapshot()
+    }
+
+    fn restore(empty: &Path, version: u32, from: &mut dyn std::io::Read) -> Result<(), Fatal> {
+        FileDb::<0>::restore(empty, version, from)
+    }
+}
+
+#[tokio::test]
+async fn a_restart_names_the_command_whose_commit_fails_and_a_restore_removes_it() {
+    let (temp, host) = (tempfile::tempdir().unwrap(), Host::new());
+    let [failed, ahead, restored] = ["failed", "ahead", "restored"].map(|it| temp.path().join(it));
+    let start = |dir: &Path, every_entries| {
+        let config = host.config().cluster([&host.address]).data_dir(dir);
+        let policy = SnapshotPolicy {
+            every_entries,
+            ..MANUAL_SNAPSHOTS
+        };
+        Raft::start_with(config.snapshots(policy), OnDisk::<Limited>::new())
+    };
+    let (raft, mut sum) = (start(&failed, 20).await.unwrap(), 0);
+    wait_until("a checkpoint", async || {
+        sum = raft.apply::<OnDisk<Limited>>(&1).await.unwrap();
+        raft.status().await.unwrap().log_start > LogIndex(10)
+    })
+    .await;
+    raft.shutdown().await.unwrap();
+
+    let raft = start(&failed, 0).await.unwrap();
+    raft.apply::<OnDisk<Limited>>(&0).await.unwrap();
+    let culprit = LogIndex(raft.read_index().await.unwrap().0 + 4);
+    let batch = [1, 1, 1, 2_000_000, 1, 1].map(|it| rmp_serde::to_vec(&it).unwrap());
+    let _ = raft.propose_batch(batch).await;
+    let failure: NodeFailure = in_time(raft.ended()).await.unwrap_err();
+    println!("{failure}");
+    for _ in 0..2 {
+        let failure = match start(&failed, 0).await {
+            Ok(raft) => in_time(raft.ended()).await.unwrap_err().to_string(),
+            Err(error) => error.to_string(),
+        };
+        assert!(
+            failure.contains(&format!("at entry {culprit}: the sum is too large")),
+            "{failure}"
+        );
+        assert!(!failure.contains("any of the entries"), "{failure}");
+    }
+
+    offline::restore_before(&failed, &ahead, culprit.prev(), &[]).unwrap();
+    let refusal = start(&ahead, 0).await.unwrap_err().to_string();
+    assert!(
+        refusal.contains(&format!("the database contains entry {}", culprit.prev())),
+        "{refusal}"
+    );
+
+    let report = offline::restore_before(&failed, &restored, culprit, &[]).unwrap();
+    assert!(report.has_copied_database);
+    let raft = start(&restored, 0).await.unwrap();
+    assert_eq!(raft.apply::<OnDisk<Limited>>(&10).await.unwrap(), sum + 13);
+    raft.shutdown().await.unwrap();
+}
+
+#[actix::test]
+async fn the_backup_of_a_node_that_has_since_left_is_continued_with_a_later_log() {
+    let (temp, hosts) = (tempfile::tempdir().unwrap(), [(); 2].map(|()| Host::new()));
+    let [first, second, backup, restored] =
+        ["1", "2", "backup", "restored"].map(|it| temp.path().join(it));
+    let config = |n: usize, dir: &Path| hosts[n].config().data_dir(dir);
+    let leaving = Raft::lead_with(config(0, &first), Account::default())
+        .await
+        .unwrap();
+    leaving.apply::<Account>(&Command::Add(1)).await.unwrap();
+    leaving.take_snapshot().await.unwrap();
+    offline::backup(&first, &backup).unwrap();
+    let raft = Raft::join_with(config(1, &second), [&hosts[0].address], Account::default())
+        .await
+        .unwrap();
+    wait_until("node 1 to leave", async || leaving.leave().await.is_ok()).await;
+    let _ = in_time(leaving.ended()).await;
+    raft.apply::<Account>(&Command::Add(2)).await.unwrap();
+    let before = raft.read_index().await.unwrap().next();
+    raft.apply::<Account>(&Command::Add(100)).await.unwrap();
+    raft.shutdown().await.unwrap();
+
+    offline::restore_before(&backup, &restored, before, &[second]).unwrap();
+    let raft = Raft::start_with(config(0, &restored), Account::default())
+        .await
+        .unwrap();
+    let joined = Raft::join_with(hosts[1].config(), [&hosts[0].address], Account::default())
+        .await
+        .unwrap();
+    assert_eq!(joined.apply::<Account>(&Command::Add(4)).await.unwrap(), 7);
+    join_all([raft.shutdown(), joined.shutdown()]).await;
 }

@@ -12,6 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use raft_core::LogIndex;
+
 use super::{
     create_private_folder,
     files::{list_folder, private_file_options},
@@ -20,6 +22,8 @@ use super::{
 use crate::{FolderSpace, StorageError, platform};
 
 pub(crate) const STATE_FOLDER: &str = "state";
+/// The folder in which a node keeps a state that has differed from the other replicas.
+pub(crate) const SET_ASIDE_FOLDER: &str = "set-aside";
 const PARTIAL_SUFFIX: &str = ".part";
 
 /// The folders of a state machine's own database.
@@ -109,6 +113,18 @@ impl StateFolders {
     pub fn space(&self) -> Option<FolderSpace> {
         FolderSpace::measure(parent(&self.0)?)
     }
+}
+
+/// Moves an outvoted database away. The node could otherwise prefer it to the new snapshot, which ends at `index`.
+pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), StorageError> {
+    let [state, aside] = [STATE_FOLDER, SET_ASIDE_FOLDER].map(|name| data_dir.join(name));
+    if !state.exists() {
+        return Ok(());
+    }
+    create_private_folder(&aside).map_err(StorageError::io("create", &aside))?;
+    let moved = platform::rename_folder(&state, &aside.join(format!("state-{index}")));
+    moved.map_err(StorageError::io("rename", &state))?;
+    sync_folder(&aside).and_then(|()| sync_folder(data_dir))
 }
 
 /// Calls `each` for everything in the folder `path`, and then for `path` itself.

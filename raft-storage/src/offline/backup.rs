@@ -26,6 +26,8 @@ use super::{
     backup_file::{is_backup_file, unpack},
     consistent::{FolderWithSnapshot, read_folder_with_snapshot},
     export::{ExportFormat, temporary_path, write},
+    recover::Purpose,
+    repair::copy_state,
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
@@ -35,7 +37,7 @@ use crate::{
         files::{list_folder, private_file_options, remove_file},
         mark::{self, INCOMPLETE_REPAIR, Mark, MarkRecord},
         parent,
-        state::STATE_FOLDER,
+        state::{SET_ASIDE_FOLDER, STATE_FOLDER},
         store::{
             open::{CheckedDatabase, open_checked},
             state,
@@ -111,13 +113,23 @@ pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     // Until it is recovered, the folder would start as a member of the old cluster.
     let temporary = TemporaryFolder::create(to)?;
     let copy = if from.is_dir() { backup } else { unpack };
-    let mut summary = copy(from, &temporary.dir)?;
+    let summary = copy(from, &temporary.dir)?;
+    finish_restore(from, temporary, to, summary)
+}
+
+/// Makes the copy of `from` in `temporary` a new cluster, and moves it to `to`.
+pub(super) fn finish_restore(
+    from: &Path,
+    temporary: TemporaryFolder,
+    to: &Path,
+    mut summary: BackupSummary,
+) -> Result<BackupSummary, OfflineError> {
     let (Some(node), Some(_)) = (summary.node, summary.cluster) else {
         let dir = from.to_owned();
         return Err(OfflineError::NoCluster { dir });
     };
     let recovery = Recovery::plan(&temporary.dir, &[node].into())?;
-    recovery.carry_out()?;
+    recovery.carry_out_as(Purpose::Restore)?;
     summary.cluster = Some(recovery.cluster);
     temporary.rename_to(to)?;
     Ok(summary)
@@ -140,6 +152,11 @@ pub(super) fn copy_folder(
             copy.write(change).map(|written| frame = written.frame)
         });
         copied.map_err(|error| OpenError::from(error).in_folder(source.view.folder.path()))?;
+        // Unlike a backup, which has no starts, a converted folder replaces the original.
+        if starts > 0 {
+            let aside = source.view.folder.path().join(SET_ASIDE_FOLDER);
+            copy_state(&aside, &dir.join(SET_ASIDE_FOLDER))?;
+        }
         if let Some(snapshot) = &source.snapshot {
             create_snapshot_file(dir, snapshot.info().meta.last, |file, path| {
                 write(snapshot, snapshot.info(), ExportFormat::Framed, file, path)
@@ -347,7 +364,13 @@ impl TemporaryFolder {
         }
         Folder::unlocked(target).make_private()?;
         // A node refuses a database without a mark file, so that file comes last.
-        for name in [DATABASE, SNAPSHOTS, STATE_FOLDER, mark::FILE] {
+        for name in [
+            DATABASE,
+            SNAPSHOTS,
+            STATE_FOLDER,
+            SET_ASIDE_FOLDER,
+            mark::FILE,
+        ] {
             if self.dir.join(name).exists() {
                 rename(&self.dir.join(name), &target.join(name))?;
             }

@@ -27,6 +27,7 @@ use crate::{
         store::content::for_each_entry,
         store::open::{CheckedDatabase, FolderView, inspect_folder, open_checked},
     },
+    notes::OUTVOTED,
     platform::open_files_limit,
     snapshot::reader::SnapshotReader,
 };
@@ -143,7 +144,7 @@ impl FolderWithSnapshot {
     }
 }
 
-/// Reads a folder like [`inspect`], and opens the snapshot to which its database refers.
+/// Reads a folder like [`inspect`], and opens the snapshot to which its database refers. Fails if the node is outvoted.
 pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot, OfflineError> {
     check_is_data_folder(dir)?;
     let once = || {
@@ -152,7 +153,14 @@ pub(super) fn read_folder_with_snapshot(dir: &Path) -> Result<FolderWithSnapshot
             open_snapshot(&view).map_err(|error| OpenError::from(error).in_folder(dir))?;
         Ok::<_, OpenError>(FolderWithSnapshot { view, snapshot })
     };
-    read_consistently(dir, once, Result::is_ok)??.with_whole_state()
+    let source = read_consistently(dir, once, Result::is_ok)??;
+    if let Some((_, found, _)) = &source.view.database
+        && let Some(&index) = found.records.cursors.get(OUTVOTED)
+    {
+        let dir = dir.to_owned();
+        return Err(OfflineError::Outvoted { dir, index });
+    }
+    source.with_whole_state()
 }
 
 /// Opens the snapshot to which the database refers.

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_core::{ClusterId, LogId, NodeId};
+use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 
 use super::FileKind;
 use crate::{Damage, OpenError, StorageError, StoredItem};
@@ -225,6 +225,27 @@ pub enum OfflineError {
     Intact {
         /// The path of the data folder.
         dir: PathBuf,
+    },
+    /// The node's state has differed from the other replicas, and has not been replaced since.
+    #[error(
+        "the state in data folder {} was outvoted at entry {index}, because it differs from the other replicas: use \
+         another node. If this state is the correct one, first run `raftctl compare --trust` with this node", dir.display()
+    )]
+    #[non_exhaustive]
+    Outvoted {
+        /// The path of the data folder.
+        dir: PathBuf,
+        /// The entry at which the difference was found.
+        index: LogIndex,
+    },
+    /// The sources do not lead to the state before an entry, for example because the log has a gap.
+    #[error("cannot restore to just before entry {before}: {why}")]
+    #[non_exhaustive]
+    CannotRestore {
+        /// The first entry that was to be left out.
+        before: LogIndex,
+        /// The reason, which names any missing entries.
+        why: String,
     },
 }
 

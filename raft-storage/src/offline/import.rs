@@ -10,7 +10,10 @@ use raft_core::{HardState, LogId, SnapshotWrite, Term};
 
 use super::{OfflineError, consistent::read_stopped};
 use crate::{
-    Batch, Damage, OpenError, SnapshotInfo, SnapshotSource as _, StorageError, StoreKind,
+    Batch, Damage, MetadataUpdate, OpenError, SnapshotInfo, SnapshotSource as _, StorageError,
+    StoreKind,
+    folder::state::set_state_aside,
+    notes::{COPY, OUTVOTED},
     open_folder,
     snapshot::{format, reader::SnapshotReader},
 };
@@ -31,6 +34,7 @@ pub struct Import {
     owner: Option<raft_core::NodeId>,
     hard_state: HardState,
     last: LogId,
+    is_outvoted: bool,
 }
 
 /// What an import does to the log.
@@ -112,11 +116,14 @@ impl Import {
             owner: owner.node,
             hard_state,
             last: log_last,
+            is_outvoted: found.records.cursors.contains_key(OUTVOTED),
         })
     }
 
     /// Carries out the import. The file is copied durably into the folder, and then a single write records the snapshot
     /// and updates the log. After a crash, the import has either happened completely or not at all.
+    ///
+    /// In comparisons of the replicas, the node then counts as a copy. An outvoted database moves to `set-aside`.
     ///
     /// The folder is opened in the same way as by its node, which increments the number of starts. This is harmless,
     /// because that number only has to increase.
@@ -152,7 +159,17 @@ impl Import {
             voted_for: None,
         });
         batch.push(raised, None, [].into());
+        let note = |name: &str, index| MetadataUpdate {
+            cursors: [(name.to_owned(), index)].into(),
+            ..MetadataUpdate::default()
+        };
+        // In this order, a crash leaves neither a copy nor an outvoted state with a vote in comparisons.
+        store.record(&note(COPY, Some(last.index)))?;
         store.write(&batch)?;
+        if self.is_outvoted {
+            set_state_aside(&self.dir, last.index)?;
+            store.record(&note(OUTVOTED, None))?;
+        }
         store.close()?;
         Ok(())
     }

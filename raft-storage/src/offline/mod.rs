@@ -5,7 +5,7 @@
 //! | call | can the node be running | changes the folder |
 //! |---|---|---|
 //! | [`status`], [`entries`], [`verify`], [`export`], [`BackupStream`] | yes | no |
-//! | [`backup`], [`restore`] | yes | no; it creates another one |
+//! | [`backup`], [`restore`], [`restore_before`] | yes | no; it creates another one |
 //! | [`Import::plan`], [`Recovery::plan`] | yes | no |
 //! | [`Import::carry_out`], [`Recovery::carry_out`] | no | in a single synced write, or not at all |
 //! | [`repair`] | no | no; it creates another one |
@@ -19,6 +19,7 @@
 //! - Operations on the folder of a running node see the state of a single moment. If the node has deleted a log file
 //!   during the operation, it is repeated, a limited number of times.
 //! - Only [`Recovery`] and operations that read accept a folder that was converted, or repaired incompletely.
+//! - The state of an outvoted node is never backed up, exported or given to another node.
 //! - Operations that create a file or a folder also create its missing parents.
 //! - Operations that write lock the folder, and first check it like [`open_folder`](crate::open_folder).
 
@@ -55,7 +56,7 @@ pub use extract::extract;
 pub use file_kind::FileKind;
 pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
-pub use repair::{RepairReport, repair};
+pub use repair::{RepairReport, RestoreReport, repair, restore_before};
 pub use status::{
     DatabaseStatus, DiskUse, FolderStatus, ForcedStatus, MarkStatus, SnapshotStatus, TermRange,
     status, store_kind,

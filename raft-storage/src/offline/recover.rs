@@ -45,6 +45,7 @@ use crate::{
         },
     },
     format::records::ForcedConfiguration,
+    notes,
     snapshot::random_id,
 };
 
@@ -87,6 +88,13 @@ pub enum RecoveryResult {
     Now,
     /// The folder had already been recovered, and was not changed.
     Before,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    LostMajority,
+    /// Also drops the notes, which describe the old cluster, and moves later cursors back to the end of the log.
+    Restore,
 }
 
 impl Recovery {
@@ -191,6 +199,10 @@ impl Recovery {
     /// # Errors
     /// The errors of [`plan`](Self::plan), and [`OfflineError::Moving`] if the folder has changed since the plan.
     pub fn carry_out(&self) -> Result<RecoveryResult, OfflineError> {
+        self.carry_out_as(Purpose::LostMajority)
+    }
+
+    pub(super) fn carry_out_as(&self, purpose: Purpose) -> Result<RecoveryResult, OfflineError> {
         if self.done {
             return Ok(RecoveryResult::Before);
         }
@@ -200,12 +212,12 @@ impl Recovery {
             let (dir, tries) = (self.dir.clone(), 1);
             return Err(OfflineError::Moving { dir, tries });
         }
-        let written = self.write_recovery(view);
+        let written = self.write_recovery(view, purpose);
         written.map_err(|error| error.in_folder(&self.dir))?;
         Ok(RecoveryResult::Now)
     }
 
-    fn write_recovery(&self, view: FolderView) -> Result<(), OpenError> {
+    fn write_recovery(&self, view: FolderView, purpose: Purpose) -> Result<(), OpenError> {
         let FolderView {
             folder, database, ..
         } = view;
@@ -237,6 +249,12 @@ impl Recovery {
             let voted_for = None;
             state.hard_state = HardState { term, voted_for };
             state::put(&mut change, "hard_state", &state.hard_state);
+        }
+        if purpose == Purpose::Restore {
+            for (name, at) in &found.records.cursors {
+                let at = (!name.starts_with(notes::PREFIX)).then_some(self.last.index.min(*at));
+                state.set_cursor(&mut change, name, at);
+            }
         }
         state.count_change(&mut change);
         let written = db.write(&mut change)?;

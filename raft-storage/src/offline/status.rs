@@ -25,6 +25,7 @@ use crate::{
         store::{content::DatabaseContent, open::inspect, state::NodeRecords},
     },
     format::{records::SnapshotPointer, run},
+    notes,
     snapshot::files::SNAPSHOT_FOLDER as SNAPSHOTS,
     store::was_removed,
 };
@@ -87,13 +88,25 @@ pub struct DatabaseStatus {
     pub configuration: Option<(LogIndex, Configuration)>,
     /// The configuration that an operator has forced in a recovery, if any.
     pub forced: Option<ForcedStatus>,
-    /// The stored positions of the named log readers, by name.
+    /// The stored positions of the named log readers, by name. Names that begin with `"\0raft "` are the node's own
+    /// notes, which [`readers`](Self::readers) omits.
     pub cursors: BTreeMap<String, LogIndex>,
     /// The number of writes of the cluster id, the members or a cursor.
     pub records: u64,
 }
 
 impl DatabaseStatus {
+    /// Returns the name and the position of each named log reader.
+    pub fn readers(&self) -> impl Iterator<Item = (&String, &LogIndex)> {
+        (self.cursors.iter()).filter(|(name, _)| !name.starts_with(notes::PREFIX))
+    }
+
+    /// Returns the entry at which the other replicas have outvoted the state, unless it was replaced since.
+    #[must_use]
+    pub fn outvoted_at(&self) -> Option<LogIndex> {
+        self.cursors.get(notes::OUTVOTED).copied()
+    }
+
     /// Returns whether the node was removed permanently: see [`Identity::has_departed`](crate::Identity::has_departed).
     #[must_use]
     pub fn has_departed(&self) -> bool {

@@ -111,6 +111,15 @@ impl NodeRecords {
         self.known_members = Some(known.clone());
     }
 
+    /// Sets or deletes a cursor in `self`, and adds the corresponding write to `change`.
+    pub(crate) fn set_cursor(&mut self, change: &mut Change, name: &str, at: Option<LogIndex>) {
+        match at {
+            Some(at) => self.cursors.insert(name.to_owned(), at),
+            None => self.cursors.remove(name),
+        };
+        put_cursor(change, name, at);
+    }
+
     /// Counts a change of the rarely written records, and adds their new checksum to `change`. `self` must already
     /// contain the changed records.
     pub(crate) fn count_change(&mut self, change: &mut Change) {

@@ -6,9 +6,11 @@
 //! Invariants:
 //! - Neither the damaged folder nor another source is changed.
 //! - The identity, the term, the vote and the other records come only from the damaged folder.
+//! - No snapshot is taken from an outvoted source. With a snapshot from another source, the node has the note [`COPY`].
 //! - A copy that may lack anything that the node has acknowledged is disabled from the start.
 
 mod end;
+mod rewind;
 mod sources;
 
 use std::{
@@ -20,29 +22,31 @@ use std::{
 use raft_core::{HardState, LogId};
 
 use super::{
-    BackupSummary, ExportFormat, OfflineError,
-    backup::{TemporaryFolder, check_backup_target, create_folder, create_snapshot_file},
+    BackupSummary, OfflineError,
+    backup::{TemporaryFolder, check_backup_target, create_folder},
     backup_file::{check_backup_file, unpack},
     consistent::{check_is_data_folder, check_is_stopped},
-    export, verify,
+    verify,
 };
 use crate::{
-    DurableState, OpenError, SnapshotSource as _, StorageError, StoreKind,
+    DurableState, OpenError, StorageError, StoreKind,
     database::Change,
     folder::{
         create_private_folder,
         files::private_file_options,
         mark::{INCOMPLETE_REPAIR, Mark, MarkRecord},
-        state::{STATE_FOLDER, visit},
+        state::{SET_ASIDE_FOLDER, STATE_FOLDER, set_state_aside, visit},
         store::{
             open::inspect,
             state::{self, NodeRecords},
         },
         sync_folder,
     },
-    format::records::{self, FolderOwner, SnapshotPointer},
+    format::records::{self, FolderOwner},
+    notes::{COPY, OUTVOTED, TIE},
     platform,
 };
+pub use rewind::{RestoreReport, restore_before};
 use sources::{ProvenLog, Source};
 
 /// The result of a [`repair`].
@@ -163,7 +167,7 @@ fn write_copy(
     let is_current = |records: &NodeRecords| records.revision >= marked.records;
     let what = "a change of the members, the cluster id or the cursors";
     add_missing_if(!loaded.as_ref().is_some_and(is_current), what);
-    let revision = copy_records(own, loaded, &mut change);
+    let mut records = copy_records(own, loaded, &mut change);
 
     let stored: Option<FolderOwner> = own.record("identity");
     let incarnation = stored.map(|it| it.incarnation);
@@ -184,32 +188,30 @@ fn write_copy(
     let Some(log) = ProvenLog::longest(sources, last, report) else {
         return Ok(None);
     };
+    let copied_at = log.donor.and(log.snapshot).map(|(meta, _)| meta.last.index);
+    if copied_at.is_some() {
+        records.set_cursor(&mut change, COPY, copied_at);
+        records.set_cursor(&mut change, OUTVOTED, None);
+        records.count_change(&mut change);
+    }
     let store = mark.map_or(StoreKind::Segments, |mark| mark.store);
     let mut mark = MarkRecord::new(owner.node, incarnation, store);
     mark.conversion_id = (!report.missing.is_empty()).then_some(INCOMPLETE_REPAIR);
     mark.required = DurableState {
         starts: owner.start_count,
-        records: revision,
+        records: records.revision,
         hard_state,
         position: log.last,
     };
     let copy = create_folder(to, mark, |db, to| {
-        if let Some((meta, file)) = log.snapshot {
-            let pointer = SnapshotPointer {
-                meta: meta.clone(),
-                log_start: log.start,
-                snapshot_id: file.info().id,
-                size_bytes: file.info().bytes,
-                first_run_index: log.start.index.next(),
-            };
-            state::put(&mut change, "snapshot", &pointer);
-            create_snapshot_file(to, meta.last, |out, path| {
-                export::write(file, file.info(), ExportFormat::Framed, out, path)
-            })?;
-        }
+        log.copy_snapshot(to, &mut change)?;
+        copy_state(&dir.join(SET_ASIDE_FOLDER), &to.join(SET_ASIDE_FOLDER))?;
         // A node refuses a state that is ahead of its log, so an incomplete copy only gets one that it cannot rebuild.
         if report.missing.is_empty() || log.snapshot.is_some_and(|it| it.1.is_checkpoint) {
             copy_state(&dir.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
+        }
+        if let Some(index) = copied_at.filter(|_| own.is_outvoted()) {
+            set_state_aside(to, index)?;
         }
         log.copy_entries(db, &mut change, &mut report.notes)?;
         Ok(db.write(&mut change)?.frame)
@@ -221,15 +223,15 @@ fn index(id: &LogId) -> u64 {
     id.index.0
 }
 
-/// Adds the records except the snapshot's to `change`, and returns their revision. If they do not match their checksum,
-/// so that they could not be `loaded`, only those that a recovery needs are kept.
-fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) -> u64 {
+/// Adds the records except the snapshot's to `change`, and returns them. If they do not match their checksum,
+/// so that they could not be `loaded`, only those that a recovery needs are kept, and the readable notes.
+fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) -> NodeRecords {
     if let Some(loaded) = loaded {
         let pointer = records::key("snapshot");
         for (key, value) in own.records.iter().filter(|(key, _)| **key != pointer) {
             change.put_record(key, value);
         }
-        return loaded.revision;
+        return loaded;
     }
     let mut kept = NodeRecords {
         cluster: own.cluster(),
@@ -245,12 +247,15 @@ fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) 
     if let Some(known) = own.record("known") {
         kept.set_known_members(change, &known);
     }
+    for name in [COPY, OUTVOTED, TIE] {
+        kept.set_cursor(change, name, own.note(name));
+    }
     kept.count_change(change);
-    kept.revision
+    kept
 }
 
-/// Copies the state machine's own database durably, if there is one.
-fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
+/// Copies a folder with the state machine's own files durably, if it exists.
+pub(super) fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
     if !from.exists() {
         return Ok(());
     }

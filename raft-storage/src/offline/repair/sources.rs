@@ -10,22 +10,27 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta};
+use raft_core::{ClusterId, Entry, LogId, LogIndex, SnapshotMeta};
 
 use super::{RepairReport, index};
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError,
     database::{Change, Database, Records, ScanItem},
-    folder::Folder,
+    folder::{
+        Folder,
+        store::{content::for_each_entry, state},
+    },
     format::{
         StoredField,
         records::{self, ForcedConfiguration, SnapshotPointer},
         run::{self, Run},
     },
+    notes::OUTVOTED,
     offline::{
-        OfflineError,
-        backup::BATCH_BYTES,
+        ExportFormat, OfflineError,
+        backup::{BATCH_BYTES, create_snapshot_file},
         consistent::{open_unchecked, read_consistently},
+        export,
     },
     snapshot::{files::SnapshotFiles, reader::SnapshotReader},
 };
@@ -35,14 +40,14 @@ type Snapshot = (SnapshotMeta, Arc<SnapshotReader>);
 /// The readable parts of a data folder.
 pub(super) struct Source {
     /// The path that the operator has given.
-    name: PathBuf,
+    pub(super) name: PathBuf,
     pub(super) db: Box<dyn Database>,
     pub(super) records: Records,
     /// The headers of the intact runs, in the order of their indexes.
     runs: Vec<Run>,
     pub(super) ends_with_damage: bool,
     /// The snapshot to which the records refer, and then newer ones, because a lost write may have referred to those.
-    snapshots: Vec<Snapshot>,
+    pub(super) snapshots: Vec<Snapshot>,
     has_snapshot_files: bool,
 }
 
@@ -112,12 +117,31 @@ impl Source {
         self.record("cluster")
     }
 
-    fn pointer(&self) -> SnapshotPointer {
+    pub(super) fn note(&self, name: &str) -> Option<LogIndex> {
+        self.record(&[records::CURSOR_PREFIX, name].concat())
+    }
+
+    pub(super) fn is_outvoted(&self) -> bool {
+        self.note(OUTVOTED).is_some()
+    }
+
+    /// Reads the entry `id`, if this source has it.
+    pub(super) fn entry(&self, id: LogId) -> Option<Entry> {
+        let mut found = None;
+        self.run_with(id)?;
+        for_each_entry(&*self.db, id.index, id.index, |it| {
+            found.replace(it).is_none()
+        })
+        .ok()?;
+        found
+    }
+
+    pub(super) fn pointer(&self) -> SnapshotPointer {
         self.record("snapshot").unwrap_or_default()
     }
 
     /// Returns the last entry of an intact run or of a snapshot that is before `limit`.
-    fn last_before(&self, limit: LogIndex) -> Option<LogId> {
+    pub(super) fn last_before(&self, limit: LogIndex) -> Option<LogId> {
         let runs = self.runs.iter();
         let ends = runs.map(|run| LogId::new(run.first.term, run.last_index()));
         let ends = ends.chain([self.pointer().meta.last]);
@@ -152,10 +176,12 @@ struct Piece {
     through: LogIndex,
 }
 
-/// A log without gaps, with the snapshot that covers its start. The first source is the damaged folder.
+/// A log without gaps, with the snapshot that covers its start. The first source is the node's own folder.
 pub(super) struct ProvenLog<'s> {
     sources: &'s [Source],
     pub(super) snapshot: Option<&'s Snapshot>,
+    /// The source of the snapshot, unless it is the first source.
+    pub(super) donor: Option<&'s Source>,
     pub(super) start: LogId,
     pub(super) last: LogId,
     pieces: Vec<Piece>,
@@ -195,7 +221,7 @@ impl<'s> ProvenLog<'s> {
     }
 
     /// Proves the entries from `last` backwards, until no source has the next one.
-    fn prove(sources: &'s [Source], last: LogId) -> Self {
+    pub(super) fn prove(sources: &'s [Source], last: LogId) -> Self {
         let (mut start, mut pieces) = (last, Vec::new());
         let find =
             |id| (sources.iter().enumerate()).find_map(|(n, it)| Some((n, it.run_with(id)?)));
@@ -212,10 +238,26 @@ impl<'s> ProvenLog<'s> {
         Self {
             sources,
             snapshot: None,
+            donor: None,
             start,
             last,
             pieces,
         }
+    }
+
+    /// Returns the id at `index`, from the start through the last entry.
+    pub(super) fn id_at(&self, index: LogIndex) -> Option<LogId> {
+        if index <= self.start.index {
+            return (index == self.start.index && index <= self.last.index).then_some(self.start);
+        }
+        let piece = self.pieces.iter().find(|piece| piece.through >= index)?;
+        Some(LogId::new(piece.run.first.term, index))
+    }
+
+    /// Drops the entries through `start`.
+    pub(super) fn start_after(&mut self, start: LogId) {
+        self.start = std::cmp::max_by_key(self.start, start, index);
+        self.pieces.retain(|piece| piece.through > start.index);
     }
 
     /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if the log
@@ -227,6 +269,13 @@ impl<'s> ProvenLog<'s> {
             return true;
         }
         for (number, source) in self.sources.iter().enumerate() {
+            if number > 0 && source.is_outvoted() {
+                notes.push(format!(
+                    "ignored the state of {}, which was outvoted",
+                    source.name.display()
+                ));
+                continue;
+            }
             for snapshot @ (SnapshotMeta { last, .. }, file) in &source.snapshots {
                 let start = std::cmp::min_by_key(pointer.log_start, *last, index);
                 let drops_entries = self.start.index > start.index;
@@ -242,6 +291,7 @@ impl<'s> ProvenLog<'s> {
                     continue;
                 }
                 if number > 0 {
+                    self.donor = Some(source);
                     notes.push(format!("took the snapshot from {}", source.name.display()));
                 }
                 if drops_entries {
@@ -249,10 +299,8 @@ impl<'s> ProvenLog<'s> {
                     notes.push(format!(
                         "dropped the entries from {first} through {through}, which the snapshot covers"
                     ));
-                } else {
-                    self.start = start;
                 }
-                self.pieces.retain(|piece| piece.through > start.index);
+                self.start_after(start);
                 self.snapshot = Some(snapshot);
                 return true;
             }
@@ -263,6 +311,24 @@ impl<'s> ProvenLog<'s> {
                 .then(|| "dropped the snapshot, because the log has all its entries".to_owned()),
         );
         is_whole
+    }
+
+    /// Writes the snapshot into the data folder `to`, and adds its record to `change`.
+    pub(super) fn copy_snapshot(&self, to: &Path, change: &mut Change) -> Result<(), StorageError> {
+        if let Some((meta, file)) = self.snapshot {
+            let pointer = SnapshotPointer {
+                meta: meta.clone(),
+                log_start: self.start,
+                snapshot_id: file.info().id,
+                size_bytes: file.info().bytes,
+                first_run_index: self.start.index.next(),
+            };
+            state::put(change, "snapshot", &pointer);
+            create_snapshot_file(to, meta.last, |out, path| {
+                export::write(file, file.info(), ExportFormat::Framed, out, path)
+            })?;
+        }
+        Ok(())
     }
 
     /// Adds the entries to `change`, which is written to `to` whenever it is large.

@@ -24,6 +24,7 @@ mod change;
 mod convert;
 mod read;
 mod repair;
+mod rewind;
 
 const NODE: NodeId = NodeId(2);
 const CLUSTER: ClusterId = ClusterId(0xc1);

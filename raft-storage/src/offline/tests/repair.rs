@@ -14,7 +14,7 @@ use crate::{
 
 /// One write in the history of a folder.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+pub(super) enum Step {
     Append(u64),
     /// Starts a new term, removes up to this many entries, and appends the second number of entries.
     Overwrite(u64, u64),
@@ -29,7 +29,7 @@ enum Step {
 use Step::*;
 
 /// Creates a folder with segments. The data of its entries differs from that in other clusters.
-fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
+pub(super) fn folder_of(cluster: u128, history: &[Step]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         open_small_segments(dir.path(), Some(NODE), 8 << 10)
@@ -127,7 +127,7 @@ fn locate(dir: &Path, text: &str) -> (PathBuf, usize) {
         .expect(text)
 }
 
-fn damage(dir: &TempDir, text: &str) {
+pub(super) fn damage(dir: &TempDir, text: &str) {
     let (path, at) = locate(dir.path(), text);
     flip_bit(&path, at);
 }
@@ -139,7 +139,7 @@ fn lose_frame(dir: &TempDir, text: &str) {
 }
 
 /// Repairs a folder into an existing, empty one, and checks that no source has changed.
-fn repaired(dir: &TempDir, from: &[&TempDir]) -> (TempDir, RepairReport) {
+pub(super) fn repaired(dir: &TempDir, from: &[&TempDir]) -> (TempDir, RepairReport) {
     let contents = || -> Vec<_> {
         let all = from.iter().chain([&dir]);
         all.map(|it| file_contents(it.path())).collect()
@@ -151,13 +151,14 @@ fn repaired(dir: &TempDir, from: &[&TempDir]) -> (TempDir, RepairReport) {
     (to, report)
 }
 
-/// Returns the records without the snapshot pointer, the last entry, and the entries.
+/// Returns the records without the snapshot pointer and the note of a copy, the last entry, and the entries.
 fn content(dir: &Path) -> (NodeRecords, LogId, Vec<Entry>) {
     let (_, found, _) = inspect(dir).unwrap().database.unwrap();
-    let records = NodeRecords {
+    let mut records = NodeRecords {
         pointer: None,
         ..found.records
     };
+    records.revision -= u64::from(records.cursors.remove(crate::notes::COPY).is_some());
     (records, found.outline.last(), all_entries(dir).unwrap())
 }
 
