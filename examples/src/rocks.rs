@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, Record, SnapshotWriter, damaged_database,
+    ApplyError, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, Record, SnapshotWriter,
+    damaged_database,
 };
 use rocksdb::checkpoint::{Checkpoint, TransactionDBCheckpoint};
 use rocksdb::{
@@ -46,7 +47,8 @@ pub trait Application: 'static {
     /// The response to a command.
     type Response: Serialize + DeserializeOwned;
 
-    /// Returns options such as caches and compression. The options for recovery are overwritten.
+    /// Returns options such as caches and compression. The options for recovery are overwritten. Do not set a compaction
+    /// filter or FIFO compaction: each node would remove keys at another time, and the replicas would differ.
     #[must_use]
     fn options() -> Options {
         Options::default()
@@ -219,6 +221,19 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         }))
     }
 
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        let pinned = self.pin();
+        Ok(Some(Box::new(move |to| {
+            for row in pinned.view().iterator_opt(IteratorMode::Start, full_scan()) {
+                let (key, value) = row.map_err(io::Error::other)?;
+                let part = format!("keys {}*", key[..key.len().min(1)].escape_ascii());
+                let length = (key.len() as u64).to_be_bytes();
+                to.add(&part, &[&length[..], &key, &value].concat())?;
+            }
+            Ok(())
+        })))
+    }
+
     fn snapshot_space(database_bytes: u64) -> u64 {
         // The hard links need no space, except that they keep the files that a compaction replaces meanwhile.
         database_bytes + database_bytes / 10
@@ -328,6 +343,14 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     )?)
 }
 
+/// Returns the options for reading all keys without filling the cache.
+fn full_scan() -> ReadOptions {
+    let mut read = ReadOptions::default();
+    read.fill_cache(false);
+    read.set_total_order_seek(true);
+    read
+}
+
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.
 fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
     let families = [
@@ -339,10 +362,7 @@ fn verify(folder: &Path, options: &Options) -> Result<(), rocksdb::Error> {
         .iter()
         .filter_map(|name| db.cf_handle(name))
     {
-        let mut read = ReadOptions::default();
-        read.fill_cache(false);
-        read.set_total_order_seek(true);
-        let mut rows = db.raw_iterator_cf_opt(&family, read);
+        let mut rows = db.raw_iterator_cf_opt(&family, full_scan());
         rows.seek_to_first();
         while rows.valid() {
             rows.next();

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use examples::rocks::{Application, Rocks, Transaction, write_first_state};
 use processes::{Capture, Process, Signal, command, wait_for};
-use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};
+use raft_actor::{
+    ApplyError, DiskStateMachine, EntryContext, Fatal, Fingerprint, LogIndex, Record, Term,
+};
 use serde_json::{Value, json};
 
 const DOCUMENTS: &str = env!("CARGO_BIN_EXE_documents");
@@ -342,6 +344,23 @@ fn snapshots_and_queries_are_pinned_and_leave_no_copies() {
     let restored = Machine::open(second.path()).unwrap();
     assert_eq!(value(&restored), [1, 2]);
     assert_eq!(restored.records(0).unwrap().len(), 1);
+}
+
+#[test]
+fn a_fingerprint_is_pinned_and_does_not_depend_on_the_batches() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut first, mut second] = folders
+        .each_ref()
+        .map(|it| Machine::open(it.path()).unwrap());
+    append(&mut first, 2, &[1, 2]);
+    append(&mut second, 1, &[1]);
+    append(&mut second, 2, &[2]);
+    let pinned = second.fingerprint();
+    second.database().put("k", [2, 1]).unwrap();
+    let [expected, pinned, edited] = [first.fingerprint(), pinned, second.fingerprint()]
+        .map(|writer| Fingerprint::compute(writer.unwrap().unwrap(), None, None).unwrap());
+    assert_eq!(pinned, expected);
+    assert_ne!(edited["keys k*"], expected["keys k*"]);
 }
 
 fn files_with_extension(folder: &Path, extension: &str) -> Vec<PathBuf> {

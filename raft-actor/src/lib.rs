@@ -162,7 +162,9 @@ pub mod backup {
 /// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
 pub mod comparison {
     pub use crate::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
-    pub use crate::machine::fingerprint::{Fingerprint, FingerprintWriter, PartHash};
+    pub use crate::machine::fingerprint::{
+        Fingerprint, FingerprintWriter, PartHash, fingerprint_of,
+    };
 }
 
 /// The less common errors, and the causes that errors contain.

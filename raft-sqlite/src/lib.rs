@@ -36,6 +36,7 @@ mod copy;
 mod db;
 mod error;
 mod ffi;
+mod fingerprint;
 mod functions;
 mod guard;
 mod machine;

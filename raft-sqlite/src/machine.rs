@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, SnapshotWriter,
-    damaged_database,
+    ApplyError, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
+    SnapshotWriter, damaged_database,
 };
 
 use crate::authorizer::Access;
@@ -22,7 +22,9 @@ use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::pool::Pool;
 use crate::writer::{Outcome, Writer};
-use crate::{Application, Context, Error, Reader, SqlOnly, copy, ffi, migration, statement};
+use crate::{
+    Application, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, migration, statement,
+};
 
 const DATABASE: &str = "db";
 const COPIES: &str = "copies";
@@ -333,6 +335,10 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         Ok(Box::new(move |to| {
             copy::write_snapshot(pinned, A::setup, &copies, to)
         }))
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        fingerprint::pin(Arc::clone(&self.pool)).map(Some)
     }
 
     fn check_files(&self) -> io::Result<()> {

@@ -46,10 +46,12 @@ impl std::fmt::Debug for Reader {
 }
 
 pub(crate) struct Pool {
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     pub(crate) wal: PathBuf,
     pub(crate) temporary_folder: PathBuf,
-    setup: fn(&Connection) -> rusqlite::Result<()>,
+    pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
+    /// Each running fingerprint holds a clone. The WAL cannot be truncated meanwhile, so the pool does not drain.
+    pub(crate) pins: Arc<()>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -85,6 +87,7 @@ impl Pool {
             wal: wal.into(),
             temporary_folder,
             setup,
+            pins: Arc::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
         }
@@ -153,15 +156,41 @@ impl Pool {
         Ok(db)
     }
 
+    fn open_for_checkpoint(&self) -> rusqlite::Result<Connection> {
+        let db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        db.busy_timeout(Duration::ZERO)?;
+        db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
+        Ok(db)
+    }
+
+    pub(crate) fn wal_bytes(&self) -> u64 {
+        fs::metadata(&self.wal).map_or(0, |wal| wal.len())
+    }
+
+    /// Ends a long read, and copies the WAL that has accumulated into the database. Otherwise, or after an error here,
+    /// the writer does that in its next commit, which delays writes.
+    pub(crate) fn unpin(&self, pinned: Connection) {
+        if self.wal_bytes() > MAX_WAL_BYTES
+            && !self.is_closed()
+            && let Ok(db) = self.open_for_checkpoint()
+        {
+            let _ = pinned.execute_batch("ROLLBACK");
+            // Each pass copies what was written during the previous one.
+            for _ in 0..3 {
+                let _ = db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+            }
+        }
+    }
+
     /// Begins or continues to drain the pool if the WAL is too large. The writer calls this after each commit.
     pub(crate) fn limit_wal(&self) {
-        let bytes = fs::metadata(&self.wal).map_or(0, |wal| wal.len());
+        let bytes = self.wal_bytes();
         // A reader holds the lock only briefly, or while it truncates the WAL.
         let mut state = self.lock();
         let (limit, time) = state.next_drain;
         if bytes <= MAX_WAL_BYTES {
             state.next_drain = (MAX_WAL_BYTES, MIN_DRAIN_TIME);
-        } else if bytes > limit {
+        } else if bytes > limit && Arc::strong_count(&self.pins) == 1 {
             if time > MIN_DRAIN_TIME {
                 tracing::warn!(
                     bytes,
@@ -182,9 +211,7 @@ impl Pool {
     fn truncate_if_drained(&self, state: &mut State) -> Option<bool> {
         state.drains_until.filter(|_| state.running == 0)?;
         let truncate = || {
-            let db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-            db.busy_timeout(Duration::ZERO)?;
-            db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
+            let db = self.open_for_checkpoint()?;
             db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
                 row.get::<_, bool>(0)
             })

@@ -14,6 +14,12 @@ use twox_hash::XxHash3_128;
 
 use super::{call_catching_panic, stack};
 
+#[cfg(test)]
+mod tests;
+mod value;
+
+pub use value::fingerprint_of;
+
 /// The limits that let a fingerprint fit into one frame.
 const MAX_PARTS: usize = 400;
 const MAX_NAME_BYTES: usize = 100;
@@ -22,6 +28,12 @@ const OTHER_PARTS: &str = "(other parts)";
 /// The work pauses after this many bytes. A row counts as at least [`MIN_ROW_BYTES`].
 const STEP_BYTES: usize = 64 << 10;
 const MIN_ROW_BYTES: usize = 64;
+/// A pause is at least this many times as long as the work before it, up to [`MAX_EXTRA_PAUSE`]. That limits the CPU
+/// time for rows that are expensive to read.
+const PAUSE_FACTOR: u32 = 5;
+const MAX_EXTRA_PAUSE: Duration = Duration::from_millis(5);
+/// Limits the pause after a very large row, because the work cannot be cancelled while it pauses.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) type Parts = BTreeMap<String, PartHash>;
 
@@ -63,22 +75,29 @@ impl Fingerprint {
     /// # Errors
     /// The comparison was cancelled. Return this error.
     pub fn add(&mut self, part: &str, row: &[u8]) -> io::Result<()> {
-        let row_hash = PartHash {
-            rows: 1,
-            hash: XxHash3_128::oneshot(row),
-        };
+        let hash = XxHash3_128::oneshot(row);
+        self.add_rows(part, PartHash { rows: 1, hash });
+        self.pace(row.len().max(MIN_ROW_BYTES))
+    }
+
+    /// Does the remaining work at full speed. For internal use only.
+    #[doc(hidden)]
+    pub fn stop_pausing(&mut self) {
+        self.bytes_per_second = None;
+    }
+
+    fn add_rows(&mut self, part: &str, rows: PartHash) {
         let end = (0..=part.len().min(MAX_NAME_BYTES)).rfind(|end| part.is_char_boundary(*end));
         let name = &part[..end.unwrap_or(0)];
         match self.parts.get_mut(name) {
-            Some(known) => known.add(row_hash),
-            None => drop(self.parts.insert(name.to_owned(), row_hash)),
+            Some(known) => known.add(rows),
+            None => drop(self.parts.insert(name.to_owned(), rows)),
         }
         if self.parts.len() > MAX_PARTS
             && let Some((_, last)) = self.parts.pop_last()
         {
             self.other_parts.add(last);
         }
-        self.pace(row.len())
     }
 
     /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
@@ -90,7 +109,7 @@ impl Fingerprint {
         {
             return Err(io::Error::other("the comparison was cancelled"));
         }
-        self.step_bytes += bytes.max(MIN_ROW_BYTES);
+        self.step_bytes += bytes;
         if let Some(rate) = self
             .bytes_per_second
             .filter(|_| self.step_bytes >= STEP_BYTES)
@@ -98,14 +117,16 @@ impl Fingerprint {
             let due =
                 Duration::from_secs_f64(std::mem::take(&mut self.step_bytes) as f64 / rate as f64);
             let worked = self.step_began.map_or(Duration::ZERO, |at| at.elapsed());
-            std::thread::sleep(due.saturating_sub(worked));
+            let min_pause = (PAUSE_FACTOR * worked).min(MAX_EXTRA_PAUSE);
+            std::thread::sleep(due.saturating_sub(worked).clamp(min_pause, MAX_PAUSE));
             self.step_began = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Runs `writer` to its end, unless `requester` is dropped. A panic becomes an error.
-    pub(crate) fn compute(
+    /// Runs `writer` to its end, unless `requester` is dropped. A panic becomes an error. For internal use only.
+    #[doc(hidden)]
+    pub fn compute(
         writer: FingerprintWriter,
         bytes_per_second: Option<u64>,
         requester: Option<Weak<()>>,

@@ -216,7 +216,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns a function that hashes the whole state, so that the nodes can [compare](crate::Raft::compare) their
     /// replicas. Like [`snapshot`](Self::snapshot), it must pin the state before it returns. The default is `None`, and
-    /// the nodes then compare only their responses.
+    /// the nodes then compare only their responses. [`fingerprint_of`](crate::fingerprint_of) hashes any serializable
+    /// state. The node also calls this method once at its start, and drops the function.
     ///
     /// # Errors
     /// After an error, this node takes no part in the current comparison. It keeps running.

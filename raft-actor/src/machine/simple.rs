@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{ApplyError, EntryContext, SnapshotCheck, SnapshotWriter, StateMachine};
+use crate::{Fatal, FingerprintWriter, fingerprint_of};
 
 /// A [`StateMachine`] that needs only [`apply`](Self::apply), because its state can be cloned and serialized.
 ///
@@ -66,6 +67,12 @@ pub trait SimpleStateMachine:
     fn version_changed(&mut self, from: u32, to: u32) {
         let _ = (from, to);
     }
+
+    /// Returns a function that hashes the state; see [`StateMachine::fingerprint`]. The default passes a clone to
+    /// [`fingerprint_of`]. Override it if a serialized field may differ between nodes.
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        Ok(Some(fingerprint_of(self.clone())))
+    }
 }
 
 impl<S: SimpleStateMachine> StateMachine for S {
@@ -83,6 +90,10 @@ impl<S: SimpleStateMachine> StateMachine for S {
     fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
         *self = super::read_snapshot(from)?;
         Ok(())
+    }
+
+    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
+        SimpleStateMachine::fingerprint(self)
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {

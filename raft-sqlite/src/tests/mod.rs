@@ -3,6 +3,7 @@
 mod cluster;
 mod faults;
 mod files;
+mod fingerprints;
 mod generated;
 mod replica;
 mod scenarios;

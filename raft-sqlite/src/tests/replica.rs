@@ -1,6 +1,8 @@
 //! Applies the same commands to replicas that batch, restart and restore differently, and compares them.
 
-use raft_actor::{DiskStateMachine, EntryContext, LogIndex, Record, Term};
+use std::collections::BTreeMap;
+
+use raft_actor::{DiskStateMachine, EntryContext, Fingerprint, LogIndex, PartHash, Record, Term};
 use tempfile::TempDir;
 
 use super::{Script, rows};
@@ -154,6 +156,10 @@ impl Replica {
         self.machine.reader().read(|db| rows(db, sql))
     }
 
+    pub(super) fn fingerprint(&self) -> BTreeMap<String, PartHash> {
+        Fingerprint::compute(self.machine.fingerprint().unwrap().unwrap(), None, None).unwrap()
+    }
+
     /// Returns everything that is replicated: the schema, and the rows with their rowids.
     pub(super) fn dump(&self) -> Vec<String> {
         let tables = self
@@ -200,4 +206,5 @@ pub(super) fn assert_equal(
             "the replicas differ:\n{expected:.2000}\n{found:.2000}"
         );
     }
+    assert_eq!(first.0.fingerprint(), other.0.fingerprint());
 }
