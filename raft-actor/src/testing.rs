@@ -25,7 +25,7 @@ use crate::{
     BytesStateMachine, Config, NodeFailure, NodeId, Raft, RaftActor, ReadIndex, StartError,
     WatchLeadership, block_on,
 };
-pub use check::{Check, CheckFailure, Rule, check};
+pub use check::{Check, CheckFailure, Rule, check, check_by_fingerprint};
 /// The source of random numbers for the commands of a [`check`].
 pub use fastrand::Rng;
 

@@ -8,14 +8,16 @@ mod case;
 mod replica;
 mod rules;
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
+use std::mem::Discriminant;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::Rng;
-use crate::StateMachine;
-use crate::machine::{Machine, codec};
+use crate::machine::{Machine, codec, stack};
+use crate::{Fingerprint, PartHash, StateMachine};
 use case::Step;
 use rules::{Subject, Violation};
 
@@ -26,12 +28,15 @@ const DEFAULT_SEEDS: u64 = 200;
 const SEEDS_PER_WAIT: u64 = 250;
 /// Many programs read the clock in whole seconds.
 const CLOCK_WAIT: Duration = Duration::from_secs(1);
+/// Shortening ends when the lists that it has tried have this many steps in total.
+const MAX_SHORTENING_STEPS: usize = 20_000;
 
 /// Prepares a test that finds mistakes in a state machine. It needs no runtime. [`Rule`] lists what it tests.
 ///
 /// - `new_machine` creates an empty state machine. For a database, pass [`OnDisk::new`](crate::OnDisk::new).
 /// - `random_command` creates a command. Choose keys from a small set, so that the commands affect each other.
 /// - `view` returns the whole state in a form that can be compared. It must not share anything that commands change.
+///   All NaNs are equal. [`check_by_fingerprint`] needs no view.
 ///
 /// ```
 /// use std::collections::HashMap;
@@ -55,7 +60,8 @@ const CLOCK_WAIT: Duration = Duration::from_secs(1);
 /// ```
 ///
 /// The check cannot find a missing sync, or a dependence on the host, on global variables that do not change, or on
-/// coarser units of the system time than seconds. The log time stops at each deadline, so a timer that fires every
+/// coarser units of the system time than seconds, unless a tool such as `faketime` advances the clock.
+/// The log time stops at each deadline, so a timer that fires every
 /// second keeps a list from reaching later ones.
 pub fn check<'a, M, V>(
     new_machine: impl Fn() -> M + 'a,
@@ -80,6 +86,26 @@ where
         seed_count: DEFAULT_SEEDS / if is_database { 10 } else { 1 },
         seed: None,
     }
+}
+
+/// Like [`check`], but with the [fingerprint](StateMachine::fingerprint) as the view. So it also finds a fingerprint
+/// that differs between correct replicas. A failure shows the hash of each part, and no values.
+///
+/// The test fails if the state machine has no fingerprint.
+pub fn check_by_fingerprint<'a, M>(
+    new_machine: impl Fn() -> M + 'a,
+    random_command: impl Fn(&mut Rng) -> M::Command + 'a,
+) -> Check<'a, M, BTreeMap<String, PartHash>>
+where
+    M: StateMachine<Command: Debug, Response: Debug>,
+{
+    check(new_machine, random_command, |machine| {
+        let writer = machine.fingerprint().expect("`fingerprint` has failed");
+        let writer = writer.expect(
+            "the state machine has no fingerprint: implement it, or use `check` with a view",
+        );
+        Fingerprint::compute(writer, None, None).expect("`fingerprint` has failed")
+    })
 }
 
 /// A test of a state machine `M` with the view `V`. [`check`] creates it.
@@ -182,8 +208,8 @@ where
         self
     }
 
-    /// Sets the number of random seeds, each of which makes a list of up to 60 commands. The default is 200, or 20 for
-    /// a database.
+    /// Sets the number of random seeds, each of which makes a list of up to 60 commands. Every tenth list has 260
+    /// more. The default is 200, or 20 for a database.
     pub fn seeds(mut self, count: u64) -> Self {
         self.seed_count = count.max(1);
         self
@@ -214,6 +240,11 @@ where
     /// # Panics
     /// A command cannot be encoded, a temporary folder cannot be created, or `RAFT_CHECK_SEED` is not a number.
     pub fn try_run(self) -> Result<(), CheckFailure> {
+        // Otherwise, each snapshot and each fingerprint would allocate a stack.
+        stack::with_large_stack(|| self.run_seeds())
+    }
+
+    fn run_seeds(&self) -> Result<(), CheckFailure> {
         let parse = |text: String| {
             text.parse()
                 .unwrap_or_else(|_| panic!("{SEED_VARIABLE} is not a number: {text}"))
@@ -225,9 +256,10 @@ where
             Some(seed) => (seed, 1),
             None => (u64::from(fastrand::u32(..)), self.seed_count),
         };
+        let variants = case::find_variants(&self.random_command);
         for offset in (0..count).step_by(SEEDS_PER_WAIT as usize) {
-            let lists =
-                (offset..count.min(offset + SEEDS_PER_WAIT)).map(|n| self.generate(first + n));
+            let lists = (offset..count.min(offset + SEEDS_PER_WAIT))
+                .map(|n| self.generate(first + n, &variants));
             if let Some((position, steps, violation)) = self.find_violation(lists, None) {
                 let (steps, Violation { rule, details }) = self.shorten(steps, violation);
                 return Err(CheckFailure {
@@ -241,9 +273,8 @@ where
         Ok(())
     }
 
-    fn generate(&self, seed: u64) -> Vec<Step> {
-        case::generate(&mut Rng::with_seed(seed), |rng| {
-            let command = (self.random_command)(rng);
+    fn generate(&self, seed: u64, variants: &[Discriminant<M::Command>]) -> Vec<Step> {
+        case::generate(seed, variants, &self.random_command, |command| {
             codec::encode(&command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
         })
     }
@@ -284,8 +315,14 @@ where
     }
 
     fn shorten(&self, mut steps: Vec<Step>, mut violation: Violation) -> (Vec<Step>, Violation) {
+        let mut tried_steps = 0;
         while let Some((_, shorter, found)) = self.find_violation(
-            case::shorter_lists(&steps, violation.rule == Rule::Deterministic).into_iter(),
+            case::shorter_lists(&steps, violation.rule == Rule::Deterministic)
+                .into_iter()
+                .take_while(|list| {
+                    tried_steps += list.len();
+                    tried_steps <= MAX_SHORTENING_STEPS
+                }),
             Some(violation.rule),
         ) {
             (steps, violation) = (shorter, found);

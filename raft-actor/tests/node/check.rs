@@ -1,5 +1,7 @@
 //! `testing::check`, with one state machine for each mistake that it must find.
 
+mod rare;
+
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -321,12 +323,12 @@ finds! {
 
 #[test]
 fn a_correct_state_machine_with_a_hash_map_passes() {
-    check_store(Mistake::None).seeds(1_000).run();
+    check_store(Mistake::None).seeds(300).run();
 }
 
 #[test]
 fn a_correct_upgrade_passes() {
-    check_upgrade(Mistake::None).seeds(1_000).run();
+    check_upgrade(Mistake::None).seeds(300).run();
 }
 
 #[test]

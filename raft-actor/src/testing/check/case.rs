@@ -1,6 +1,8 @@
 //! One test case: a list of random steps, and the log that it becomes.
 
+use std::collections::HashSet;
 use std::fmt::Debug;
+use std::mem::{Discriminant, discriminant};
 
 use bytes::Bytes;
 use raft_core::{Entry, EntryKind, LogIndex, Term};
@@ -11,7 +13,12 @@ use crate::SessionId;
 use crate::ledger::{LIBRARY_VERSION, Request, Versions};
 use crate::machine::codec;
 
-const MAX_COMMANDS: usize = 60;
+pub(super) const MAX_COMMANDS: usize = 60;
+/// One in this many lists has a *burst*: many commands of one variant, which reach size limits of up to 256.
+const SEEDS_PER_BURST: u64 = 10;
+const BURST_COMMANDS: usize = 260;
+/// How many commands are drawn to find all variants, or a command of one variant.
+const MAX_DRAWS: usize = 2000;
 /// The upper limits from which each wait chooses, in milliseconds of log time.
 const MAX_WAITS_MS: [u64; 4] = [100, 10_000, 3_600_000, 7 * 24 * 3_600_000];
 
@@ -28,10 +35,35 @@ pub(super) enum Step {
     Switch,
 }
 
-pub(super) fn generate(rng: &mut Rng, command: impl Fn(&mut Rng) -> Bytes) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for _ in 0..rng.usize(1..=MAX_COMMANDS) {
-        steps.push(Step::Command(command(rng)));
+/// Returns the variants that `draw` creates, in the same order for every seed. A type that is no enum has one variant.
+pub(super) fn find_variants<C>(draw: impl Fn(&mut Rng) -> C) -> Vec<Discriminant<C>> {
+    let (mut rng, mut seen) = (Rng::with_seed(0), HashSet::new());
+    let variants = (0..MAX_DRAWS).map(|_| discriminant(&draw(&mut rng)));
+    variants.filter(|variant| seen.insert(*variant)).collect()
+}
+
+/// Creates the list for `seed`. With an odd seed, all variants are equally likely, so that rare commands meet.
+pub(super) fn generate<C>(
+    seed: u64,
+    variants: &[Discriminant<C>],
+    draw: impl Fn(&mut Rng) -> C,
+    encode: impl Fn(C) -> Bytes,
+) -> Vec<Step> {
+    let command = |rng: &mut Rng, variant: Option<u64>| {
+        let wanted = variant.map(|number| variants[(number % variants.len() as u64) as usize]);
+        let found = (0..MAX_DRAWS)
+            .map(|_| draw(rng))
+            .find(|it| wanted.is_none_or(|wanted| discriminant(it) == wanted));
+        Step::Command(encode(found.unwrap_or_else(|| draw(rng))))
+    };
+    let (rng, mut steps) = (&mut Rng::with_seed(seed), Vec::new());
+    let count = rng.usize(1..=MAX_COMMANDS);
+    for number in 0..count {
+        if seed.is_multiple_of(SEEDS_PER_BURST) && number == count / 2 {
+            steps.extend((0..BURST_COMMANDS).map(|_| command(rng, Some(seed / SEEDS_PER_BURST))));
+        }
+        let variant = (seed % 2 == 1).then(|| rng.u64(..));
+        steps.push(command(rng, variant));
         if rng.u8(..4) == 0 {
             let max_ms = MAX_WAITS_MS[rng.usize(..MAX_WAITS_MS.len())];
             steps.push(Step::Wait(rng.u64(1..=max_ms)));

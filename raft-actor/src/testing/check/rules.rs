@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::case::{Log, Step};
+use super::case::{Log, MAX_COMMANDS, Step};
 use super::replica::{End, Snapshot, TestReplica};
 use super::{NewMachine, OldRelease, Rule};
 use crate::StateMachine;
@@ -17,6 +17,9 @@ use crate::machine::{call_catching_panic, codec};
 const REPETITIONS: usize = 16;
 /// A snapshot is written after this time even if commands remain, because they may wait for a lock that it holds.
 const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
+/// In a log of at most this length, a replica is restored after each entry, or a database is reopened.
+const MAX_RESTORES: usize = 100;
+const MAX_REOPENINGS: usize = 30;
 
 /// The state machine under test.
 pub(super) struct Subject<'a, M, V> {
@@ -129,7 +132,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         if let (Some(Err(reason)), Some(Observation { view: before, .. })) =
             (&response, trace.last())
         {
-            Rule::RefusalChangesNothing.ensure(view == *before, || {
+            Rule::RefusalChangesNothing.ensure(is_same(&view, before), || {
                 format!("entry {entry} was refused ({reason}), but changed the view from {before:?} to {view:?}")
             })?;
         }
@@ -159,20 +162,24 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     ) -> Result<(), Violation> {
         let compare = || match wanted {
             Some(Rule::Deterministic | Rule::RefusalChangesNothing | Rule::Invariant) => Ok(()),
-            Some(Rule::TransactionReadsOwnWrites | Rule::TransactionHasAllChanges) => {
-                self.test_transactions(log, trace)
-            }
+            Some(Rule::TransactionReadsOwnWrites | Rule::TransactionHasAllChanges) => self
+                .test_transactions(log, trace)
+                .and_then(|()| self.test_restart_after_each_entry(log, trace)),
             Some(Rule::CompatibleBeforeSwitch) => self.test_upgrade(log, trace),
             _ => self
                 .test_transactions(log, trace)
                 .and_then(|()| self.test_snapshots(log, trace))
+                .and_then(|()| self.test_restart_after_each_entry(log, trace))
                 .and_then(|()| self.test_upgrade(log, trace)),
         };
         let result = compare();
         // Varying results also break the other rules, and are then the real cause.
         let is_first_failure = result.is_err() && wanted.is_none();
         if is_first_failure || wanted == Some(Rule::Deterministic) {
-            (0..REPETITIONS).try_for_each(|_| self.repeat(log, trace))?;
+            // Shortening a long list would take minutes with all repetitions.
+            let is_costly = wanted.is_some() && trace.len() > MAX_COMMANDS;
+            (0..if is_costly { 1 } else { REPETITIONS })
+                .try_for_each(|_| self.repeat(log, trace))?;
         }
         if is_first_failure && compare().is_ok() {
             return result.map_err(|violation| Rule::Deterministic.broken()(violation.details));
@@ -226,6 +233,36 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         Ok(())
     }
 
+    /// Finds lost state that matters only for a few entries, which a single snapshot would rarely interrupt.
+    fn test_restart_after_each_entry(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
+        let mut replica = start(&self.new_machine)?;
+        let is_database = replica.replica.journal.is_some();
+        let (rule, max_entries) = match is_database {
+            true => (Rule::TransactionHasAllChanges, MAX_REOPENINGS),
+            false => (Rule::SnapshotIsComplete, MAX_RESTORES),
+        };
+        if trace.len() > max_entries {
+            return Ok(());
+        }
+        for end in 1..=trace.len() {
+            self.follow(&mut replica, log, &trace[..end], rule)
+                .map_err(|mut violation| {
+                    violation.details += ", if the replica restarts after each entry";
+                    violation
+                })?;
+            if is_database {
+                replica = replica
+                    .reopen(&self.new_machine, &log.entries)
+                    .map_err(rule.broken())?;
+            } else {
+                let snapshot = take_snapshot(&mut replica)?;
+                replica = start(&self.new_machine)?;
+                replica.restore(&snapshot).map_err(rule.broken())?;
+            }
+        }
+        Ok(())
+    }
+
     fn test_transactions(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
         let mut replica = start(&self.new_machine)?;
         if replica.replica.journal.is_none() {
@@ -239,7 +276,15 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         }
         self.compare_state(&replica, trace, rule)?;
         let rule = Rule::TransactionHasAllChanges;
-        replica.apply(lost, End::Lose).map_err(rule.broken())?;
+        let responses = replica.apply(lost, End::Lose).map_err(rule.broken())?;
+        for (position, response) in (committed.len()..).zip(&responses) {
+            Self::compare_response(
+                response.as_ref(),
+                position,
+                trace,
+                Rule::TransactionReadsOwnWrites,
+            )?;
+        }
         let mut replica = replica
             .reopen(&self.new_machine, &log.entries)
             .map_err(rule.broken())?;
@@ -349,10 +394,22 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
             return Ok(());
         }
         let found = inspect(replica, &self.view)?;
-        rule.ensure(found == *view, || {
+        rule.ensure(is_same(&found, view), || {
             format!("after entry {entry}, the view is {found:?} instead of {view:?}")
         })
     }
+}
+
+/// Compares two views. A view with a NaN is not even equal to itself, so the lines of its text are compared instead, in
+/// any order because of `HashMap`.
+fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
+    let has_nan = |view: &V| view.ne(view);
+    let sorted_lines = |view: &V| {
+        let mut lines = Vec::from_iter(format!("{view:#?}").lines().map(String::from));
+        lines.sort_unstable();
+        lines
+    };
+    first == second || has_nan(first) && sorted_lines(first) == sorted_lines(second)
 }
 
 fn start(new_machine: &NewMachine<'_>) -> Result<TestReplica, Violation> {
