@@ -68,7 +68,8 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// A path that begins with `~/` is relative to the home folder.
 ///
 /// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
-/// `--cluster-name` or `--first-state` of your own needs no change: that setting then comes from the variable or the file.
+/// `--cluster-name`, `--first-state`, `--compare-every` or `--snapshot-margin-bytes` of your own needs no change:
+/// that setting then comes from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:

@@ -58,8 +58,11 @@ impl PreparedNode {
             return Ok(self.replica.snapshot_cluster_id);
         };
         let advice = match FileKind::of(path) {
-            Some(FileKind::Backup | FileKind::Snapshot) if self.replica.has_machine() => {
-                ". This file is a backup or a snapshot: run `raftctl extract FILE STATE`, and use STATE instead"
+            Some(FileKind::Backup) => {
+                ". This file is a backup: run `raftctl restore FILE DIR`, and start a node on DIR"
+            }
+            Some(FileKind::Snapshot) if self.replica.has_machine() => {
+                ". This file is a snapshot: run `raftctl extract FILE STATE`, and use STATE instead"
             }
             _ => "",
         };

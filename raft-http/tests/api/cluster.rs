@@ -145,7 +145,7 @@ async fn a_node_reports_its_disk_and_subscribers_and_limits_its_lists() {
         "Node 1 leads. The cluster stops if a voter fails."
     );
     let numbers: Vec<_> = list(&report["history"]).map(|it| &it["sequence"]).collect();
-    assert_eq!(numbers, [1].into_iter().chain(4..=35).collect::<Vec<_>>());
+    assert_eq!(numbers, (1..=2).chain(5..=36).collect::<Vec<_>>());
     assert_eq!(report["history"][0]["kind"], "election");
     let cause = format!("it covers the log up to entry {last}");
     assert_eq!(event(&report, "snapshot_taken", 1)["cause"], cause);

@@ -28,7 +28,12 @@ fn add_flags(command: Command, prefix: &str) -> Command {
 }
 
 /// The settings that have a flag only if the application has no flag of the same name, which clap would reject.
-const YIELDING_SETTINGS: [&str; 2] = ["cluster_name", "first_state"];
+const YIELDING_SETTINGS: [&str; 4] = [
+    "cluster_name",
+    "first_state",
+    "compare_every",
+    "snapshot_margin_bytes",
+];
 
 /// Adds the flags of [`YIELDING_SETTINGS`] whose names are free. Call it after the application has added its own flags.
 fn add_yielding_flags(command: Command, prefix: &str) -> Command {
