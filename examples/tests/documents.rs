@@ -13,7 +13,8 @@ use std::time::Duration;
 use examples::rocks::{Application, Rocks, Transaction, write_first_state};
 use processes::{Capture, Process, Signal, command, wait_for};
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, Fingerprint, LogIndex, Record, Term,
+    ApplyError, Config, DiskStateMachine, EntryContext, Fatal, Fingerprint, LogIndex, OnDisk, Raft,
+    Record, Term,
 };
 use serde_json::{Value, json};
 
@@ -204,7 +205,10 @@ fn prepare_small_disks(folder: &Path) -> bool {
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::None);
     let existing = rocksdb::DB::open(&options, folder.join("old")).unwrap();
-    existing.put("large", vec![0; 32 << 20]).unwrap();
+    // The bytes are random, because a compaction in the node would compress others.
+    let mut large = vec![0; 32 << 20];
+    raft_actor::testing::Rng::with_seed(1).fill(&mut large);
+    existing.put("large", large).unwrap();
     write_first_state(&existing, &folder.join("first")).unwrap();
     true
 }
@@ -448,6 +452,35 @@ fn an_existing_database_becomes_a_first_state() {
     let restored = Machine::open(second.path()).unwrap();
     assert_eq!(value(&restored), [7]);
     assert!(restored.records(0).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn the_state_of_an_earlier_cluster_becomes_a_first_state() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("state");
+    let mut expected = Vec::new();
+    for number in 1..=3 {
+        let config = Config::at(format!("memory/first-state:{number}")).lead();
+        let config = config.data_dir(folder.path().join(number.to_string()));
+        let config = if number > 1 {
+            config.first_state(&file)
+        } else {
+            config
+        };
+        // The second start checks the records.
+        for _ in 0..2 {
+            let raft = Raft::start_with(config.clone(), OnDisk::<Machine>::new())
+                .await
+                .unwrap();
+            raft.apply::<OnDisk<Machine>>(&number).await.unwrap();
+            expected.push(number);
+            let read = raft.read(|db: &Machine| (value(db), db.snapshot().unwrap()));
+            let (bytes, write) = read.await.unwrap().value;
+            assert_eq!(bytes, expected);
+            write(&mut fs::File::create(&file).unwrap()).unwrap();
+            raft.shutdown().await.unwrap();
+        }
+    }
 }
 
 /// Makes the files of a power cut just after RocksDB has begun a new write-ahead log: the old one has lost its last

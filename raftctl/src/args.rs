@@ -11,7 +11,8 @@ use crate::remote::{ClusterCommand, NodeArgs};
 const EXIT_CODES: &str = "\
 Exit codes: 0 success; 1 the folder has a problem, or the operation was refused or failed; 2 wrong arguments, \
 --yes is missing, or `log verify` could not read the folder: nothing was changed. `status` exits with 3 if a member is \
-not healthy, and with 4 if there is no leader or no healthy majority, or the URLs belong to different clusters.
+not healthy or the replicas differ, and with 4 if there is no leader or no healthy majority, or the URLs belong to \
+different clusters. `compare` exits with 3 unless the replicas are equal.
 
 Start with `raftctl --node URL status` for a running cluster, or with `raftctl log status DIR` for the data folder of \
 each node. Without --yes, no command for a data folder changes it.";

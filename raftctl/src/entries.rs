@@ -213,9 +213,11 @@ fn in_words(entry: &Entry) -> Option<(String, Value)> {
                         ),
                     )
                 }
-                (time_ms, LogEntryData::CloseSession(SessionId(0))) => {
-                    (time_ms, "a timer of the state machine is due".to_owned())
-                }
+                (time_ms, LogEntryData::CloseSession(SessionId(0))) => (
+                    time_ms,
+                    "no command: a timer of the state machine is due, or a node needs a new entry"
+                        .to_owned(),
+                ),
                 (time_ms, LogEntryData::CloseSession(SessionId(u64::MAX))) => {
                     (time_ms, "marker: the replicas are compared".to_owned())
                 }

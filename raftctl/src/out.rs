@@ -15,7 +15,7 @@ pub(crate) enum Exit {
     Bad = 1,
     /// The arguments are wrong or `--yes` is missing. Nothing was changed.
     NotDone = 2,
-    /// `status`: a node leads, but a member is not healthy.
+    /// `status`: a node leads, but a member is not healthy. `status` and `compare`: the replicas may differ.
     Degraded = 3,
     /// `status`: there is no leader or no healthy majority, or the URLs belong to different clusters.
     Unavailable = 4,

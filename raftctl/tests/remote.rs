@@ -754,6 +754,13 @@ fn a_tie_is_shown_until_a_node_is_trusted() {
             "{output}"
         );
     }
+    cluster.until(&["remove", "2", "--dry-run"], 1, "the only right state");
+    let file = cluster.places.data_dir(NodeId(9));
+    cluster.until(
+        &["backup", file.to_str().unwrap()],
+        0,
+        "this backup may be wrong",
+    );
     cluster.until(&["compare", "--yes"], 2, "--trust");
     cluster.until(&["compare", "--trust", "9"], 1, "not a running voter");
     cluster.until(&["compare", "--trust", "2"], 2, "from node 2: 1, 3.");

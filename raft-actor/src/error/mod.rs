@@ -316,7 +316,9 @@ pub enum ReadTimeoutReason {
     #[error("no majority confirmed the leader")]
     NotConfirmed,
     /// This node had not applied all entries that the read must see.
-    #[error("this node has not applied enough of the log yet")]
+    #[error(
+        "this node has not applied enough of the log yet. If that lasts, its health warnings may say why"
+    )]
     Behind,
 }
 

@@ -546,7 +546,7 @@ async fn a_first_state_reaches_the_nodes_that_join() {
     let error = Raft::lead_with(config(1).first_state(&file), machine())
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("raftctl extract"), "{error}");
+    assert!(error.to_string().contains("raftctl restore"), "{error}");
     let error = Raft::join_with(config(2).first_state(&file), first.clone(), machine())
         .await
         .unwrap_err();

@@ -232,6 +232,12 @@ async fn change(
     }
     if force {
         change = change.forced();
+    } else if !request.remove.is_empty()
+        && super::cluster::is_tied(&node.raft.local_report().await?)
+    {
+        let detail = "the replicas differ, and this member may have the only right state: run `raftctl compare` and end \
+                      the tie first, or force the change";
+        return Err(Problem::new(Code::Conflict, detail));
     }
     ids.extend(priorities.iter().map(|(id, _)| *id));
     let before = begin_dry_run(node, ids.clone()).await?;

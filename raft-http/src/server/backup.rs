@@ -142,6 +142,11 @@ impl From<BackupError> for Problem {
             }
             BackupError::Read(error) => error.into(),
             BackupError::NoDataFolder => Self::new(Code::Conflict, error),
+            BackupError::Folder(ref why)
+                if matches!(**why, raft_actor::OfflineError::Outvoted { .. }) =>
+            {
+                Self::new(Code::Conflict, error)
+            }
             _ => Self::new(Code::Internal, error),
         }
     }

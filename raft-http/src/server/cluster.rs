@@ -261,7 +261,7 @@ fn history_event(event: &HistoryEvent) -> wire::HistoryEvent {
     }
 }
 
-fn is_tied(report: &ClusterReport) -> bool {
+pub(super) fn is_tied(report: &ClusterReport) -> bool {
     let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
     warnings.any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
 }

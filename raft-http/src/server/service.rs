@@ -232,6 +232,7 @@ impl Service {
                 run_when_ready(code, &raft, runtime).await?;
             }
             is_preparing.store(false, Ordering::Release);
+            tracing::info!("serving clients at {}", server.url());
             if let Some((announce, node)) = self.announce.zip(server.shared.node().ok()) {
                 announce(node.id, &server);
             }

@@ -122,7 +122,8 @@ pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), St
         return Ok(());
     }
     create_private_folder(&aside).map_err(StorageError::io("create", &aside))?;
-    let moved = platform::rename_folder(&state, &aside.join(format!("state-{index}")));
+    let target = aside.join(format!("state-{index}"));
+    let moved = platform::rename_folder(&state, target.as_path());
     moved.map_err(StorageError::io("rename", &state))?;
     sync_folder(&aside).and_then(|()| sync_folder(data_dir))
 }

@@ -14,7 +14,7 @@ use raft_storage::offline::{self, BackupSummary};
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
-use super::nodes::Candidates;
+use super::nodes::{ANSWER_TIMEOUT, Candidates, node_report};
 use super::{Failure, SNAPSHOT_TIMEOUT};
 use crate::out::{Exit, Out};
 use crate::text;
@@ -96,6 +96,13 @@ async fn download(
     let download = node.download(&path).await.map_err(Failure::from)?;
     receive(download, partial.as_file()).await?;
 
+    let report = node_report(&node.with_timeout(ANSWER_TIMEOUT)).await;
+    if report.is_ok_and(|it| it.replicas_differ == Some(true)) {
+        show_progress("");
+        eprintln!(
+            "warning: the replicas differ, so this backup may be wrong. Run `raftctl compare`, and keep your older backups"
+        );
+    }
     show_progress("Checking the backup");
     let (file, path) = (partial.as_file().try_clone()?, partial.path().to_owned());
     let unusable = format!("the backup from {} cannot be used", node.url());

@@ -148,7 +148,7 @@ impl<'a> Candidates<'a> {
 }
 
 /// Fetches a node's report. This requires the `read` or `admin` right; nodes of earlier releases accept only `read`.
-async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
+pub(super) async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
     match node.call(Method::GET, "/v1/node", None).await {
         Err(error) if error.code() == Some(Code::Forbidden) => {
             node.call(Method::GET, "/v1/admin/node", None).await

@@ -37,10 +37,15 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
         .0
         .iter()
         .any(|(_, it)| it.node.replicas_differ == Some(true));
+    // With fingerprints, a further comparison follows the rebuild of a minority.
+    let has_minority = report
+        .comparison
+        .as_ref()
+        .is_some_and(|it| it.verdict == "minority_differs" && it.covers_state);
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) && !is_tied {
+        } else if report.members.iter().all(is_healthy) && !is_tied && !has_minority {
             Exit::Good
         } else {
             Exit::Degraded

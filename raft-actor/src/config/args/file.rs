@@ -56,7 +56,12 @@ pub(super) fn read(
     };
     let table = DeTable::parse(&content).map_err(|error| ConfigArgsError::Syntax {
         origin: at(error.span().map_or(0, |span| span.start)),
-        problem: error.message().to_owned(),
+        problem: match error.message() {
+            why if why.contains("float") || why.contains("integer") => {
+                format!("{why}. If the value is not a number, put it in quotes")
+            }
+            why => why.to_owned(),
+        },
     })?;
     let flag_keys: Vec<_> = flags.iter().flat_map(|flag| keys_of(flag)).collect();
     let mut values = FileValues::default();

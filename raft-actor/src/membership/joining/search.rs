@@ -141,8 +141,9 @@ impl MemberSearch {
         let addresses = Vec::from_iter(addresses.keys().cloned()).join(", ");
         if self.is_outnumbered(view) {
             tracing::error!(
-                "this node is not ready, because the listed nodes {addresses} belong to another cluster. If you have \
-                 restored this node from a backup, stop those nodes, empty their data folders, and start them again. If \
+                "this node is not ready, because the listed nodes {addresses} belong to another cluster. If this node \
+                 should run beside that cluster, list only its own address. If you have restored this node from a backup \
+                 to replace that cluster, stop those nodes, empty their data folders, and start them again. If \
                  they have the data that you need, empty this node's folder instead. Keep a copy of each folder"
             );
         } else {

@@ -101,6 +101,12 @@ pub fn restore_before(
         log.donor
             .map(|it| format!("took the snapshot from {}", it.name.display())),
     );
+    if log.snapshot.is_some() && log.donor.unwrap_or(&sources[0]).is_tied() {
+        notes.push(
+            "warning: this state is from a time when the replicas differed, so it may be wrong"
+                .to_owned(),
+        );
+    }
 
     let mut change = Change::new();
     let votes = sources
@@ -201,14 +207,15 @@ fn choose_log(
     let trusted = sources
         .iter()
         .enumerate()
-        .filter(|(_, it)| !it.is_outvoted());
+        .filter(|(_, it)| !(it.is_outvoted() || it.is_tied() && log.start == LogId::ZERO));
     let fitting = trusted
         .flat_map(|(number, it)| it.snapshots.iter().map(move |snapshot| (number, snapshot)))
         .filter(|(_, (meta, _))| log.id_at(meta.last.index) == Some(meta.last))
         .filter(|(number, (_, file))| {
             !file.is_checkpoint || *number == 0 && log.start != LogId::ZERO
         });
-    match fitting.min_by_key(|(_, (_, file))| file.is_checkpoint) {
+    match fitting.min_by_key(|(number, (_, file))| (file.is_checkpoint, sources[*number].is_tied()))
+    {
         Some((number, snapshot)) => {
             (log.snapshot, log.donor) = (Some(snapshot), (number > 0).then(|| &sources[number]));
         }

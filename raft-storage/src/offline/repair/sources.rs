@@ -125,6 +125,10 @@ impl Source {
         self.note(OUTVOTED).is_some()
     }
 
+    pub(super) fn is_tied(&self) -> bool {
+        self.note(crate::notes::TIE).is_some()
+    }
+
     /// Reads the entry `id`, if this source has it.
     pub(super) fn entry(&self, id: LogId) -> Option<Entry> {
         let mut found = None;

@@ -48,10 +48,14 @@ fn content(dir: &TempDir) -> DatabaseStatus {
 
 /// Returns a folder whose log starts after `start`, with a snapshot five entries later, and then five more entries.
 fn log_after(start: u64) -> TempDir {
-    folder_of(
+    let dir = folder_of(
         1,
         &[Append(start), Snapshot, Append(5), Snapshot, Append(5)],
-    )
+    );
+    // The files of the original can still contain compacted entries, which a restore would use.
+    let copy = tempfile::tempdir().unwrap();
+    backup(dir.path(), copy.path()).unwrap();
+    copy
 }
 
 #[test]
@@ -136,15 +140,21 @@ fn a_database_is_copied_only_if_nothing_can_rebuild_it() {
         assert_eq!(to.path().join("state/1/db").exists(), is_copied);
     }
     assert_refused(15, &[&dir], "too new");
-    assert_refused(
-        18,
-        &[&folder_of(1, &[Append(3)]), &dir],
-        "from 4 through 10",
-    );
+    let from_other = rewound(18, &[&folder_of(1, &[Append(3)]), &dir]);
+    assert!(!from_other.is_ok_and(|(_, report)| report.has_copied_database));
     let _running = open_store(dir.path());
     let to = tempfile::tempdir().unwrap();
     let error = restore_before(dir.path(), to.path(), LogIndex(18), &[]).unwrap_err();
     assert!(error.to_string().contains("is in use"), "{error}");
+}
+
+#[test]
+fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
+    let (tied, whole) = (log_after(5), folder_of(1, &[Append(15)]));
+    set_note(&tied, TIE);
+    assert_eq!(rewound(14, &[&tied, &whole]).unwrap().1.copy.snapshot, None);
+    let notes = rewound(14, &[&tied]).unwrap().1.notes;
+    assert!(notes.concat().contains("may be wrong"), "{notes:?}");
 }
 
 #[test]
