@@ -240,7 +240,7 @@ def check_rolling_restart(cluster):
 def check_removal(cluster):
     """Removes a follower, which must tell its supervisor not to restart it."""
     host, url = next(node for node in zip(cluster.hosts, cluster.urls) if request(f"{node[1]}/leader")[0] != 200)
-    cluster.raftctl(next(other for other in cluster.urls if other != url), f"remove {cluster.raft[host]} --yes")
+    cluster.raftctl(next(other for other in cluster.urls if other != url), f"remove {cluster.raft[host]}")
     codes = [cluster.nodes[host].wait(TIMEOUT_SECONDS)]
     cluster.start([host])
     codes.append(cluster.nodes[host].wait(TIMEOUT_SECONDS))
