@@ -265,9 +265,10 @@ impl<P: Ports> Group<P> {
             it.missing.is_none() || self.is_outvoted(it.id) || !raft.configuration().votes(it.id)
         });
         self.comparer.last = Some(found);
+        let decided_at = self.comparer.requests.decided_at;
         // A result does not count if it is about an earlier state of this node, or if an operator has overruled it.
-        let Some(is_in_minority) =
-            is_in_minority.filter(|_| index > self.comparer.requests.decided_at)
+        let Some(is_in_minority) = is_in_minority
+            .filter(|_| index > decided_at || index == decided_at && verdict == Verdict::Equal)
         else {
             return;
         };

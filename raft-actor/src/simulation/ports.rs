@@ -328,8 +328,10 @@ impl ApplierPorts for SimApplierPorts {
         match message {
             // A real applier dequeues proposals only after it has applied the committed commands, so the node can fail
             // queued proposals while the applier is blocked. The simulated applier dequeues proposals immediately, so
-            // it must return them to the node without delay.
-            FromDelivery::Returned(_) => self.queues.push_event(Event::FromApplier(message)),
+            // it must return them to the node without delay. The same holds for reads.
+            FromDelivery::Returned(_) | FromDelivery::StaleReads(_) => {
+                self.queues.push_event(Event::FromApplier(message))
+            }
             _ => self
                 .deferred_effects
                 .push(DeferredEffect::Event(Event::FromApplier(message))),

@@ -14,6 +14,17 @@ fn assert_bug_is_detected(bug: Bug, invariant: &str) {
 }
 
 #[test]
+fn seeds_that_have_failed_before_pass() {
+    for seed in [4956, 6748, 9371] {
+        assert_eq!(
+            run_seed(seed, &Options::default()).violation,
+            None,
+            "{seed}"
+        );
+    }
+}
+
+#[test]
 fn detects_an_answer_lost_in_a_leader_change() {
     assert_bug_is_detected(Bug::LostAnswer, "answered:");
 }
