@@ -14,6 +14,7 @@ use std::process::{ChildStdin, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use processes::{Capture, Process, command, free_ports, lock, wait_for};
@@ -29,6 +30,8 @@ use crate::report::{Report, create_empty_folder};
 /// no unknown outcome.
 const ARGS: &str = "--snapshot-every-entries=50 --snapshot-margin-entries=1 --propose-timeout=50s \
     --election-timeout-min=2s --election-timeout-max=3s";
+/// A leader keeps the entries that a stopped follower needs for up to two election timeouts.
+const LOG_HOLD_TIME: Duration = Duration::from_secs(6);
 const SWITCHED: &str = "switched to version 1 of the state machine";
 /// Each customer causes four entries, so this many customers exceed what the log keeps.
 const CUSTOMERS_UNTIL_COMPACTED: u64 = 50;
@@ -118,6 +121,7 @@ impl Cluster<'_> {
 
     /// Starts the stopped node `n` when the others have compacted the entries that it needs.
     fn start_with_snapshot(&self, n: usize, version: Version) -> Result<()> {
+        thread::sleep(LOG_HOLD_TIME);
         self.wait_for_customers()?;
         for other in (0..3).filter(|other| *other != n) {
             let before = self.count_in_log(other, TOOK_CHECKPOINT);
