@@ -1,14 +1,14 @@
 //! The parts of SQLite's C interface that rusqlite does not offer. This is the only module with unsafe code.
 //!
-//! It provides a VFS that differs from the default one in three ways: a command sees the replicated clock, writes are
-//! counted, and temporary files are in the database's folder.
+//! It provides a VFS that differs from the default one in four ways: a command sees the replicated clock, writes are
+//! counted, a thread can sync its writes in parts, and temporary files are in the database's folder.
 //!
 //! Invariant: SQLite's error log and its conversion to local time are global. The callbacks here change their behaviour
 //! only on a thread that runs a command, so other users of SQLite in the process are not affected.
 
 #![allow(unsafe_code)]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::ptr;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use rusqlite::{Connection, OpenFlags};
 
-use crate::guard;
+use crate::{guard, wal};
 
 const VFS_NAME: &CStr = c"raft-actor-sqlite";
 /// The Unix epoch as a Julian day, in milliseconds.
@@ -28,6 +28,8 @@ const NAME_PADDING: usize = 4;
 
 thread_local! {
     static TEMPORARY_FOLDER: RefCell<PathBuf> = RefCell::default();
+    /// The bytes that this thread has written since its last sync, if it has called [`sync_while_writing`].
+    static UNSYNCED_BYTES: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// The copy of the default VFS, and the original.
@@ -50,6 +52,11 @@ struct FileData {
 /// Sets the folder in which connections create their temporary files while this thread uses them.
 pub(crate) fn set_temporary_folder(folder: &Path) {
     TEMPORARY_FOLDER.with_borrow_mut(|current| folder.clone_into(current));
+}
+
+/// Makes this thread sync a file whenever it has written [`wal::SYNC_BYTES`].
+pub(crate) fn sync_while_writing() {
+    UNSYNCED_BYTES.set(Some(0));
 }
 
 /// Opens a database with the crate's VFS.
@@ -144,11 +151,19 @@ unsafe extern "C" fn write_file(
     len: c_int,
     offset: i64,
 ) -> c_int {
+    let unsynced = UNSYNCED_BYTES.get().map(|bytes| bytes + len as u64);
+    UNSYNCED_BYTES.set(unsynced.map(|bytes| bytes % wal::SYNC_BYTES));
     // SAFETY: Only `open_file` installs this method, in the `FileData` to which `pMethods` points. The arguments are
     // passed on unchanged.
     let code = unsafe {
-        let write = (*(*(*file).pMethods.cast::<FileData>()).base).xWrite;
-        write.map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset))
+        let base = &*(*(*file).pMethods.cast::<FileData>()).base;
+        let code = (base.xWrite).map_or(ffi::SQLITE_IOERR, |write| write(file, bytes, len, offset));
+        match base.xSync {
+            Some(sync) if code == ffi::SQLITE_OK && unsynced >= Some(wal::SYNC_BYTES) => {
+                sync(file, ffi::SQLITE_SYNC_NORMAL)
+            }
+            _ => code,
+        }
     };
     guard::on_write(len as u64, code);
     code

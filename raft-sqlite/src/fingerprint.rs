@@ -44,8 +44,7 @@ pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
             unchecked_bytes: 0,
         };
         let result = scan.add_database();
-        pool.unpin(db);
-        drop(pin);
+        drop((db, pin));
         result.map_err(io::Error::other)
     }))
 }

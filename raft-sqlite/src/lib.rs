@@ -47,6 +47,7 @@ mod schema;
 mod statement;
 #[cfg(test)]
 mod tests;
+mod wal;
 mod writer;
 
 pub use application::{Application, Context, SqlOnly};

@@ -21,6 +21,7 @@ use crate::authorizer::Access;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::pool::Pool;
+use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
     Application, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, migration, statement,
@@ -64,6 +65,7 @@ impl Options {
 pub struct Sqlite<A = SqlOnly> {
     pub(crate) pool: Arc<Pool>,
     writer: Writer,
+    wal: WalCopier,
     folder: PathBuf,
     /// The version of the application that the cluster uses.
     version: u32,
@@ -117,14 +119,16 @@ impl<A: Application> Sqlite<A> {
         let _ = fs::remove_dir_all(&copies);
         fs::create_dir_all(&copies)?;
         ffi::set_temporary_folder(&copies);
-        let writer = Writer::open(&file, A::setup, &options.initial_schema)?;
+        let mut writer = Writer::open(&file, A::setup, &options.initial_schema)?;
         tracing::info!(
             "opened {} with SQLite {}",
             file.display(),
             rusqlite::version()
         );
+        let pool = Arc::new(Pool::new(file, copies, A::setup));
         Ok(Self {
-            pool: Arc::new(Pool::new(file, copies, A::setup)),
+            wal: WalCopier::start(&mut writer.db, Arc::clone(&pool))?,
+            pool,
             writer,
             folder,
             version: 0,
@@ -138,6 +142,7 @@ impl<A: Application> Sqlite<A> {
 impl<A> Drop for Sqlite<A> {
     fn drop(&mut self) {
         self.pool.close();
+        self.wal.stop(&self.writer.db);
     }
 }
 
@@ -258,6 +263,7 @@ impl<A: Application> Drop for Batch<'_, A> {
             // After an error, the next `begin` fails and stops the node.
             let _ = self.machine.writer.roll_back();
         }
+        self.machine.wal.after_transaction();
     }
 }
 
@@ -276,6 +282,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn begin(&mut self, sync: bool) -> Result<Batch<'_, A>, Fatal> {
         ffi::set_temporary_folder(&self.pool.temporary_folder);
+        self.wal.before_transaction()?;
         self.writer.begin(sync)?;
         Ok(Batch {
             machine: self,
@@ -325,9 +332,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn commit(batch: Batch<'_, A>, record: &Record) -> Result<(), Fatal> {
-        batch.machine.writer.commit(record)?;
-        batch.machine.pool.limit_wal();
-        Ok(())
+        batch.machine.writer.commit(record)
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {

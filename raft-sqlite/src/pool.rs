@@ -1,10 +1,4 @@
-//! The read-only connections of one database, and the limit on its WAL.
-//!
-//! SQLite restarts its WAL only in a moment without readers, which overlapping queries never leave. So when the WAL is
-//! too large, the pool *drains*: new reads wait until the running ones have ended and the WAL is truncated. If that
-//! takes too long, the pool gives up, and allows twice the time when the WAL has grown by half.
-//!
-//! Invariant: the writer never waits for a query. It waits only for the truncation itself.
+//! The read-only connections of one database.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,9 +12,6 @@ use crate::{Error, ffi};
 
 /// The number of reads that can run at the same time. Further ones wait.
 pub(crate) const MAX_READS: usize = 8;
-const MAX_WAL_BYTES: u64 = 32 << 20;
-const MIN_DRAIN_TIME: Duration = Duration::from_secs(1);
-const MAX_DRAIN_TIME: Duration = Duration::from_secs(8);
 
 /// Runs queries on one node's database. It blocks, so use it on a thread of your own, and not inside `Raft::read`.
 ///
@@ -50,7 +41,7 @@ pub(crate) struct Pool {
     pub(crate) wal: PathBuf,
     pub(crate) temporary_folder: PathBuf,
     pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
-    /// Each running fingerprint holds a clone. The WAL cannot be truncated meanwhile, so the pool does not drain.
+    /// Each running fingerprint holds a clone. The WAL cannot be copied into the database meanwhile.
     pub(crate) pins: Arc<()>,
     state: Mutex<State>,
     changed: Condvar,
@@ -61,10 +52,8 @@ struct State {
     idle: Vec<(Connection, i64)>,
     running: usize,
     is_closed: bool,
-    /// The end of the current or the last attempt to drain, unless that has succeeded.
-    drains_until: Option<Instant>,
-    /// The size of the WAL at which the next attempt begins, and the time that it may take.
-    next_drain: (u64, Duration),
+    /// New reads wait until this time, so that the [WAL](crate::wal) can restart.
+    paused_until: Option<Instant>,
 }
 
 impl Pool {
@@ -79,8 +68,7 @@ impl Pool {
             idle: Vec::new(),
             running: 0,
             is_closed: false,
-            drains_until: None,
-            next_drain: (MAX_WAL_BYTES, MIN_DRAIN_TIME),
+            paused_until: None,
         };
         Self {
             file,
@@ -100,7 +88,7 @@ impl Pool {
     /// Closes the idle connections. Reads that have a handle can still finish.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
-        (state.is_closed, state.drains_until) = (true, None);
+        (state.is_closed, state.paused_until) = (true, None);
         state.idle.clear();
         self.changed.notify_all();
     }
@@ -113,14 +101,14 @@ impl Pool {
     pub(crate) fn lease(&self) -> rusqlite::Result<Lease<'_>> {
         let mut state = self.lock();
         loop {
-            let drain_time =
-                (state.drains_until).and_then(|end| end.checked_duration_since(Instant::now()));
-            if drain_time.is_none() && state.running < MAX_READS {
+            let pause =
+                (state.paused_until).and_then(|end| end.checked_duration_since(Instant::now()));
+            if pause.is_none() && state.running < MAX_READS {
                 break;
             }
             let waited = self
                 .changed
-                .wait_timeout(state, drain_time.unwrap_or(MAX_DRAIN_TIME));
+                .wait_timeout(state, pause.unwrap_or(Duration::MAX));
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         state.running += 1;
@@ -156,74 +144,23 @@ impl Pool {
         Ok(db)
     }
 
-    fn open_for_checkpoint(&self) -> rusqlite::Result<Connection> {
-        let db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-        db.busy_timeout(Duration::ZERO)?;
-        db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
-        Ok(db)
-    }
-
     pub(crate) fn wal_bytes(&self) -> u64 {
         fs::metadata(&self.wal).map_or(0, |wal| wal.len())
     }
 
-    /// Ends a long read, and copies the WAL that has accumulated into the database. Otherwise, or after an error here,
-    /// the writer does that in its next commit, which delays writes.
-    pub(crate) fn unpin(&self, pinned: Connection) {
-        if self.wal_bytes() > MAX_WAL_BYTES
-            && !self.is_closed()
-            && let Ok(db) = self.open_for_checkpoint()
-        {
-            let _ = pinned.execute_batch("ROLLBACK");
-            // Each pass copies what was written during the previous one.
-            for _ in 0..3 {
-                let _ = db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
-            }
-        }
+    /// Makes new reads wait for at most `time`, and returns whether the running reads have ended within that time.
+    pub(crate) fn pause_reads(&self, time: Duration) -> bool {
+        let mut state = self.lock();
+        state.paused_until = Some(Instant::now() + time);
+        let waited =
+            (self.changed).wait_timeout_while(state, time, |it| it.running > 0 && !it.is_closed);
+        waited.is_ok_and(|(state, _)| state.running == 0)
     }
 
-    /// Begins or continues to drain the pool if the WAL is too large. The writer calls this after each commit.
-    pub(crate) fn limit_wal(&self) {
-        let bytes = self.wal_bytes();
-        // A reader holds the lock only briefly, or while it truncates the WAL.
-        let mut state = self.lock();
-        let (limit, time) = state.next_drain;
-        if bytes <= MAX_WAL_BYTES {
-            state.next_drain = (MAX_WAL_BYTES, MIN_DRAIN_TIME);
-        } else if bytes > limit && Arc::strong_count(&self.pins) == 1 {
-            if time > MIN_DRAIN_TIME {
-                tracing::warn!(
-                    bytes,
-                    "the database's WAL keeps growing because of a long read: end or split that read"
-                );
-            }
-            state.drains_until = Some(Instant::now() + time);
-            state.next_drain = (bytes + bytes / 2, (2 * time).min(MAX_DRAIN_TIME));
-        }
-        // Readers outside the pool prevent the truncation. Waiting for them would only delay the pool's reads.
-        if self.truncate_if_drained(&mut state) == Some(false) {
-            state.drains_until = None;
+    pub(crate) fn resume_reads(&self) {
+        if self.lock().paused_until.take().is_some() {
             self.changed.notify_all();
         }
-    }
-
-    /// Tries to truncate the WAL if the pool has drained, and returns whether that has succeeded.
-    fn truncate_if_drained(&self, state: &mut State) -> Option<bool> {
-        state.drains_until.filter(|_| state.running == 0)?;
-        let truncate = || {
-            let db = self.open_for_checkpoint()?;
-            db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
-                row.get::<_, bool>(0)
-            })
-        };
-        let is_busy = truncate()
-            .inspect_err(|error| tracing::warn!("cannot truncate the database's WAL: {error}"));
-        if is_busy.unwrap_or(true) {
-            return Some(false);
-        }
-        (state.drains_until, state.next_drain) = (None, (MAX_WAL_BYTES, MIN_DRAIN_TIME));
-        self.changed.notify_all();
-        Some(true)
     }
 }
 
@@ -258,8 +195,9 @@ impl Drop for Lease<'_> {
         if !state.is_closed {
             state.idle.extend(db);
         }
-        // If a batch is running, this fails, and the writer tries again after its commit.
-        self.pool.truncate_if_drained(&mut state);
-        self.pool.changed.notify_one();
+        match state.paused_until {
+            Some(_) => self.pool.changed.notify_all(),
+            None => self.pool.changed.notify_one(),
+        }
     }
 }

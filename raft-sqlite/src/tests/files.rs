@@ -279,3 +279,28 @@ fn the_wal_stays_bounded_under_overlapping_reads() {
     });
     assert!(largest < 100 << 20, "{largest}");
 }
+
+#[test]
+fn the_wal_restarts_although_the_writer_never_pauses() {
+    let mut replica = Replica::new();
+    replica.apply(
+        1,
+        &[Command::sql("CREATE TABLE a AS SELECT 0 AS n, '' AS x")],
+    );
+    let update = [Command::sql(
+        "UPDATE a SET n = n + 1, x = printf('%.500000c', char(65 + n % 2))",
+    )];
+    // The header of the WAL counts its restarts.
+    let wal = replica.machine.pool.wal.clone();
+    let restarts = || {
+        let mut header = [0; 16];
+        std::io::Read::read_exact(&mut fs::File::open(&wal).unwrap(), &mut header).unwrap();
+        header[15]
+    };
+    let updates = (1..4000).find(|count| {
+        replica.apply(count + 1, &update);
+        restarts() >= 3
+    });
+    let stored = replica.restart().query("SELECT n FROM a").unwrap();
+    assert_eq!(stored, updates.unwrap().to_string());
+}

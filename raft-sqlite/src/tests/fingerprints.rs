@@ -106,6 +106,9 @@ fn a_scan_ends_if_the_wal_grows_too_much() {
     assert_eq!(replica.query("SELECT count(*) FROM large").unwrap(), "4");
     let error = Fingerprint::compute(pinned, None, None).unwrap_err();
     assert!(error.contains("WAL has grown"), "{error}");
-    replica.apply(7, &[insert(1)]);
-    assert!(replica.machine.pool.wal_bytes() <= 32 << 20);
+    assert!((7..3000).any(|index| {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        replica.apply(index, &[insert(1)]);
+        replica.machine.pool.wal_bytes() <= 32 << 20
+    }));
 }
