@@ -4,10 +4,12 @@
 //!
 //! - The database is the folder `db` in the node's state folder. The default column family belongs to the application,
 //!   and `raft_records` to the library.
-//! - Each command runs after a savepoint, so a refusal changes nothing.
+//! - A batch collects its writes in memory, and stores them with one `WriteBatch`. A refusal changes nothing.
 //! - A snapshot consists of the files of a RocksDB checkpoint, which are mostly hard links. Each file is written as the
 //!   length of its name (1 byte), the name, its size (8 bytes, big-endian) and its content. A zero byte ends the list.
 
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::marker::PhantomData;
@@ -18,12 +20,12 @@ use raft_actor::{
     ApplyError, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, Record, SnapshotWriter,
     damaged_database,
 };
-use rocksdb::checkpoint::{Checkpoint, TransactionDBCheckpoint};
+use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
-    DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, IteratorMode, Options, ReadOptions,
-    SingleThreaded, SnapshotWithThreadMode, TransactionDB, TransactionDBOptions,
-    TransactionOptions, WriteOptions,
+    DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind, IteratorMode, OptimisticTransactionDB,
+    Options, ReadOptions, SingleThreaded, SnapshotWithThreadMode, WriteBatchWithTransaction,
+    WriteOptions,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,9 +36,7 @@ const COPIES: &str = "copies";
 const RECORDS: &str = "raft_records";
 
 /// The database. Only the state machine may write to it.
-pub type Database = TransactionDB<SingleThreaded>;
-/// A transaction. Unlike a `WriteBatch`, it reads its own writes.
-pub type Transaction<'a> = rocksdb::Transaction<'a, Database>;
+pub type Database = OptimisticTransactionDB<SingleThreaded>;
 /// The state of the database at one moment.
 pub type View<'a> = SnapshotWithThreadMode<'a, Database>;
 
@@ -49,6 +49,7 @@ pub trait Application: 'static {
 
     /// Returns options such as caches and compression. The options for recovery are overwritten. Do not set a compaction
     /// filter or FIFO compaction: each node would remove keys at another time, and the replicas would differ.
+    /// A comparator must not treat different bytes as the same key.
     #[must_use]
     fn options() -> Options {
         Options::default()
@@ -95,6 +96,97 @@ pub trait Application: 'static {
     }
 }
 
+/// The new value of each key, or `None` for a deleted key.
+type Writes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// A transaction that reads its own writes. It has all methods of `rocksdb::Transaction`, but [`get`](Self::get),
+/// [`put`](Self::put) and [`delete`](Self::delete) are faster until the batch first calls another method.
+pub struct Transaction<'a> {
+    db: &'a Database,
+    earlier_writes: Writes,
+    command_writes: RefCell<Writes>,
+    /// Once this transaction exists, it replaces both maps. It has a savepoint before the running command.
+    native: OnceCell<rocksdb::Transaction<'a, Database>>,
+}
+
+impl Transaction<'_> {
+    /// Returns the value of `key`.
+    pub fn get<K: AsRef<[u8]>>(&self, key: K) -> Result<Option<Vec<u8>>, rocksdb::Error> {
+        if let Some(native) = self.native.get() {
+            return native.get(key);
+        }
+        let (key, writes) = (key.as_ref(), self.command_writes.borrow());
+        let written = writes.get(key).or_else(|| self.earlier_writes.get(key));
+        written.cloned().map_or_else(|| self.db.get(key), Ok)
+    }
+
+    /// Sets the value of `key`.
+    pub fn put<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &self,
+        key: K,
+        value: V,
+    ) -> Result<(), rocksdb::Error> {
+        self.write(key.as_ref(), Some(value.as_ref()))
+    }
+
+    /// Deletes `key`, if it exists.
+    pub fn delete<K: AsRef<[u8]>>(&self, key: K) -> Result<(), rocksdb::Error> {
+        self.write(key.as_ref(), None)
+    }
+
+    fn write(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), rocksdb::Error> {
+        if let Some(native) = self.native.get() {
+            return value.map_or_else(|| native.delete(key), |value| native.put(key, value));
+        }
+        let mut writes = self.command_writes.borrow_mut();
+        writes.insert(key.into(), value.map(Vec::from));
+        Ok(())
+    }
+
+    /// Makes the writes so far final for this batch.
+    fn keep_writes(&mut self) {
+        self.native.get().inspect(|native| native.set_savepoint());
+        while let Some((key, value)) = self.command_writes.get_mut().pop_first() {
+            self.earlier_writes.insert(key, value);
+        }
+    }
+
+    /// Undoes the writes since [`keep_writes`](Self::keep_writes).
+    fn undo_writes(&mut self) -> Result<(), rocksdb::Error> {
+        self.command_writes.get_mut().clear();
+        (self.native.get()).map_or(Ok(()), |native| native.rollback_to_savepoint())
+    }
+}
+
+impl<'a> std::ops::Deref for Transaction<'a> {
+    type Target = rocksdb::Transaction<'a, Database>;
+
+    fn deref(&self) -> &Self::Target {
+        self.native.get_or_init(|| {
+            let native = self.db.transaction();
+            let add = |writes: &Writes| {
+                let added = native.rebuild_from_writebatch(&to_write_batch(writes));
+                added.expect("an optimistic transaction takes no locks");
+            };
+            add(&self.earlier_writes);
+            native.set_savepoint();
+            add(&self.command_writes.borrow());
+            native
+        })
+    }
+}
+
+fn to_write_batch(writes: &Writes) -> WriteBatchWithTransaction<true> {
+    let mut batch = WriteBatchWithTransaction::default();
+    for (key, value) in writes {
+        match value {
+            Some(value) => batch.put(key, value),
+            None => batch.delete(key),
+        }
+    }
+    batch
+}
+
 /// The state machine of the application `A`. Start a node with `OnDisk::<Rocks<A>>::new()`.
 pub struct Rocks<A> {
     db: Arc<Database>,
@@ -106,6 +198,7 @@ pub struct Rocks<A> {
 pub struct Batch<'a> {
     tx: Transaction<'a>,
     records: &'a ColumnFamily,
+    sync: bool,
 }
 
 self_cell::self_cell!(
@@ -144,8 +237,32 @@ impl<A> Rocks<A> {
         let copies = self.folder.join(COPIES);
         fs::create_dir_all(&copies)?;
         let copy = tempfile::tempdir_in(copies)?;
-        TransactionDBCheckpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
+        Checkpoint::new(&self.db)?.create_checkpoint(copy.path().join(DATABASE))?;
         Ok(copy)
+    }
+
+    /// Checks without a flush that all files exist. While RocksDB flushes or compacts, the answer can be a false "no".
+    fn has_all_files(&self) -> Result<bool, Fatal> {
+        let folder = self.folder.join(DATABASE);
+        let log_bytes = || -> io::Result<u64> {
+            let files = log_files(&folder)?.into_iter();
+            files.map(|file| Ok(file.metadata()?.len())).sum()
+        };
+        // The current file of the write-ahead log exists if a write makes it grow. Only a flush needs older files.
+        let before = log_bytes()?;
+        self.db.write(WriteBatchWithTransaction::default())?;
+        for property in ["rocksdb.num-immutable-mem-table", "rocksdb.num-blob-files"] {
+            let records = self
+                .db
+                .property_int_value_cf(self.record_family()?, property)?;
+            if (self.db.property_int_value(property)?, records) != (Some(0), Some(0)) {
+                return Ok(false);
+            }
+        }
+        let mut names = vec![fs::read_to_string(folder.join("CURRENT"))?];
+        names.extend(self.db.live_files()?.into_iter().map(|table| table.name));
+        let exists = |name: &String| folder.join(name.trim_matches(['/', '\n'])).is_file();
+        Ok(log_bytes()? > before && names.iter().all(exists))
     }
 
     fn record_family(&self) -> Result<&ColumnFamily, Fatal> {
@@ -180,10 +297,14 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
     }
 
     fn begin(&mut self, sync: bool) -> Result<Batch<'_>, Fatal> {
-        let mut write = WriteOptions::default();
-        write.set_sync(sync);
         Ok(Batch {
-            tx: self.db.transaction_opt(&write, &TransactionOptions::new()),
+            tx: Transaction {
+                db: &self.db,
+                earlier_writes: Writes::new(),
+                command_writes: RefCell::default(),
+                native: OnceCell::new(),
+            },
+            sync,
             records: self.record_family()?,
         })
     }
@@ -193,20 +314,28 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         at: EntryContext,
         command: A::Command,
     ) -> Result<Result<A::Response, ApplyError>, Fatal> {
-        batch.tx.set_savepoint();
+        batch.tx.keep_writes();
         let outcome = A::apply(&batch.tx, at, command)?;
         if outcome.is_err() {
-            batch.tx.rollback_to_savepoint()?;
+            batch.tx.undo_writes()?;
         }
         Ok(outcome)
     }
 
-    fn commit(Batch { tx, records }: Batch<'_>, record: &Record) -> Result<(), Fatal> {
-        tx.put_cf(records, record.key.to_be_bytes(), &record.value)?;
+    fn commit(mut batch: Batch<'_>, record: &Record) -> Result<(), Fatal> {
+        batch.tx.keep_writes();
+        // There is only one writer, so the check for conflicts in `Transaction::commit` is not needed.
+        let mut writes = match batch.tx.native.get() {
+            Some(native) => native.get_writebatch(),
+            None => to_write_batch(&batch.tx.earlier_writes),
+        };
+        writes.put_cf(batch.records, record.key.to_be_bytes(), &record.value);
         for key in &record.obsolete {
-            tx.delete_cf(records, key.to_be_bytes())?;
+            writes.delete_cf(batch.records, key.to_be_bytes());
         }
-        Ok(tx.commit()?)
+        let mut options = WriteOptions::default();
+        options.set_sync(batch.sync);
+        Ok(batch.tx.db.write_opt(writes, &options)?)
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
@@ -240,6 +369,9 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
     }
 
     fn check_files(&self) -> io::Result<()> {
+        if self.has_all_files().unwrap_or(false) {
+            return Ok(());
+        }
         // A RocksDB checkpoint flushes the write-ahead log, and then needs every other file except `CURRENT`.
         let check = || -> Result<(), Fatal> {
             fs::metadata(self.folder.join(DATABASE).join("CURRENT"))?;
@@ -307,40 +439,49 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     // After a power cut, recovery must stop at the first transaction that is missing from the write-ahead log.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_manual_wal_flush(false);
-    // The records are small, and would otherwise keep old files of that log for a long time.
-    options.set_max_total_wal_size(128 << 20);
+    // Both column families are flushed together, so that the small records keep no old files of that log.
+    options.set_atomic_flush(true);
+    // Files reach the disk in small parts, because the syncs of the node's log would wait behind a large part.
+    options.set_bytes_per_sync(1 << 20);
+    options.set_wal_bytes_per_sync(1 << 20);
     // RocksDB would reserve more than 64 MiB for each log file, which can fill the disk right after a restore.
     let mut database = options.get_options_from_string("allow_fallocate=false")?;
-    // Flushing many records at once would delay the syncs of the node's log.
+    // With the default of 0, flushed data would stay in memory for the check for conflicts.
+    options.set_max_write_buffer_size_to_maintain(1);
     let mut records = Options::default();
-    records.set_write_buffer_size(4 << 20);
+    records.set_max_write_buffer_size_to_maintain(1);
+    records.set_write_buffer_size(16 << 20);
     records.set_compression_type(DBCompressionType::None);
     let open = |database: &Options| {
         let families = [
             ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
             ColumnFamilyDescriptor::new(RECORDS, records.clone()),
         ];
-        Database::open_cf_descriptors(database, &TransactionDBOptions::new(), folder, families)
+        Database::open_cf_descriptors(database, folder, families)
     };
     fs::create_dir_all(folder)?;
-    let mut has_log = false;
-    for file in fs::read_dir(folder)? {
-        let path = file?.path();
-        if path.extension().is_some_and(|end| end == "log") {
-            // RocksDB keeps the log of a killed process without syncing it. If a later power cut tore that file,
-            // the database would not open.
-            File::options().write(true).open(path)?.sync_all()?;
-            has_log = true;
-        }
+    let logs = log_files(folder)?;
+    for log in &logs {
+        // RocksDB keeps the log of a killed process without syncing it. If a later power cut tore that file, the
+        // database would not open.
+        File::options().write(true).open(log)?.sync_all()?;
     }
     // Only `track_and_verify_wals` detects that one log file has lost its end while the next one has survived. It
     // refuses a database without a log file, such as a restored one, so opening it once must create that file.
-    if !has_log {
+    if logs.is_empty() {
         open(&database)?;
     }
     Ok(open(
         &database.get_options_from_string("track_and_verify_wals=true")?,
     )?)
+}
+
+/// Returns the files of the write-ahead log.
+fn log_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let files = fs::read_dir(folder)?.map(|file| Ok(file?.path()));
+    let mut files = files.collect::<io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|end| end == "log"));
+    Ok(files)
 }
 
 /// Returns the options for reading all keys without filling the cache.

@@ -405,6 +405,11 @@ fn deleted_files_are_noticed_or_no_longer_needed() {
         fs::remove_file(log).unwrap();
     }
     machine.check_files().unwrap();
+    // With all files in place, the check flushes nothing.
+    let tables = files_with_extension(folder.path(), "sst");
+    append(&mut machine, 2, &[0]);
+    machine.check_files().unwrap();
+    assert_eq!(files_with_extension(folder.path(), "sst"), tables);
     let db = folder.path().join("db");
     let manifest = fs::read_to_string(db.join("CURRENT")).unwrap();
     let mut files = vec![db.join("CURRENT"), db.join(manifest.trim())];
