@@ -206,8 +206,20 @@ async fn run(client: Client, task: Arc<Notify>) {
             is_retry = attempt_and_pause => is_retry,
         };
         if !is_retry {
+            collect_calls(queue).await;
             attempts = Attempts::new(&client);
         }
+    }
+}
+
+/// Lets the callers that have just received an outcome make their next call. Otherwise, they would miss the next batch,
+/// and two groups of callers would take turns. This never waits for a timer.
+async fn collect_calls(queue: &Mutex<Queue>) {
+    let mut before = 0;
+    while let count = { lock(queue).calls.len() }
+        && (replace(&mut before, count) + 1..MAX_COMMANDS).contains(&count)
+    {
+        tokio::task::yield_now().await;
     }
 }
 

@@ -256,8 +256,9 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
     }
     // The limit of nesting applies to each command. serde_json skips their text without recursion.
     let text = body.text()?;
-    // A large body is counted first, because millions of empty commands would take 30 times its memory.
-    if body.bytes.len() > 256 << 10 {
+    // Millions of empty commands would take 30 times the memory of their body, so they are counted first. Each command
+    // needs a comma, and counting commas is much faster than parsing twice.
+    if text.len() > 256 << 10 && text.matches(',').nth(64 * MAX_BATCH_COMMANDS).is_some() {
         check_length(parse::<Length>(text)?.commands.len())?;
     }
     let batch: Batch = parse(text)?;
