@@ -379,14 +379,15 @@ bench-storage: rocksdb
 	$(TARGET)/release/bench storage $(STORE_FLAG) $(if $(QUICK),--quick)
 
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
-# PEERS=etcd,nats builds and measures only these of etcd, nats and openraft. QUICK=1 also runs the runner's tests.
+# PEERS=etcd,nats builds and measures only these of etcd, hiqlite, nats and openraft. ONLY=writes,reads selects among
+# the groups writes, reads, million, log and memory. QUICK=1 also runs the runner's tests.
 PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
 peers: rocksdb
 	@mkdir -p $(FIGURES_DIR)
 	cargo build $(LOCKED) --profile $(PROFILE) --package bench --bins
 	$(if $(QUICK),scripts/peers --test $(PEERS_FLAGS))
-	scripts/peers $(PEERS_FLAGS) --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick)
+	scripts/peers $(PEERS_FLAGS) --bench $(PROGRAMS)/bench $(STORE_FLAG) $(if $(QUICK),--quick) $(if $(ONLY),--only "$(ONLY)")
 
 # Checks the dependencies for known vulnerabilities, if the advisory database can be downloaded.
 .PHONY: audit

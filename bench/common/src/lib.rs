@@ -1,6 +1,7 @@
 //! Code shared by `bench/load`, which measures raft-actor, and `bench/peers`, which compares it with other systems.
 //!
 //! - [`Workload`], [`Row`]: the parameters and the result of one measurement
+//! - [`Puts`]: the keys and values of a key-value store
 //! - [`Responses`]: latencies and errors, as the clients record them
 //! - [`UsageSample`]: CPU time and other resource usage, from /proc
 //! - [`Rounds`]: runs groups of measurements in several rounds, and resumes an interrupted run
@@ -11,6 +12,7 @@
 
 mod machine;
 mod plot;
+mod puts;
 mod repeat;
 mod report;
 mod responses;
@@ -26,6 +28,7 @@ use anyhow::{Context as _, Result};
 
 pub use machine::Machine;
 pub use plot::{LatencyAtRate, plot_latency_svg, plot_svg};
+pub use puts::{KEY_BYTES, Puts, SQL_PUT, SQL_SCHEMA};
 pub use repeat::RetryPolicy;
 pub use report::{Medians, Series, format_tables};
 pub use responses::{MeasurementWindow, Responses};

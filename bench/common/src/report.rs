@@ -12,6 +12,9 @@ pub struct Medians {
     pub(crate) commits_per_s: f64,
     pub(crate) median_us: f64,
     p99_us: f64,
+    longest_pause_us: f64,
+    /// The number of snapshots or checkpoints that the leader completed. Only raft-actor reports it.
+    checkpoints: f64,
     cpu_us: f64,
     servers_cpu_us: Option<f64>,
     /// The total number of errors in all rounds.
@@ -25,6 +28,11 @@ impl Medians {
             commits_per_s: of(|row| row.commits_per_s as f64),
             median_us: of(|row| row.measured.median_us as f64),
             p99_us: of(|row| row.measured.p99_us as f64),
+            longest_pause_us: of(|row| row.measured.longest_pause_us as f64),
+            checkpoints: of(|row| {
+                let leader = row.processes.iter().find(|cost| cost.leads);
+                leader.map_or(0.0, |cost| cost.snapshots as f64)
+            }),
             cpu_us: of(|row| row.cpu_us_per_commit),
             servers_cpu_us: median(rows.iter().filter_map(|row| row.servers_cpu_us())),
             errors: rows.iter().map(|row| row.measured.errors).sum(),
@@ -56,7 +64,7 @@ impl Series {
     }
 }
 
-/// Returns Markdown tables of throughput, latency and CPU time, with one column per number of clients.
+/// Returns Markdown tables of throughput, latency, pauses and CPU time, with one column per number of clients.
 pub fn format_tables(series: &[Series]) -> String {
     let throughput = format_table("commits/s (median ms)", series, |cell| {
         format!(
@@ -66,6 +74,12 @@ pub fn format_tables(series: &[Series]) -> String {
         )
     });
     let p99 = format_table("p99 ms", series, |cell| format_ms(cell.p99_us));
+    let title = "longest pause, ms (checkpoints of the leader)";
+    let pause = format_table(title, series, |cell| {
+        let mut text = format!("{:.0}", cell.longest_pause_us / 1_000.0);
+        text.extend((cell.checkpoints > 0.0).then(|| format!(" ({})", cell.checkpoints)));
+        text
+    });
     let title = "CPU µs per commit, with the clients (without them); errors";
     let cpu = format_table(title, series, |cell| {
         let mut text = format!("{:.1}", cell.cpu_us);
@@ -73,7 +87,7 @@ pub fn format_tables(series: &[Series]) -> String {
         text.extend((cell.errors > 0).then(|| format!("; {} errors", cell.errors)));
         text
     });
-    format!("\n{throughput}\n\n{p99}\n\n{cpu}\n")
+    format!("\n{throughput}\n\n{p99}\n\n{pause}\n\n{cpu}\n")
 }
 
 fn format_table(title: &str, series: &[Series], format_cell: fn(&Medians) -> String) -> String {

@@ -10,6 +10,8 @@ use crate::{Measurement, Workload};
 
 /// A fixed-rate (open-loop) workload counts as sustained if it reaches this fraction of the requested rate.
 const MIN_RATE_FRACTION: f64 = 0.99;
+/// An arrival is not stored if it follows the last stored arrival within this time.
+const PAUSE_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// The measurement window: the period in which responses are counted. It is fixed before the clients start.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +37,7 @@ impl MeasurementWindow {
     }
 }
 
-/// Statistics of the responses that a group of clients received. Memory use is constant.
+/// Statistics of the responses that a group of clients received. Memory use does not depend on the rate.
 #[derive(Debug)]
 pub struct Responses {
     /// Latencies from 1 µs to two minutes, with three significant digits.
@@ -44,8 +46,9 @@ pub struct Responses {
     success_count: u64,
     error_count: u64,
     first_error: Option<String>,
-    last_arrival: Option<Instant>,
-    longest_pause: Duration,
+    /// When responses arrived. A pause of all clients can only be found after the groups are merged.
+    arrivals: Vec<Instant>,
+    window: Option<MeasurementWindow>,
 }
 
 impl Responses {
@@ -58,8 +61,8 @@ impl Responses {
             success_count: 0,
             error_count: 0,
             first_error: None,
-            last_arrival: None,
-            longest_pause: Duration::ZERO,
+            arrivals: Vec::new(),
+            window: None,
         })
     }
 
@@ -94,12 +97,25 @@ impl Responses {
     /// Notes that a response has arrived. The pause before it counts if it overlaps `window`.
     #[inline]
     pub fn record_arrival(&mut self, now: Instant, window: MeasurementWindow) {
-        if let Some(last) = self.last_arrival.replace(now)
-            && now >= window.start
-            && last < window.end
+        if self
+            .arrivals
+            .last()
+            .is_none_or(|last| now >= *last + PAUSE_RESOLUTION)
         {
-            self.longest_pause = self.longest_pause.max(now - last);
+            self.arrivals.push(now);
+            self.window = Some(window);
         }
+    }
+
+    fn longest_pause(&self) -> Option<Duration> {
+        let window = self.window?;
+        let mut arrivals = self.arrivals.clone();
+        arrivals.sort();
+        arrivals
+            .windows(2)
+            .filter(|pair| pair[1] >= window.start && pair[0] < window.end)
+            .map(|pair| pair[1] - pair[0])
+            .max()
     }
 
     /// Counts a failed request. Only the first error message is kept.
@@ -116,7 +132,8 @@ impl Responses {
         self.successes_in_window += other.successes_in_window;
         self.success_count += other.success_count;
         self.error_count += other.error_count;
-        self.longest_pause = self.longest_pause.max(other.longest_pause);
+        self.arrivals.extend(&other.arrivals);
+        self.window = self.window.or(other.window);
         self.first_error = self.first_error.take().or(other.first_error.clone());
         Ok(())
     }
@@ -138,7 +155,7 @@ impl Responses {
             p99_us: at(0.99),
             p999_us: at(0.999),
             max_us: self.latencies.max(),
-            longest_pause_us: self.longest_pause.as_micros() as u64,
+            longest_pause_us: self.longest_pause().unwrap_or_default().as_micros() as u64,
             held,
             errors: self.error_count,
             first_error: self.first_error.clone(),
@@ -175,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pauses_that_overlap_the_window_count() {
+    fn only_pauses_of_all_clients_that_overlap_the_window_count() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
         let window = MeasurementWindow {
@@ -188,6 +205,13 @@ mod tests {
         }
         let measured = responses.summarize(Duration::from_millis(100), None);
         assert_eq!(measured.longest_pause_us, 80_000);
+
+        let mut other = Responses::new().unwrap();
+        for ms in [0, 1_099] {
+            other.record_arrival(at(ms), window);
+        }
+        responses.merge(&other).unwrap();
+        assert_eq!(responses.longest_pause(), Some(Duration::from_millis(60)));
     }
 
     #[test]

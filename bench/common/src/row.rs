@@ -65,13 +65,13 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Returns a closed-loop workload of random proposals. The warm-up takes a third of `window_ms`, at least 500 ms.
+    /// Returns a closed-loop workload of random proposals. The warm-up takes a third of `window_ms`, from 0.5 to 2 s.
     pub fn proposals(clients: usize, payload: usize, window_ms: u64) -> Self {
         Self {
             clients,
             in_flight: 1,
             payload,
-            warm_up_ms: (window_ms / 3).max(500),
+            warm_up_ms: (window_ms / 3).clamp(500, 2_000),
             window_ms,
             ..Self::default()
         }
@@ -114,7 +114,7 @@ pub struct Measurement {
     pub p999_us: u64,
     /// The highest latency.
     pub max_us: u64,
-    /// The longest time in which a thread of closed-loop clients received no response.
+    /// The longest time in which no closed-loop client received a response. It can be up to 1 ms too long.
     #[serde(default)]
     pub longest_pause_us: u64,
     /// Whether a fixed-rate workload reached at least 99% of its requested rate. Always true for other workloads.

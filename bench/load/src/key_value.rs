@@ -1,10 +1,11 @@
-//! Key-value state machines in memory and on disk. Each command sets a key, and its response is the previous value.
+//! Key-value state machines in memory and on disk. Each command sets a key, and each query reads a key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::Addr;
 use anyhow::Result;
+use bench_common::{SQL_PUT, SQL_SCHEMA};
 use examples::rocks::{self, Rocks};
 use raft_actor::{
     ApplyError, BytesStateMachine, Config, EntryContext, Fatal, OnDisk, RaftActor,
@@ -12,7 +13,7 @@ use raft_actor::{
 };
 use raft_http::Api;
 use raft_sqlite::rusqlite::OptionalExtension as _;
-use raft_sqlite::{Connection, Context, Db, Error, Options};
+use raft_sqlite::{Connection, Context, Db, Error, Options, Reader, Sqlite};
 use serde::{Deserialize, Serialize};
 
 /// The state machine of the nodes.
@@ -52,7 +53,7 @@ impl State {
             Self::Map => start_with(config, members, Map::default()).await,
             Self::PersistentMap => start_with(config, members, PersistentMap::default()).await,
             Self::Sqlite => {
-                let options = Options::new().initial_schema(SCHEMA);
+                let options = Options::new().initial_schema(SQL_SCHEMA);
                 start_with(config, members, Db::<Table>::with(options)).await
             }
             Self::Rocksdb => start_with(config, members, OnDisk::<Rocks<Table>>::new()).await,
@@ -61,11 +62,27 @@ impl State {
 
     /// Returns the HTTP API. The commands and responses of all these state machines have the same encoding.
     pub(crate) fn api(self) -> Api {
+        let api = Api::of::<Map>();
         match self {
             Self::None => Api::new(),
-            _ => Api::of::<Map>(),
+            Self::Map => api.queries(|map: &Map, key: String| map.0.get(&key).cloned()),
+            Self::PersistentMap => {
+                api.queries(|map: &PersistentMap, key: String| map.0.get(&*key).cloned())
+            }
+            Self::Sqlite => api.blocking_queries(|db: &Sqlite<Table>| Ok(db.reader()), select),
+            // The clients count a missing value as an error.
+            Self::Rocksdb => api.queries(|db: &Rocks<Table>, key: String| {
+                String::from_utf8(db.database().get(key).ok()??).ok()
+            }),
         }
     }
+}
+
+fn select(reader: Reader, key: String, _now_ms: u64) -> Result<Option<String>, Fatal> {
+    Ok(reader.read(|db| {
+        let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
+        Ok(select.query_row([key], |row| row.get(0)).optional()?)
+    })?)
 }
 
 async fn start_with(
@@ -84,14 +101,15 @@ struct Map(BTreeMap<String, String>);
 
 impl SimpleStateMachine for Map {
     type Command = (String, String);
-    type Response = Option<String>;
+    type Response = ();
 
     fn apply(
         &mut self,
         _: EntryContext,
         (key, value): Self::Command,
     ) -> Result<Self::Response, ApplyError> {
-        Ok(self.0.insert(key, value))
+        self.0.insert(key, value);
+        Ok(())
     }
 }
 
@@ -100,49 +118,45 @@ struct PersistentMap(imbl::OrdMap<Arc<str>, Arc<str>>);
 
 impl SimpleStateMachine for PersistentMap {
     type Command = (Arc<str>, Arc<str>);
-    type Response = Option<Arc<str>>;
+    type Response = ();
 
     fn apply(
         &mut self,
         _: EntryContext,
         (key, value): Self::Command,
     ) -> Result<Self::Response, ApplyError> {
-        Ok(self.0.insert(key, value))
+        self.0.insert(key, value);
+        Ok(())
     }
 }
 
-const SCHEMA: &str = "CREATE TABLE items (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID";
-
-struct Table;
+/// The application of both databases.
+pub(crate) struct Table;
 
 impl raft_sqlite::Application for Table {
     type Command = (String, String);
-    type Response = Option<String>;
+    type Response = ();
 
     fn apply(
         db: &Connection,
         _: Context,
         (key, value): &Self::Command,
     ) -> Result<Self::Response, Error> {
-        let mut select = db.prepare_cached("SELECT value FROM items WHERE key = ?1")?;
-        let previous = select.query_row([key], |row| row.get(0)).optional()?;
-        let upsert = "INSERT INTO items VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2";
-        db.prepare_cached(upsert)?.execute([key, value])?;
-        Ok(previous)
+        db.prepare_cached(SQL_PUT)?.execute([key, value])?;
+        Ok(())
     }
 }
 
 impl rocks::Application for Table {
     type Command = (String, String);
-    type Response = Option<String>;
+    type Response = ();
 
     fn apply(
         tx: &rocks::Transaction<'_>,
         _: EntryContext,
         (key, value): Self::Command,
     ) -> Result<Result<Self::Response, ApplyError>, Fatal> {
-        let previous = tx.get(&key)?.map(String::from_utf8).transpose()?;
         tx.put(key, value)?;
-        Ok(Ok(previous))
+        Ok(Ok(()))
     }
 }

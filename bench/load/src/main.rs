@@ -10,6 +10,7 @@
 //! - [`subscribers`] subscribers that count deliveries
 //! - [`command_counter`] a minimal state machine
 //! - [`key_value`] key-value state machines in memory and on disk
+//! - [`bare`] the same databases without replication
 //! - [`commands`] the commands that clients propose
 //! - [`metered_sqlite`] a state machine on SQLite that records what the database costs
 //! - [`clients`] closed-loop and open-loop clients
@@ -22,6 +23,7 @@
 //! - [`report`] formats the table, JSON and metrics
 //! - [`storage`] the log store alone, compared with a plain file (`bench storage`)
 
+mod bare;
 mod certificates;
 mod child;
 mod clients;

@@ -271,7 +271,7 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                         clients::run_over_http(server, size, load, &commands, window)
                     }
                     HttpClients::Library => {
-                        clients::run_with_library(server, load.concurrency(), &commands, window)
+                        clients::run_with_library(server, load, &commands, window)
                     }
                 });
                 let measured = wait_for_clients(&members, clients, window, None).await;

@@ -10,6 +10,7 @@ use clap::builder::RangedU64ValueParser;
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
+use crate::bare;
 use crate::cluster::scenarios::SlowDisk;
 use crate::cluster::{SecondThreadNodes, Setup};
 use crate::clusters::ClusterCache;
@@ -59,15 +60,19 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BATCH_SIZE", num_args = 0..=1, default_missing_value = "1")]
     #[arg(value_parser = positive_number_parser(), conflicts_with_all = ["rate", "reads", "memory"])]
     http: Option<usize>,
-    /// Like `--http`, but each client is a task that calls `propose` of one shared `raft_http::Client`.
-    #[arg(long, conflicts_with_all = ["http", "rate", "reads", "memory"])]
+    /// Like `--http`, but each client is a task that calls `propose` of one shared `raft_http::Client`. With `--reads`,
+    /// each client queries random keys of `--state`.
+    #[arg(long, conflicts_with_all = ["http", "rate", "memory"])]
     http_client: bool,
-    /// The state machine. Each command sets a random key, and its response is the previous value.
+    /// The state machine. Each command sets a random key.
     #[arg(long, value_enum, default_value_t, conflicts_with = "memory")]
     state: State,
     /// The number of keys of `--state`. All are set before the first measurement, with 256 bytes for a key and its value.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
+    /// Start no cluster, but write batches of 1,000 commands directly to one database of `--state` for each node.
+    #[arg(long, requires = "state", conflicts_with_all = ["rate", "reads", "http", "http_client", "compare", "returning_follower"])]
+    bare: bool,
     /// Add this many milliseconds to each round trip between two nodes, with a proxy in each node's process.
     #[arg(long, value_name = "MS", num_args = 0..=1, default_missing_value = "4", conflicts_with = "memory")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=200))]
@@ -105,7 +110,7 @@ pub(crate) struct Options {
     /// more clients; all with 1,024 or more].
     #[arg(long, requires = "memory")]
     apart: Option<SecondThreadNodes>,
-    /// Seconds per measurement, after a warm-up that is a third as long.
+    /// Seconds per measurement, after a warm-up that is a third as long, but at most 2 s.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: u64,
     /// Where to create the nodes' data folder, which is removed afterwards [default: the target folder].
@@ -186,6 +191,10 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         !options.returning_follower || (options.state != State::None && options.nodes >= 3),
         "--returning-follower needs a state machine and at least three nodes"
     );
+    ensure!(
+        !options.http_client || options.reads.is_none() || options.state != State::None,
+        "--reads with --http-client needs a state machine"
+    );
     let data = &create_data_folder(options.data.as_deref())?;
     let mut report = Report {
         machine: Machine::detect(data)?,
@@ -199,6 +208,14 @@ pub(crate) fn run_workloads(options: &Options) -> Result<bool> {
         println!("{}\n{}", report.heading(), Row::TABLE_HEADER);
     }
     for workload in options.workloads() {
+        if options.bare {
+            let row = bare::measure(&report.setup, workload, data)?;
+            if !options.json {
+                println!("{row}");
+            }
+            report.rows.push(row);
+            continue;
+        }
         let cluster = clusters.get_or_start(report.setup.for_workload(&workload), data)?;
         let row = cluster.measure(options.reads.unwrap_or(options.at), workload)?;
         if !options.json {

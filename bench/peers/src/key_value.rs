@@ -1,58 +1,82 @@
 //! The load on another system's key-value store. As with `bench run --state`, all keys are written before the
-//! measurement, and then each command overwrites a random one.
+//! measurement, and then each request overwrites or reads a random key.
 
 use std::future::Future;
 
-use anyhow::{Context as _, Result};
-use bench_common::Row;
-use bytes::Bytes;
-use processes::CommandGenerator;
+use anyhow::{Context as _, Result, bail};
+use bench_common::{Operation, Puts, Row};
 use tokio::task::JoinSet;
 
-use crate::load::{Client, Job, KEY_BYTES, run_closed_loop};
+use crate::load::{Client, Job, run_closed_loop};
 
 /// The number of clients that write the keys before the measurement.
-const FILLING_CLIENTS: usize = 256;
+const FILLING_CLIENTS: usize = 32;
+
+/// A key and its value.
+pub(crate) type Put = (String, String);
 
 /// A connection to a key-value store. Clones share the connection.
 pub(crate) trait Store: Clone + Send + 'static {
     /// Writes one value, and waits for the response.
-    fn write(&mut self, key: String, value: Bytes) -> impl Future<Output = Result<()>> + Send;
+    fn write(&mut self, put: Put) -> impl Future<Output = Result<()>> + Send;
+
+    /// Writes up to [`batch_size`] different keys, in one transaction if the store has transactions.
+    fn write_batch(&mut self, puts: Vec<Put>) -> impl Future<Output = Result<()>> + Send {
+        async {
+            for put in puts {
+                self.write(put).await?;
+            }
+            Ok(())
+        }
+    }
+
+    /// Makes a linearizable read. A missing key is an error.
+    fn read(&mut self, _key: String) -> impl Future<Output = Result<()>> + Send {
+        async { bail!("the reads of this store are not compared") }
+    }
+}
+
+/// Returns the number of puts in a transaction that stays within etcd's default limits.
+pub(crate) fn batch_size(job: &Job) -> usize {
+    ((1 << 20) / job.load.payload).clamp(1, 128)
 }
 
 /// Fills `store` unless an earlier job has done so, and measures it.
 pub(crate) async fn measure(store: impl Store, job: &Job) -> Result<Row> {
-    let writer = Writer {
+    let client = StoreClient {
         store,
-        keys: job.keys,
-        values: CommandGenerator::new(job.load.payload - KEY_BYTES, false),
+        puts: Puts::new(job.keys as u64, job.load.payload, false),
+        operation: job.load.operation,
     };
     if !job.filled {
-        writer.fill().await.context("cannot fill the store")?;
+        client
+            .fill(job.keys, batch_size(job))
+            .await
+            .context("cannot fill the store")?;
     }
-    run_closed_loop(vec![writer; job.load.clients], job).await
+    run_closed_loop(vec![client; job.load.clients], job).await
 }
 
 #[derive(Clone)]
-struct Writer<S> {
+struct StoreClient<S> {
     store: S,
-    keys: usize,
-    values: CommandGenerator,
+    puts: Puts,
+    operation: Operation,
 }
 
-impl<S: Store> Writer<S> {
-    async fn write(&mut self, number: usize) -> Result<()> {
-        let key = format!("{number:0KEY_BYTES$}");
-        self.store.write(key, self.values.next()).await
-    }
-
-    async fn fill(&self) -> Result<()> {
+impl<S: Store> StoreClient<S> {
+    async fn fill(&self, keys: usize, batch_size: usize) -> Result<()> {
         let mut tasks = JoinSet::new();
-        for first in 0..FILLING_CLIENTS {
-            let mut writer = self.clone();
+        for client in 0..FILLING_CLIENTS {
+            let (mut store, puts) = (self.store.clone(), self.puts.clone());
             tasks.spawn(async move {
-                for number in (first..writer.keys).step_by(FILLING_CLIENTS) {
-                    writer.write(number).await?;
+                for first in (client * batch_size..keys).step_by(FILLING_CLIENTS * batch_size) {
+                    let batch =
+                        Vec::from_iter((first..keys.min(first + batch_size)).map(|number| {
+                            let (key, value) = puts.with_key(number as u64);
+                            (key, value.to_owned())
+                        }));
+                    store.write_batch(batch).await?;
                 }
                 Ok(())
             });
@@ -61,8 +85,12 @@ impl<S: Store> Writer<S> {
     }
 }
 
-impl<S: Store> Client for Writer<S> {
+impl<S: Store> Client for StoreClient<S> {
     async fn commit(&mut self) -> Result<()> {
-        self.write(fastrand::usize(..self.keys)).await
+        let (key, value) = self.puts.next();
+        match self.operation {
+            Operation::Propose => self.store.write((key, value.to_owned())).await,
+            Operation::Read => self.store.read(key).await,
+        }
     }
 }

@@ -24,9 +24,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 1
 /// thousand clients.
 const HISTOGRAM_COUNT: usize = 16;
 
-/// The part of a key-value command's size that the key takes. The rest is the value.
-pub(crate) const KEY_BYTES: usize = 16;
-
 /// The parameters that the main benchmark process passes to a process that runs clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Job {
@@ -104,7 +101,11 @@ async fn run_client(
         let outcome = outcome.map(|()| 1).map_err(|error| format!("{error:#}"));
         let now = Instant::now();
         let failed = outcome.is_err();
-        lock(&responses).record(outcome, now - sent_at, window.contains(now));
+        {
+            let mut responses = lock(&responses);
+            responses.record(outcome, now - sent_at, window.contains(now));
+            responses.record_arrival(now, window);
+        }
         if now >= window.end {
             return;
         }

@@ -6,10 +6,12 @@
 //! - [`load`] the closed-loop clients, which run in a separate process
 //! - `key_value` the clients of the other systems' key-value stores
 //! - [`process`] child processes that always stop when the runner does
-//! - [`ratios`] what is compared with what, and the resulting ratios
+//! - [`comparisons`] what is compared with what, and the targets
+//! - [`ratios`] computes the ratios
 //! - [`report`] writes the tables, JSON, plot and metrics
 
-#[cfg(any(feature = "etcd", feature = "nats"))]
+mod comparisons;
+#[cfg(any(feature = "etcd", feature = "hiqlite", feature = "nats"))]
 mod key_value;
 mod load;
 mod ours;
@@ -24,7 +26,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
-/// Compares raft-actor with etcd, NATS JetStream and openraft.
+/// Compares raft-actor with etcd, hiqlite, NATS JetStream and openraft.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -42,6 +44,10 @@ enum Command {
         /// The job as JSON.
         job: String,
     },
+    /// Runs one node of hiqlite.
+    #[cfg(feature = "hiqlite")]
+    #[command(hide = true)]
+    HiqliteNode(peer::hiqlite::NodeOptions),
 }
 
 fn main() -> ExitCode {
@@ -49,6 +55,8 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         None => run::run_comparison(&arguments.run_options),
         Some(Command::Load { job }) => run_job(&job).map(|()| true),
+        #[cfg(feature = "hiqlite")]
+        Some(Command::HiqliteNode(options)) => peer::hiqlite::run_node(&options).map(|()| true),
     };
     bench_common::exit_code("peers", result)
 }

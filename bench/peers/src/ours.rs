@@ -1,15 +1,15 @@
-//! Measures raft-actor: runs `bench` from the main workspace as a user would, and parses its JSON output.
+//! Measures raft-actor and bare databases: runs `bench` as a user would, and parses its JSON output.
 //!
 //! If `bench` is killed, its nodes exit too, because their input pipes close.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{Machine, Row};
 use processes::command;
 use serde::Deserialize;
 
+use crate::comparisons::{Group, Subject};
 use crate::process::{InterruptFlag, Process};
 use crate::run::RunPlan;
 
@@ -29,62 +29,61 @@ impl StoreKind {
     }
 }
 
-/// The way in which raft-actor and its clients are deployed for a measurement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RunMode {
-    /// A key-value store in RocksDB. The clients run in a separate process, whose node joins as a learner.
-    KeyValue,
-    /// No state machine. The clients run in the leader's process.
-    Log,
-    /// No state machine. The callers of `raft_http::Client` run in a separate process.
-    HttpClient,
-    /// Three nodes in one process, with in-memory logs and no network.
-    Memory,
+/// A system that `bench` measures.
+pub(crate) struct RunMode {
+    name: &'static str,
+    arguments: &'static str,
+    /// One line on how the system is run.
+    pub(crate) description: &'static str,
 }
 
-impl RunMode {
-    pub(crate) const ALL: [Self; 4] = [Self::KeyValue, Self::Log, Self::HttpClient, Self::Memory];
+const MODES: &[RunMode] = &[
+    RunMode {
+        name: "ours_rocksdb",
+        arguments: "--state rocksdb --http-client",
+        description: "raft-actor, three processes, state in RocksDB; the clients are in a separate process, and share \
+                      one `raft_http::Client`, which merges their writes into batches",
+    },
+    RunMode {
+        name: "ours_sqlite",
+        arguments: "--state sqlite --http-client",
+        description: "like `ours_rocksdb`, with the SQLite crate",
+    },
+    RunMode {
+        name: "ours_rocksdb_unmerged",
+        arguments: "--state rocksdb --http",
+        description: "like `ours_rocksdb`, but each client has its own connection, and sends one request per command",
+    },
+    RunMode {
+        name: "bare_rocksdb",
+        arguments: "--state rocksdb --bare",
+        description: "three RocksDB databases at once, one thread each, unsynced batches of 1,000 puts; the rate is \
+                      that of each database, and the latency is that of a batch",
+    },
+    RunMode {
+        name: "bare_sqlite",
+        arguments: "--state sqlite --bare",
+        description: "like `bare_rocksdb`, with SQLite in WAL mode and `synchronous = NORMAL`",
+    },
+    RunMode {
+        name: "ours_log",
+        arguments: "",
+        description: "raft-actor, three processes, no state machine; the clients are in the leader's process",
+    },
+    RunMode {
+        name: "ours_http_client",
+        arguments: "--http-client",
+        description: "like `ours_rocksdb`, without a state machine",
+    },
+    RunMode {
+        name: "ours_memory",
+        arguments: "--memory",
+        description: "raft-actor, three nodes and the clients in one process, log in memory",
+    },
+];
 
-    fn bench_arguments(self, plan: &RunPlan) -> Vec<String> {
-        let (store, keys) = (plan.store.name(), plan.keys);
-        let arguments = match self {
-            Self::KeyValue => format!("--store {store} --state rocksdb --keys {keys} --at outside"),
-            Self::Log => format!("--store {store}"),
-            Self::HttpClient => format!("--store {store} --http-client"),
-            Self::Memory => "--memory".to_owned(),
-        };
-        arguments.split(' ').map(str::to_owned).collect()
-    }
-
-    /// Returns the name of this mode in the result tables.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::KeyValue => "ours_key_value",
-            Self::Log => "ours_log",
-            Self::HttpClient => "ours_http_client",
-            Self::Memory => "ours_memory",
-        }
-    }
-
-    /// Returns one line on how raft-actor is run.
-    pub(crate) fn description(self) -> &'static str {
-        match self {
-            Self::KeyValue => {
-                "raft-actor, three processes, a key-value store in RocksDB; each write also returns the previous \
-                 value; the clients are in a separate process, and share the connection of its learner, which keeps a \
-                 fourth copy of the log and the store"
-            }
-            Self::Log => {
-                "raft-actor, three processes, no state machine; the clients are in the leader's process, and need no \
-                 connection"
-            }
-            Self::HttpClient => {
-                "raft-actor, three processes, no state machine; the callers are in a separate process, and use \
-                 `raft_http::Client`, which merges their calls into batches on one connection"
-            }
-            Self::Memory => "raft-actor, three nodes and the clients in one process, log in memory",
-        }
-    }
+pub(crate) fn find_mode(name: &str) -> Option<&'static RunMode> {
+    MODES.iter().find(|mode| mode.name == name)
 }
 
 /// The part of the JSON output of `bench` that the comparison uses.
@@ -97,16 +96,25 @@ pub(crate) struct BenchReport {
 /// Measures raft-actor by running the `bench` program with its data in `folder`.
 pub(crate) fn run_bench(
     plan: &RunPlan,
-    mode: RunMode,
+    mode: &RunMode,
+    subject: Subject,
     folder: &Path,
     interrupted: &InterruptFlag,
 ) -> Result<BenchReport> {
-    let clients: Vec<_> = plan.client_counts.iter().map(usize::to_string).collect();
+    let client_counts = plan.client_counts(subject);
+    let clients: Vec<_> = client_counts.iter().map(usize::to_string).collect();
     let mut command = command(&plan.bench_path);
+    if subject.group != Group::Memory {
+        command.args(["--store", plan.store.name()]);
+    }
+    match subject.group {
+        Group::Reads => command.args(["--reads", "leader"]),
+        _ => command.args(["--payload", &plan.payload_bytes.to_string()]),
+    };
     command
-        .args(mode.bench_arguments(plan))
+        .args(mode.arguments.split_whitespace())
         .args(["--json", "--clients", &clients.join(",")])
-        .args(["--payload", &plan.payload_bytes.to_string()])
+        .args(["--keys", &plan.keys(subject.group).to_string()])
         .args(["--secs", &plan.secs.to_string()])
         .arg("--data")
         .arg(folder)
@@ -114,7 +122,7 @@ pub(crate) fn run_bench(
         // comparison.
         .env("FIGURES_DIR", folder);
     let process = Process::start("bench", command, folder)?;
-    let timeout = Duration::from_secs(60 + plan.client_counts.len() as u64 * (2 * plan.secs + 10));
+    let timeout = plan.timeout(subject.group) * clients.len() as u32;
     let status = process.wait(timeout, interrupted)?;
     // `bench` exits with an error if a request failed, but its report is still valid.
     let report: BenchReport = serde_json::from_str(&process.output()).map_err(|error| {
@@ -122,7 +130,7 @@ pub(crate) fn run_bench(
     })?;
     let counts: Vec<_> = report.rows.iter().map(|row| row.clients).collect();
     ensure!(
-        counts == plan.client_counts,
+        counts == client_counts,
         "bench measured {counts:?} clients instead of {clients:?}"
     );
     Ok(report)

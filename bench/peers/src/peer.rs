@@ -1,10 +1,12 @@
 //! The systems that raft-actor is compared with. Each has a small module that implements a common trait.
 //!
 //! The runner starts a system's servers and then, for each number of clients, a client process that connects to them. A
-//! library has no servers. All its members run in the client process.
+//! system without ports has no servers. All its members run in the client process.
 
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "hiqlite")]
+pub(crate) mod hiqlite;
 #[cfg(feature = "nats")]
 mod nats;
 #[cfg(feature = "openraft")]
@@ -56,7 +58,11 @@ pub(crate) trait System: Sync {
 pub(crate) fn all() -> Vec<&'static dyn System> {
     vec![
         #[cfg(feature = "etcd")]
-        &etcd::Etcd,
+        &etcd::Etcd::Put,
+        #[cfg(feature = "etcd")]
+        &etcd::Etcd::Transactions,
+        #[cfg(feature = "hiqlite")]
+        &hiqlite::Hiqlite,
         #[cfg(feature = "nats")]
         &nats::Nats::KeyValue,
         #[cfg(feature = "nats")]
@@ -89,14 +95,16 @@ fn parse_version(text: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Returns the version of a dependency, from Cargo.lock.
-#[cfg(feature = "openraft")]
+/// Returns the newest version of a dependency in Cargo.lock. hiqlite uses an older openraft than the measured one.
+#[cfg(any(feature = "hiqlite", feature = "openraft"))]
 fn locked_version(krate: &str) -> &'static str {
     let lock = include_str!("../Cargo.lock");
     let name = format!("name = \"{krate}\"");
     lock.lines()
-        .skip_while(|line| *line != name)
-        .find_map(|line| line.strip_prefix("version = \""))
+        .zip(lock.lines().skip(1))
+        .filter(|(line, _)| *line == name)
+        .last()
+        .and_then(|(_, next)| next.strip_prefix("version = \""))
         .map_or("unknown", |rest| rest.trim_end_matches('"'))
 }
 

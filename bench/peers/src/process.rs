@@ -48,6 +48,8 @@ impl Process {
     pub(crate) fn start(name: &str, mut command: Command, folder: &Path) -> Result<Self> {
         let output = Capture::in_memory()?;
         command.stdin(Stdio::null()).stdout(output.stdio()?);
+        // All traffic is local, so no HTTP client may use a proxy from the environment.
+        command.env("NO_PROXY", "127.0.0.1");
         let log = folder.join(format!("{name}.log"));
         let process = processes::Process::logging_to(&log, name, command)?;
         Ok(Self { process, output })

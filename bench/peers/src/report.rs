@@ -5,16 +5,21 @@ use bench_common::{Machine, Rounds, Row, Series, format_tables, median, plot_svg
 use processes::{Measurements, Outcome, measurements_folder, write_measurements};
 use serde::Serialize;
 
-use crate::ours::RunMode;
-use crate::peer::System;
 use crate::ratios::{Ratio, compute_ratios};
-use crate::run::RunPlan;
+use crate::run::{RunPlan, describe};
 
 /// The systems in the plot, with their labels. They all do the same work.
-const PLOTTED_SYSTEMS: [(&str, &str); 3] = [
-    ("ours_key_value", "raft-actor with RocksDB"),
-    ("nats_key_value", "NATS JetStream"),
-    ("etcd", "etcd"),
+const PLOTTED_SYSTEMS: [(&str, &str); 7] = [
+    ("writes.ours_rocksdb", "raft-actor, RocksDB, merged calls"),
+    ("writes.ours_sqlite", "raft-actor, SQLite, merged calls"),
+    (
+        "writes.ours_rocksdb_unmerged",
+        "raft-actor, RocksDB, single requests",
+    ),
+    ("writes.etcd_transactions", "etcd, merged calls"),
+    ("writes.etcd", "etcd, single requests"),
+    ("writes.hiqlite", "hiqlite"),
+    ("writes.nats_key_value", "NATS JetStream"),
 ];
 
 /// The description of a measured system.
@@ -31,6 +36,8 @@ pub(crate) struct Report {
     machine: Machine,
     payload: usize,
     keys: usize,
+    large_keys: usize,
+    secs: u64,
     store: &'static str,
     rounds: usize,
     systems: Vec<SystemInfo>,
@@ -41,35 +48,32 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(
-        machine: Machine,
-        plan: &RunPlan,
-        peers: &[&dyn System],
-        rounds: &Rounds,
-    ) -> Self {
-        let ours = RunMode::ALL.into_iter().map(|mode| SystemInfo {
-            name: mode.name(),
-            what: mode.description().to_owned(),
-        });
-        let theirs = peers.iter().map(|peer| SystemInfo {
-            name: peer.name(),
-            what: peer.description(),
-        });
-        let with_results = |system: SystemInfo| {
-            let line = Series::new(system.name, rounds.rows(|group| group == system.name));
-            (!line.cells.is_empty()).then_some((system, line))
-        };
-        let (systems, lines) = ours.chain(theirs).filter_map(with_results).unzip();
+    pub(crate) fn new(machine: Machine, plan: &RunPlan, rounds: &Rounds) -> Self {
+        let (mut systems, mut lines) = (Vec::<SystemInfo>::new(), Vec::new());
+        for subject in plan.subjects() {
+            let name = subject.name();
+            let line = Series::new(&name, rounds.rows(|group| group == name));
+            if line.cells.is_empty() {
+                continue;
+            }
+            lines.push(line);
+            let name = subject.system;
+            if systems.iter().all(|system| system.name != name) {
+                systems.extend(describe(name).map(|what| SystemInfo { name, what }));
+            }
+        }
         let foreign = || rounds.rows(|_| true).map(Row::unrelated_cpu_share);
         Self {
             machine,
             payload: plan.payload_bytes,
             keys: plan.keys,
+            large_keys: plan.large_keys,
+            secs: plan.secs,
             store: plan.store.name(),
             rounds: plan.round_count,
             systems,
             lines,
-            ratios: compute_ratios(rounds, &plan.client_counts),
+            ratios: compute_ratios(rounds, plan),
             foreign: median(foreign()).zip(foreign().reduce(f64::max)),
         }
     }
@@ -79,14 +83,24 @@ impl Report {
         let mut figures = Measurements::new("peers");
         for ratio in &self.ratios {
             let name = format!("{}.{}_{}", ratio.ours, ratio.peer, ratio.clients);
-            figures.add_without_limit(&name, ratio.median.unwrap_or(f64::NAN), "ratio");
+            let rounded =
+                |ratio: Option<f64>| ratio.map_or(f64::NAN, |it| (it * 1e3).round() / 1e3);
+            let (rate, pause) = (rounded(ratio.median), rounded(ratio.pause));
+            match ratio.target {
+                Some(target) => figures.add_with_target(&name, rate, "ratio", None, target),
+                None => figures.add_without_limit(&name, rate, "ratio"),
+            }
+            if ratio.peer == "etcd" && ratio.pause.is_some() {
+                // For pauses, the target is a maximum.
+                figures.add_with_target(&format!("{name}_pause"), pause, "ratio", None, 1.0);
+            }
         }
         let missing = self
             .ratios
             .iter()
             .map(|ratio| self.rounds - ratio.of_rounds.len());
         figures.add_at_most("missing_ratios", missing.sum::<usize>(), "count", 0);
-        let ours = rounds.rows(|group| group.starts_with("ours_"));
+        let ours = rounds.rows(|group| group.contains(".ours_"));
         let errors: u64 = ours.map(|row| row.measured.errors).sum();
         figures.add_at_most("our_errors", errors, "count", 0);
         figures
@@ -125,11 +139,12 @@ impl Report {
 
     fn render_markdown(&self) -> String {
         let (payload, rounds, machine) = (self.payload, self.rounds, &self.machine);
-        let (keys, store) = (self.keys, self.store);
+        let (keys, large_keys, store, secs) = (self.keys, self.large_keys, self.store, self.secs);
         let plural = if rounds == 1 { "" } else { "s" };
         let mut text = format!(
             "All on one machine and one disk, alternating with raft-actor; {payload} bytes, closed loop, medians of \
-             {rounds} round{plural}.\nThe key-value stores have {keys} keys, and each command overwrites a random one. \
+             {rounds} round{plural} of {secs} s.\nThe key-value stores have {keys} keys ({large_keys} in the group \
+             `million`), and each request overwrites or reads a random key. \
              raft-actor's log store is {store}.\nMachine: {machine}\n"
         );
         if let Some((median, max)) = self.foreign {
@@ -142,7 +157,8 @@ impl Report {
         for system in &self.systems {
             text += &format!("- `{}`: {}\n", system.name, system.what);
         }
-        text += "\n| ratio of commits/s | clients | median | range of the rounds |\n|---|---|---|---|\n";
+        text += "\n| ratio of commits/s | clients | median | range of the rounds | target | ratio of pauses |\n\
+                 |---|---|---|---|---|---|\n";
         text.extend(self.ratios.iter().map(ratio_line));
         text
     }
@@ -156,8 +172,10 @@ fn ratio_line(ratio: &Ratio) -> String {
         [min, .., max] => format!("{min:.2} to {max:.2}"),
         _ => String::new(),
     };
+    let [target, pause] = [ratio.target, ratio.pause]
+        .map(|value| value.map_or(String::new(), |value| format!("{value:.2}")));
     format!(
-        "| {} / {} | {} | {median} | {range} |\n",
+        "| {} / {} | {} | {median} | {range} | {target} | {pause} |\n",
         ratio.ours, ratio.peer, ratio.clients
     )
 }
@@ -165,14 +183,19 @@ fn ratio_line(ratio: &Ratio) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ours::StoreKind;
+    use crate::comparisons::Group;
+    use crate::run::tests::plan;
 
     /// Returns three rounds with 64 clients, in which etcd has the given rates. The machine is ten times slower in the
     /// second round, and the third has an outlier.
     fn rounds_with_etcd(etcd: [u64; 3]) -> Rounds {
         let mut rounds = Rounds::default();
         let ours = [12_000, 1_300, 90_000];
-        for (group, rates) in [("ours_key_value", ours), ("ours_log", ours), ("etcd", etcd)] {
+        for (group, rates) in [
+            ("writes.ours_rocksdb", ours),
+            ("writes.ours_sqlite", ours),
+            ("writes.etcd", etcd),
+        ] {
             for (round, commits_per_s) in rates.into_iter().enumerate() {
                 let row = Row {
                     clients: 64,
@@ -186,16 +209,7 @@ mod tests {
     }
 
     fn report(rounds: &Rounds) -> Report {
-        let plan = RunPlan {
-            bench_path: "bench".into(),
-            round_count: 3,
-            secs: 1,
-            client_counts: vec![64],
-            store: StoreKind::Segments,
-            payload_bytes: 256,
-            keys: 10,
-        };
-        Report::new(Machine::default(), &plan, &[], rounds)
+        Report::new(Machine::default(), &plan(&[Group::Writes]), rounds)
     }
 
     fn outcome(rounds: &Rounds) -> Outcome {
@@ -205,7 +219,7 @@ mod tests {
     #[test]
     fn a_ratio_is_the_median_of_the_ratios_of_the_rounds() {
         let text = report(&rounds_with_etcd([1_000, 100, 1_000])).render_markdown();
-        let expected = "| ours_key_value / etcd | 64 | 13.00 | 12.00 to 90.00 |";
+        let expected = "| writes.ours_rocksdb / etcd | 64 | 13.00 | 12.00 to 90.00 | 2.50 |";
         assert!(text.contains(expected), "{text}");
         assert!(!text.contains("nats"), "{text}");
     }
@@ -218,7 +232,7 @@ mod tests {
 
     #[test]
     fn only_errors_of_raft_actor_fail_the_run() {
-        for (group, passes) in [("etcd", true), ("ours_log", false)] {
+        for (group, passes) in [("writes.etcd", true), ("writes.ours_sqlite", false)] {
             let mut rounds = rounds_with_etcd([100; 3]);
             let trial = rounds.trials.iter_mut().find(|trial| trial.group == group);
             trial.unwrap().rows[0].measured.errors = 1;

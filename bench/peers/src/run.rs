@@ -10,28 +10,38 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bench_common::{
-    Machine, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder, current_executable,
-    target_folder,
+    KEY_BYTES, Machine, Operation, RetryPolicy, Rounds, Row, Trial, Workload, create_data_folder,
+    current_executable, target_folder,
 };
 use processes::{command, free_ports};
 
-use crate::load::{Job, KEY_BYTES};
-use crate::ours::{self, RunMode, StoreKind};
-use crate::peer::{self, START_TIMEOUT, System};
+use crate::comparisons::{COMPARISONS, Group, Subject};
+use crate::load::Job;
+use crate::ours::{self, StoreKind};
+use crate::peer::{self, START_TIMEOUT};
 use crate::process::{InterruptFlag, Process};
-use crate::ratios::COMPARISONS;
 use crate::report::Report;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
+    /// The groups of comparisons to run.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "writes,reads,million,log,memory"
+    )]
+    only: Vec<Group>,
+    /// The limit on attempts for a measurement that other processes disturb.
+    #[arg(long, default_value_t = 3)]
+    attempts: usize,
     /// How many times each system is measured [default: 3, with --quick 1].
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds per measurement, after a warm-up that is a third as long [default: 3, with --quick 1].
+    /// Seconds per measurement, after a warm-up of at most 2 s [default: 20, with --quick 1].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     secs: Option<u64>,
-    /// The numbers of concurrent clients.
-    #[arg(long, value_delimiter = ',', default_value = "1,64,1024")]
+    /// The numbers of concurrent clients [default: 1,64,1024; 64 for `reads`; 1024 for `million`].
+    #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// The size of each command in bytes. In a key-value store, this includes the key.
     #[arg(long, default_value_t = 256)]
@@ -39,8 +49,11 @@ pub(crate) struct Options {
     /// The number of keys in the key-value stores.
     #[arg(long, default_value_t = 10_000)]
     keys: usize,
+    /// The number of keys in the group `million` [default: 1000000, with --quick 20000].
+    #[arg(long)]
+    large_keys: Option<usize>,
     /// The log store of raft-actor.
-    #[arg(long, default_value = "segments")]
+    #[arg(long, default_value = "rocksdb")]
     store: StoreKind,
     /// Run one round of short measurements.
     #[arg(long)]
@@ -60,15 +73,22 @@ pub(crate) struct RunPlan {
     pub(crate) bench_path: PathBuf,
     pub(crate) round_count: usize,
     pub(crate) secs: u64,
+    /// Empty if each group uses its default.
     pub(crate) client_counts: Vec<usize>,
     pub(crate) store: StoreKind,
     pub(crate) payload_bytes: usize,
     pub(crate) keys: usize,
+    pub(crate) large_keys: usize,
+    pub(crate) groups: Vec<Group>,
 }
 
 impl RunPlan {
     fn new(options: &Options) -> Result<Self> {
-        let (rounds, secs) = if options.quick { (1, 1) } else { (3, 3) };
+        let (rounds, secs, large_keys) = if options.quick {
+            (1, 1, 20_000)
+        } else {
+            (3, 20, 1_000_000)
+        };
         let default_bench = target_folder()?.join("../release/bench");
         let plan = Self {
             bench_path: ours::find_bench(options.bench.as_ref().unwrap_or(&default_bench))?,
@@ -78,51 +98,77 @@ impl RunPlan {
             store: options.store,
             payload_bytes: options.payload,
             keys: options.keys,
+            large_keys: options.large_keys.unwrap_or(large_keys),
+            groups: options.only.clone(),
         };
         ensure!(
-            plan.client_counts.iter().min() > Some(&0),
+            !plan.client_counts.contains(&0),
             "at least one client is required"
         );
         ensure!(plan.round_count > 0, "at least one round is required");
-        ensure!(plan.keys > 0, "at least one key is required");
+        ensure!(
+            plan.keys > 0 && plan.large_keys > 0,
+            "at least one key is required"
+        );
         ensure!(
             plan.payload_bytes > KEY_BYTES,
             "the payload must be larger than a key of {KEY_BYTES} bytes"
         );
+        ensure!(
+            !plan.subjects().is_empty(),
+            "the selected groups compare with none of the selected peers"
+        );
         Ok(plan)
     }
-}
 
-/// What one group of measurements runs.
-#[derive(Clone, Copy)]
-enum Subject {
-    Ours(RunMode),
-    Peer(&'static dyn System),
-}
+    pub(crate) fn client_counts(&self, subject: Subject) -> Vec<usize> {
+        let mut counts = match subject.group {
+            _ if !self.client_counts.is_empty() => self.client_counts.clone(),
+            Group::Reads => vec![64],
+            Group::Million => vec![1_024],
+            _ => vec![1, 64, 1_024],
+        };
+        // A single client has no concurrent calls to merge.
+        counts.retain(|count| *count > 1 || subject.system != "etcd_transactions");
+        // hiqlite answers many clients in bursts, and a short measurement can fall between two bursts.
+        counts.retain(|count| *count <= 64 || self.secs >= 10 || subject.system != "hiqlite");
+        counts
+    }
 
-impl Subject {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Ours(mode) => mode.name(),
-            Self::Peer(system) => system.name(),
+    pub(crate) fn keys(&self, group: Group) -> usize {
+        match group {
+            Group::Million => self.large_keys,
+            _ => self.keys,
         }
     }
-}
 
-/// Returns what the comparisons with the systems of this build need, each once.
-fn measurement_order() -> Vec<Subject> {
-    let mut order: Vec<Subject> = Vec::new();
-    for (mode, peer) in COMPARISONS {
-        let Ok(system) = peer::find_system(peer) else {
-            continue;
-        };
-        for subject in [Subject::Peer(system), Subject::Ours(mode)] {
-            if order.iter().all(|earlier| earlier.name() != subject.name()) {
+    /// Returns the time limit for starting a system, filling it, and making one measurement.
+    pub(crate) fn timeout(&self, group: Group) -> Duration {
+        Duration::from_secs(90 + self.secs + self.keys(group) as u64 / 1_000)
+    }
+
+    /// Returns what the selected comparisons with the systems of this build need, each once, in the order of a round.
+    pub(crate) fn subjects(&self) -> Vec<Subject> {
+        let selected = COMPARISONS.iter().filter(|comparison| {
+            let Subject { group, system } = comparison.peer;
+            self.groups.contains(&group) && describe(system).is_some()
+        });
+        let mut order = Vec::new();
+        for subject in selected.flat_map(|comparison| [comparison.peer, comparison.ours]) {
+            if !order.contains(&subject) {
                 order.push(subject);
             }
         }
+        order
     }
-    order
+}
+
+/// Returns one line on how a system is run, or `None` if this build lacks the system.
+pub(crate) fn describe(system: &str) -> Option<String> {
+    match ours::find_mode(system) {
+        Some(mode) => Some(mode.description.to_owned()),
+        None => Some(peer::find_system(system).ok()?.description()),
+    }
 }
 
 /// Runs the comparison. Returns whether every measurement was made and no request to raft-actor failed.
@@ -139,8 +185,8 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
         peer::program_version(program).with_context(|| format!("{program} is not installed"))?;
     }
 
-    let subjects = measurement_order();
-    let names = Vec::from_iter(subjects.iter().map(|subject| subject.name().to_owned()));
+    let subjects = plan.subjects();
+    let names = Vec::from_iter(subjects.iter().map(|subject| subject.name()));
     let mut runner = SystemRunner {
         plan: &plan,
         data_folder: folder.join("peers-data"),
@@ -149,7 +195,7 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
     };
     let mut repeater = RetryPolicy {
         max_unrelated_cpu_share: 0.15,
-        max_attempts: 3,
+        max_attempts: options.attempts,
         pause_budget: Duration::ZERO,
     };
     let mut rounds = Rounds::resume(
@@ -167,7 +213,7 @@ pub(crate) fn run_comparison(options: &Options) -> Result<bool> {
         Ok(trial)
     })?;
 
-    let passed = Report::new(runner.machine, &plan, &systems, &rounds).write(&rounds)?;
+    let passed = Report::new(runner.machine, &plan, &rounds).write(&rounds)?;
     rounds.delete_saved_trials()?;
     Ok(passed)
 }
@@ -190,10 +236,10 @@ impl SystemRunner<'_> {
         remove_folder(&self.data_folder)?;
         let data = create_data_folder(Some(&self.data_folder))?;
         let mut trial = Trial::new(Vec::new());
-        let outcome = match subject {
-            Subject::Ours(mode) => ours::run_bench(self.plan, mode, &data, &self.interrupted)
+        let outcome = match ours::find_mode(subject.system) {
+            Some(mode) => ours::run_bench(self.plan, mode, subject, &data, &self.interrupted)
                 .map(|report| (trial.rows, self.machine) = (report.rows, report.machine)),
-            Subject::Peer(system) => self.measure_other_system(system, &mut trial.rows),
+            None => self.measure_other_system(subject, &mut trial.rows),
         };
         remove_folder(&data)?;
         // An interruption by a signal must not be saved as a failure of the measured system.
@@ -203,13 +249,14 @@ impl SystemRunner<'_> {
     }
 
     /// Starts the system's servers and measures each number of clients, even if an earlier measurement has failed.
-    fn measure_other_system(&self, system: &dyn System, rows: &mut Vec<Row>) -> Result<()> {
+    fn measure_other_system(&self, subject: Subject, rows: &mut Vec<Row>) -> Result<()> {
+        let system = peer::find_system(subject.system)?;
         let mut job = Job {
             peer: system.name().to_owned(),
             folder: self.data_folder.clone(),
             ports: free_ports(system.ports())?,
-            embedded: system.program().is_none(),
-            keys: self.plan.keys,
+            embedded: system.ports() == 0,
+            keys: self.plan.keys(subject.group),
             ..Job::default()
         };
         let mut servers = Vec::new();
@@ -222,12 +269,15 @@ impl SystemRunner<'_> {
         }
         job.server_pids = servers.iter().map(Process::pid).collect();
         let mut outcome = Ok(());
-        for clients in &self.plan.client_counts {
+        for clients in self.plan.client_counts(subject) {
             self.interrupted.fail_if_set()?;
             job.load =
-                Workload::proposals(*clients, self.plan.payload_bytes, self.plan.secs * 1_000);
+                Workload::proposals(clients, self.plan.payload_bytes, self.plan.secs * 1_000);
+            if subject.group == Group::Reads {
+                job.load.operation = Operation::Read;
+            }
             job.filled = !rows.is_empty();
-            match self.run_job(&job) {
+            match self.run_job(&job, self.plan.timeout(subject.group)) {
                 Ok(row) => rows.push(row),
                 Err(error) => outcome = Err(error.context(format!("{clients} clients"))),
             }
@@ -236,11 +286,10 @@ impl SystemRunner<'_> {
     }
 
     /// Runs the client process, and returns its result.
-    fn run_job(&self, job: &Job) -> Result<Row> {
+    fn run_job(&self, job: &Job, timeout: Duration) -> Result<Row> {
         let mut command = command(current_executable()?);
         command.args(["load", &serde_json::to_string(job)?]);
         let load = Process::start("load", command, &job.folder)?;
-        let timeout = job.load.duration() + Duration::from_secs(60);
         let status = load.wait(timeout, &self.interrupted)?;
         ensure!(
             status.success(),
@@ -259,19 +308,44 @@ fn remove_folder(path: &Path) -> Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use clap::ValueEnum as _;
+
     use super::*;
 
-    #[test]
-    fn every_system_is_measured_once() {
-        let order = measurement_order();
-        for system in peer::all() {
-            let name = system.name();
-            let count = order
-                .iter()
-                .filter(|subject| subject.name() == name)
-                .count();
-            assert_eq!(count, 1, "{name}");
+    pub(crate) fn plan(groups: &[Group]) -> RunPlan {
+        RunPlan {
+            bench_path: "bench".into(),
+            round_count: 3,
+            secs: 1,
+            client_counts: vec![64],
+            store: StoreKind::Rocksdb,
+            payload_bytes: 256,
+            keys: 10,
+            large_keys: 100,
+            groups: groups.to_vec(),
         }
+    }
+
+    #[test]
+    fn every_system_is_measured() {
+        let subjects = plan(Group::value_variants()).subjects();
+        for name in peer::all().iter().map(|system| system.name()) {
+            assert!(
+                subjects.iter().any(|subject| subject.system == name),
+                "{name}"
+            );
+        }
+    }
+
+    #[cfg(feature = "etcd")]
+    #[test]
+    fn each_system_of_a_selected_group_is_measured_once() {
+        let subjects = plan(&[Group::Reads]).subjects();
+        let names = Vec::from_iter(subjects.into_iter().map(Subject::name));
+        assert_eq!(
+            names,
+            ["reads.etcd", "reads.ours_rocksdb", "reads.ours_sqlite"]
+        );
     }
 }

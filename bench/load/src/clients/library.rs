@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::Result;
-use bench_common::{MeasurementWindow, Responses};
+use bench_common::{MeasurementWindow, Operation, Responses, Workload};
 use raft_http::{Client, Command};
 
 use super::closed::PAUSE_AFTER_ERROR;
@@ -14,7 +14,7 @@ use crate::commands::Commands;
 /// Runs one task for each caller until `window` ends. All tasks run on the current thread.
 pub(crate) fn run_with_library(
     server: SocketAddr,
-    callers: usize,
+    workload: Workload,
     commands: &Commands,
     window: MeasurementWindow,
 ) -> Result<Responses> {
@@ -25,9 +25,10 @@ pub(crate) fn run_with_library(
         let client = Client::new([server])?;
         let responses = Arc::new(Mutex::new(Responses::new()?));
         let mut tasks = tokio::task::JoinSet::new();
-        for _ in 0..callers {
+        for _ in 0..workload.concurrency() {
             tasks.spawn(call(
                 client.clone(),
+                workload.operation,
                 commands.clone(),
                 window,
                 Arc::clone(&responses),
@@ -40,8 +41,26 @@ pub(crate) fn run_with_library(
     })
 }
 
+async fn send(client: &Client, operation: Operation, commands: &Commands) -> Result<()> {
+    match (commands, operation) {
+        (Commands::Bytes(bytes), _) => drop(client.propose(bytes.next()).await?),
+        (Commands::Puts(puts), Operation::Propose) => {
+            client.propose(Command::of(&puts.next())?).await?;
+        }
+        (Commands::Puts(puts), Operation::Read) => {
+            client
+                .query(&puts.next().0)
+                .await?
+                .value
+                .parse::<String>()?;
+        }
+    }
+    Ok(())
+}
+
 async fn call(
     client: Client,
+    operation: Operation,
     commands: Commands,
     window: MeasurementWindow,
     responses: Arc<Mutex<Responses>>,
@@ -51,15 +70,9 @@ async fn call(
         if sent_at >= window.end {
             return;
         }
-        let outcome = match &commands {
-            Commands::Bytes(bytes) => client.propose(bytes.next()).await,
-            Commands::Puts(puts) => match Command::of(&puts.next()) {
-                Ok(command) => client.propose(command).await,
-                Err(error) => Err(error),
-            },
-        };
+        let outcome = send(&client, operation, &commands).await;
         let (now, failed) = (Instant::now(), outcome.is_err());
-        let outcome = outcome.map(|_| 1).map_err(|error| error.to_string());
+        let outcome = outcome.map(|()| 1).map_err(|error| error.to_string());
         {
             let mut responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
             responses.record(outcome, now - sent_at, window.contains(now));

@@ -9,11 +9,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::stream::{Config, StorageType};
 use async_nats::jetstream::{self, kv};
-use bytes::Bytes;
 use processes::{CommandGenerator, command};
 
 use super::{MeasurementFuture, System, program_version, retry};
-use crate::key_value::{self, Store};
+use crate::key_value::{self, Put, Store};
 use crate::load::{Client, Job, run_closed_loop};
 
 const NODE_COUNT: usize = 3;
@@ -160,8 +159,8 @@ async fn find_leader_port(kind: Nats, ports: &[u16]) -> Result<u16> {
 }
 
 impl Store for kv::Store {
-    async fn write(&mut self, key: String, value: Bytes) -> Result<()> {
-        self.put(key, value).await?;
+    async fn write(&mut self, (key, value): Put) -> Result<()> {
+        self.put(key, value.into()).await?;
         Ok(())
     }
 }

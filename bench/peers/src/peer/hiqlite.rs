@@ -1,0 +1,139 @@
+//! hiqlite: three processes of this program, and the remote client.
+//!
+//! By default, hiqlite acknowledges a write before its log is synced. `LogSync::Immediate` gives it the durability of the
+//! other systems. All other settings that affect speed have their defaults.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use bench_common::{SQL_PUT, SQL_SCHEMA, current_executable};
+use hiqlite::{Client, LogSync, Node, NodeConfig, Params};
+use processes::command;
+
+use super::{MeasurementFuture, System, locked_version, retry};
+use crate::key_value::{self, Put, Store};
+use crate::load::Job;
+
+const NODES: usize = 3;
+const HOST: &str = "127.0.0.1";
+/// hiqlite requires a secret of at least 16 characters.
+const SECRET: &str = "only-for-this-benchmark";
+
+pub(super) struct Hiqlite;
+
+impl System for Hiqlite {
+    fn name(&self) -> &'static str {
+        "hiqlite"
+    }
+
+    fn description(&self) -> String {
+        let version = locked_version("hiqlite");
+        format!(
+            "hiqlite {version}, three processes, `LogSync::Immediate`, which is not its default; the clients are in a \
+             separate process, and share one remote client, which sends each statement by itself"
+        )
+    }
+
+    fn ports(&self) -> usize {
+        2 * NODES
+    }
+
+    fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>> {
+        let server = |id: usize| {
+            let mut command = command(current_executable()?);
+            command
+                .args(["hiqlite-node", &id.to_string()])
+                .arg(folder.join(format!("hiqlite{id}")))
+                .args(ports.iter().map(u16::to_string));
+            Ok(command)
+        };
+        (1..=NODES).map(server).collect()
+    }
+
+    fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a> {
+        Box::pin(async move {
+            let nodes = job.ports[..NODES]
+                .iter()
+                .map(|port| format!("{HOST}:{port}"));
+            let client = Client::remote(
+                nodes.collect(),
+                false,
+                false,
+                SECRET.to_owned(),
+                false,
+                None,
+            )
+            .await?;
+            retry("hiqlite's voters", || check_voters(&client)).await?;
+            if !job.filled {
+                client.execute(SQL_SCHEMA, Params::new()).await?;
+            }
+            key_value::measure(client, job).await
+        })
+    }
+}
+
+/// The first node starts as the only voter, and accepts writes before the other nodes have joined.
+async fn check_voters(client: &Client) -> Result<()> {
+    let voters = client
+        .metrics_db()
+        .await?
+        .membership_config
+        .voter_ids()
+        .count();
+    ensure!(voters == NODES, "only {voters} nodes have joined");
+    Ok(())
+}
+
+impl Store for Client {
+    async fn write(&mut self, put: Put) -> Result<()> {
+        let rows = self.execute(SQL_PUT, params(put)).await?;
+        ensure!(rows == 1, "{rows} rows have changed");
+        Ok(())
+    }
+
+    async fn write_batch(&mut self, puts: Vec<Put>) -> Result<()> {
+        let statements = Vec::from_iter(puts.into_iter().map(|put| (SQL_PUT, params(put))));
+        for result in self.txn(statements).await? {
+            result?;
+        }
+        Ok(())
+    }
+}
+
+fn params((key, value): Put) -> Params {
+    vec![key.into(), value.into()]
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeOptions {
+    id: u64,
+    folder: PathBuf,
+    /// The client ports of all nodes, followed by their Raft ports.
+    #[arg(num_args = 2 * NODES, required = true)]
+    ports: Vec<u16>,
+}
+
+/// Runs a node until the process is killed.
+#[tokio::main]
+pub(crate) async fn run_node(options: &NodeOptions) -> Result<()> {
+    let node = |index: usize| Node {
+        id: index as u64 + 1,
+        addr_api: format!("{HOST}:{}", options.ports[index]),
+        addr_raft: format!("{HOST}:{}", options.ports[NODES + index]),
+    };
+    let config = NodeConfig {
+        node_id: options.id,
+        nodes: (0..NODES).map(node).collect(),
+        listen_addr_api: HOST.into(),
+        listen_addr_raft: HOST.into(),
+        data_dir: options.folder.display().to_string().into(),
+        wal_sync: LogSync::Immediate,
+        secret_raft: SECRET.to_owned(),
+        secret_api: SECRET.to_owned(),
+        ..NodeConfig::default()
+    };
+    let _node = hiqlite::start_node(config).await?;
+    std::future::pending().await
+}
