@@ -149,12 +149,17 @@ impl Pool {
     }
 
     /// Makes new reads wait for at most `time`, and returns whether the running reads have ended within that time.
-    pub(crate) fn pause_reads(&self, time: Duration) -> bool {
+    /// If so, new reads keep waiting until [`resume_reads`](Self::resume_reads), but for at most `extension`.
+    pub(crate) fn pause_reads(&self, time: Duration, extension: Duration) -> bool {
         let mut state = self.lock();
         state.paused_until = Some(Instant::now() + time);
         let waited =
             (self.changed).wait_timeout_while(state, time, |it| it.running > 0 && !it.is_closed);
-        waited.is_ok_and(|(state, _)| state.running == 0)
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        if state.running == 0 {
+            state.paused_until = Some(Instant::now() + extension);
+        }
+        state.running == 0
     }
 
     pub(crate) fn resume_reads(&self) {

@@ -3,8 +3,8 @@
 //! SQLite restarts its WAL only if a transaction begins when all pages are copied and no query reads them. Under load,
 //! neither happens by itself:
 //!
-//! - The writer adds pages while the thread copies. So the thread makes several passes, and each pass delays new
-//!   transactions twice as long as the previous pass, until the thread has caught up.
+//! - The writer adds pages while the thread copies. So the thread makes several passes. In each pass, the writer may add
+//!   half as much as in the previous pass, and it waits during the last pass.
 //! - Queries overlap. So when the WAL is too large, new reads wait until the running ones have ended and the WAL is
 //!   copied. If that takes too long, the thread gives up, and allows twice the time when the WAL has grown by half.
 //!
@@ -15,7 +15,7 @@
 use std::fs::File;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
@@ -32,7 +32,8 @@ const COPY_BYTES: u64 = 16 << 20;
 /// If a query has prevented the restart, the thread tries again after this growth or this time.
 const RETRY_BYTES: u64 = 4 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const FIRST_WRITE_DELAY: Duration = Duration::from_millis(10);
+/// A pass is the last one if the writer could add less than this meanwhile.
+const MIN_GROWTH_BYTES: u64 = 3 << 20;
 /// The size of the WAL at which new reads first wait, and the longest time for which they then wait.
 const FIRST_READ_PAUSE: (u64, Duration) = (32 << 20, Duration::from_secs(1));
 const MAX_READ_PAUSE: Duration = Duration::from_secs(8);
@@ -52,21 +53,21 @@ struct Shared {
 #[derive(Default)]
 struct State {
     wal: Progress,
-    /// How long a transaction waits for the thread before it begins.
-    write_delay: Duration,
+    /// While the thread works, no transaction begins if the WAL has at least this size.
+    max_bytes: Option<u64>,
     is_writing: bool,
     is_closed: bool,
     error: Option<String>,
 }
 
 /// What has happened since the last restart of the WAL.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Progress {
     bytes: u64,
     synced_bytes: u64,
     copied_bytes: u64,
     retry_at_bytes: u64,
-    /// Replaces [`FIRST_READ_PAUSE`] after the first pause.
+    /// Replaces [`FIRST_READ_PAUSE`] after a pause has failed.
     next_read_pause: Option<(u64, Duration)>,
 }
 
@@ -101,6 +102,7 @@ impl WalCopier {
         db.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
         let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
+        db.busy_timeout(Duration::ZERO)?;
         let (shared, page_bytes) = (Arc::<Shared>::default(), u64::from(page_bytes));
         let for_hook = Arc::clone(&shared);
         writer.wal_hook(Some(move |_: &mut Wal, pages| {
@@ -111,9 +113,14 @@ impl WalCopier {
             wal.bytes = bytes;
             Ok(())
         }))?;
+        // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
+        let wal_file = File::options().write(true).open(&pool.wal)?;
+        // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.
+        if wal_file.metadata()?.len() > 0 && checkpoint(&db, "TRUNCATE")? {
+            wal_file.sync_all()?;
+        }
         let worker = Worker {
-            // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
-            wal_file: File::options().write(true).open(&pool.wal)?,
+            wal_file,
             shared: Arc::clone(&shared),
             db,
             pool,
@@ -123,13 +130,10 @@ impl WalCopier {
         Ok(Self { shared, thread })
     }
 
-    /// Waits briefly if the thread is catching up, and fails if the thread has failed.
+    /// Waits if the thread has to catch up, and fails if the thread has failed.
     pub(crate) fn before_transaction(&self) -> Result<(), Fatal> {
-        let (began, mut state) = (Instant::now(), self.shared.lock());
-        while let Some(left) = state.write_delay.checked_sub(began.elapsed()) {
-            drop(state);
-            state = self.shared.wait_until(left, |it| it.write_delay.is_zero());
-        }
+        let has_room = |it: &State| it.max_bytes.is_none_or(|max| it.wal.bytes < max);
+        let mut state = self.shared.wait_until(Duration::MAX, has_room);
         state.is_writing = true;
         state
             .error
@@ -140,7 +144,7 @@ impl WalCopier {
     pub(crate) fn after_transaction(&self) {
         let mut state = self.shared.lock();
         state.is_writing = false;
-        if state.wal.needs_sync() || !state.write_delay.is_zero() {
+        if state.wal.needs_sync() || state.max_bytes == Some(0) {
             self.shared.changed.notify_all();
         }
     }
@@ -180,6 +184,7 @@ impl Worker {
                 continue;
             }
             wal.synced_bytes = wal.bytes;
+            state.max_bytes = Some(wal.bytes + COPY_BYTES / 2);
             drop(state);
             let result = match must_copy {
                 true => self.catch_up().map_err(Fatal::from),
@@ -187,7 +192,7 @@ impl Worker {
             };
             self.pool.resume_reads();
             let mut state = self.shared.lock();
-            state.write_delay = Duration::ZERO;
+            state.max_bytes = None;
             state.error = result
                 .err()
                 .map(|why| format!("cannot copy the WAL into the database: {why}"));
@@ -197,58 +202,69 @@ impl Worker {
 
     /// Copies the WAL until the next transaction can restart it, or a query prevents that.
     fn catch_up(&self) -> rusqlite::Result<()> {
-        let read_pause = self.next_read_pause();
-        let mut can_continue = self.copy()?;
-        if let Some(time) = read_pause {
-            can_continue = self.pool.pause_reads(time);
+        let wal = self.shared.lock().wal;
+        let (pause_at_bytes, pause) = wal.next_read_pause.unwrap_or(FIRST_READ_PAUSE);
+        let mut growth = (wal.bytes / 2).max(MIN_GROWTH_BYTES);
+        let mut has_copied = self.copy(growth)?;
+        if wal.bytes > pause_at_bytes {
+            self.limit_writer(None);
+            has_copied = self.pool.pause_reads(pause, MAX_READ_PAUSE);
         }
-        let mut delay = FIRST_WRITE_DELAY;
-        while can_continue {
-            self.shared.lock().write_delay = delay;
-            // Starting between two transactions gives this pass the chance to be the last one.
-            let state = self.shared.wait_until(Duration::MAX, |it| !it.is_writing);
-            if state.is_closed || state.wal.bytes <= COPY_BYTES.max(state.wal.copied_bytes) {
-                break;
+        while has_copied && growth >= MIN_GROWTH_BYTES {
+            let now = self.shared.lock().wal;
+            growth = (growth / 2).min(now.bytes - now.copied_bytes);
+            has_copied = now.bytes < wal.bytes || self.copy(growth)?;
+        }
+        if wal.bytes > pause_at_bytes && !has_copied && !self.pool.is_closed() {
+            let wal = &mut self.shared.lock().wal;
+            let next = (wal.bytes + wal.bytes / 2, (2 * pause).min(MAX_READ_PAUSE));
+            if wal.next_read_pause.replace(next).is_some() {
+                tracing::warn!(
+                    bytes = wal.bytes,
+                    "the database's WAL keeps growing because of a long read: end or split that read"
+                );
             }
-            drop(state);
-            (can_continue, delay) = (self.copy()?, delay.saturating_mul(2));
         }
         Ok(())
     }
 
-    /// Returns how long new reads may wait, if the WAL is large enough for that.
-    fn next_read_pause(&self) -> Option<Duration> {
-        let wal = &mut self.shared.lock().wal;
-        let pause = wal.next_read_pause.unwrap_or(FIRST_READ_PAUSE);
-        let (bytes, time) = (wal.bytes > pause.0).then_some((wal.bytes, pause.1))?;
-        if pause != FIRST_READ_PAUSE {
-            tracing::warn!(
-                bytes,
-                "the database's WAL keeps growing because of a long read: end or split that read"
-            );
+    /// Makes one pass, during which the writer may add `growth` bytes. Returns whether all earlier pages were copied.
+    fn copy(&self, growth: u64) -> rusqlite::Result<bool> {
+        let mut bytes = self.shared.lock().wal.bytes;
+        if growth >= MIN_GROWTH_BYTES {
+            self.limit_writer(Some(bytes + growth));
+        } else {
+            self.limit_writer(Some(0));
+            bytes = self
+                .shared
+                .wait_until(Duration::MAX, |it| !it.is_writing)
+                .wal
+                .bytes;
         }
-        wal.next_read_pause = Some((bytes + bytes / 2, (2 * time).min(MAX_READ_PAUSE)));
-        Some(time)
-    }
-
-    /// Makes one pass, and returns whether it has copied all pages that the WAL had at the start.
-    fn copy(&self) -> rusqlite::Result<bool> {
-        let bytes = self.shared.lock().wal.bytes;
-        let counts = self
-            .db
-            .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.try_into());
-        let (is_busy, pages, copied): (bool, i64, i64) = match counts {
-            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-                (true, 0, 0)
-            }
-            counts => counts?,
-        };
+        let has_copied = checkpoint(&self.db, "PASSIVE")?;
         let wal = &mut self.shared.lock().wal;
-        let is_complete = !is_busy && copied == pages;
-        if is_complete {
+        if has_copied {
             wal.copied_bytes = wal.bytes.min(bytes);
         }
         wal.retry_at_bytes = wal.bytes + RETRY_BYTES;
-        Ok(is_complete)
+        Ok(has_copied)
+    }
+
+    fn limit_writer(&self, max_bytes: Option<u64>) {
+        self.shared.lock().max_bytes = max_bytes;
+        self.shared.changed.notify_all();
+    }
+}
+
+/// Copies the WAL, and returns whether all pages were copied. A lock or a lack of space only postpones the copy.
+fn checkpoint(db: &Connection, mode: &str) -> rusqlite::Result<bool> {
+    use ErrorCode::{DatabaseBusy, DiskFull, OutOfMemory};
+    let sql = format!("PRAGMA wal_checkpoint({mode})");
+    match db.query_row(&sql, [], |row| <(bool, i64, i64)>::try_from(row)) {
+        Ok((is_busy, pages, copied)) => Ok(!is_busy && copied == pages),
+        Err(error) => match error.sqlite_error_code() {
+            Some(DatabaseBusy | DiskFull | OutOfMemory) => Ok(false),
+            _ => Err(error),
+        },
     }
 }
