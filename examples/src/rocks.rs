@@ -47,9 +47,10 @@ pub trait Application: 'static {
     /// The response to a command.
     type Response: Serialize + DeserializeOwned;
 
-    /// Returns options such as caches and compression. The options for recovery are overwritten. Do not set a compaction
-    /// filter or FIFO compaction: each node would remove keys at another time, and the replicas would differ.
-    /// A comparator must not treat different bytes as the same key.
+    /// Returns options such as caches and compression. The options for recovery and flushing are overwritten.
+    ///
+    /// Do not set a compaction filter or FIFO compaction: each node would remove keys at another time, and the replicas
+    /// would differ. A comparator must not treat different bytes as the same key.
     #[must_use]
     fn options() -> Options {
         Options::default()
@@ -441,11 +442,13 @@ fn open_database(folder: &Path, mut options: Options) -> Result<Database, Fatal>
     options.set_manual_wal_flush(false);
     // Both column families are flushed together, so that the small records keep no old files of that log.
     options.set_atomic_flush(true);
+    options.set_enable_pipelined_write(false);
     // Files reach the disk in small parts, because the syncs of the node's log would wait behind a large part.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
     // RocksDB would reserve more than 64 MiB for each log file, which can fill the disk right after a restore.
-    let mut database = options.get_options_from_string("allow_fallocate=false")?;
+    let mut database = options
+        .get_options_from_string("allow_fallocate=false;avoid_flush_during_recovery=false")?;
     // With the default of 0, flushed data would stay in memory for the check for conflicts.
     options.set_max_write_buffer_size_to_maintain(1);
     let mut records = Options::default();
