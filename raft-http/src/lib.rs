@@ -1,4 +1,4 @@
-//! HTTP access to a [raft-actor](https://docs.rs/raft-actor) cluster: clients in any language, health checks, metrics,
+//! HTTP access to a raft-actor cluster: clients in any language, health checks, metrics,
 //! administration and a dashboard.
 //!
 //! One line adds it to a program that has a `Raft`, a `TypedRaft` or an `Addr<RaftActor>`. The package
