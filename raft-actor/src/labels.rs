@@ -34,8 +34,8 @@ pub(crate) const URL: &str = "url";
 pub struct ClusterLabels {
     /// The leader, or `None` if this node knows none or has not received its labels yet.
     pub leader: Option<NodeId>,
-    /// The labels by member and name. An unreachable member keeps its last ones. A member is missing until it has
-    /// reached this node.
+    /// The labels by member and name. For an unreachable member, these are the last labels that this node has received.
+    /// A member is missing until it has reached this node.
     pub members: BTreeMap<NodeId, BTreeMap<String, String>>,
 }
 
@@ -102,7 +102,7 @@ impl Raft {
     }
 
     /// Returns a receiver that always holds the leader and the labels of all members, and can wait for changes. Every
-    /// node has the labels of all connected members, so a new leader's are known at once.
+    /// node has the labels of all connected members, so you can look up the labels of a new leader at once.
     ///
     /// ```
     /// # use raft_actor::{Config, MemoryDisk, NodeId, Raft};
@@ -157,7 +157,8 @@ pub(crate) fn set(labels: &mut Labels, name: String, value: String) {
     };
 }
 
-/// An advertised URL does not count, because setting it cannot fail. It has a limit of its own.
+/// Returns the size that counts towards the limit on labels. An advertised URL does not count, because setting it
+/// cannot fail. The URL has a limit of its own.
 pub(crate) fn size_bytes(labels: &Labels) -> u64 {
     let counted = labels
         .iter()

@@ -53,10 +53,10 @@
 //! | test your state machine | [`testing::check`], [`testing::TestCluster`] |
 //! | stop a node | [`Raft::shutdown`] |
 //!
-//! The error of a command says whether it [certainly has no effect](CommandError::is_certainly_not_applied). Every queue
-//! has a limit, and every request that needs other nodes has a [timeout](Config::propose_timeout), which starts only
-//! when a new cluster has formed. A node that cannot continue safely stops, answers all waiting callers, and reports a
-//! [`NodeFailure`].
+//! The error of a command says whether the command [certainly has no effect](CommandError::is_certainly_not_applied).
+//! Every queue has a limit, and every request that needs other nodes has a [timeout](Config::propose_timeout). While a
+//! new cluster waits for its nodes, that timeout does not run. A node that cannot continue safely stops, answers all
+//! waiting callers, and reports a [`NodeFailure`].
 //!
 //! # Features
 //! - `rocksdb` (on by default): adds RocksDB as a [store](Config::store), and makes it the default for new data

@@ -1,8 +1,8 @@
-//! The disk space that snapshots need. A node refuses a snapshot that cannot fit, and warns before that happens.
+//! The disk space that snapshots need. A node rejects a snapshot that cannot fit, and warns before that happens.
 //!
 //! Invariants:
 //! - The node's thread never waits for the disk. It reads the result of the last measurement.
-//! - A snapshot is refused only after a new measurement, and never if the free space is unknown.
+//! - A snapshot is rejected only after a new measurement, and never if the free space is unknown.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,8 @@ use crate::HealthWarning;
 use crate::snapshots::sizes::MIB;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
-/// A quarter of what a snapshot needs must stay free for the log, but at most this much.
+/// The limit on the space that must stay free for the log. Below this limit, the reserve is a quarter of the bytes that
+/// a snapshot writes.
 const MAX_RESERVE_BYTES: u64 = 256 * MIB;
 
 /// A state machine's [`snapshot_space`](crate::DiskStateMachine::snapshot_space).
@@ -30,7 +31,8 @@ pub(crate) struct Space {
     pub(crate) free_bytes: u64,
 }
 
-/// Describes the need of a snapshot and the remedy, as the end of a sentence about that snapshot.
+/// Describes how much space a snapshot needs, and what the operator can do. The text completes a sentence whose subject
+/// is the snapshot.
 pub(crate) fn describe(needed_bytes: u64, free_bytes: u64) -> String {
     let (needed, free) = (needed_bytes.div_ceil(MIB), free_bytes / MIB);
     format!(
@@ -52,7 +54,7 @@ impl Space {
     }
 }
 
-/// Watches the disk of the data folder. Without a data folder, it reports and refuses nothing.
+/// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
 pub(crate) struct SpaceMonitor {
     folder: Option<PathBuf>,
     /// Set if the state is in a database.
@@ -64,7 +66,7 @@ pub(crate) struct SpaceMonitor {
 struct MonitorState {
     /// The space for the next snapshot that this node takes.
     own: Option<Space>,
-    /// The last entry of the latest snapshot from a leader and the space for it, if it was refused.
+    /// If the latest snapshot from a leader was rejected: the index of its last entry, and the space that it needs.
     refused: Option<(LogIndex, Space)>,
 }
 
@@ -122,8 +124,8 @@ impl SpaceMonitor {
         lacking.map_or(Ok(()), Err)
     }
 
-    /// Returns the space for the next snapshot, and a warning if it is low. A refused snapshot takes precedence until
-    /// the node has `applied` its entries.
+    /// Returns the space for the next snapshot, and a warning if the free space is low. If the node has rejected a
+    /// leader's snapshot, the result describes that snapshot until `applied` reaches its last entry.
     pub(crate) fn status(&self, applied: LogIndex) -> Option<(Space, Option<HealthWarning>)> {
         let state = lock(&self.state);
         let refused = state.refused.filter(|(last, _)| *last > applied);

@@ -231,7 +231,8 @@ impl<P: Ports> Group<P> {
         self.observer.invalidate_view();
     }
 
-    /// Returns a warning if this program is too old, if a switch only waits to be allowed, or if a timer waits for it.
+    /// Returns a warning if this program is too old, if a version switch waits only for an operator to allow it, or if
+    /// a timer cannot fire before the switch.
     pub(crate) fn upgrade_warning(&self) -> Option<HealthWarning> {
         let progress = &self.view.serving.progress;
         if progress.is_waiting_for_upgrade {

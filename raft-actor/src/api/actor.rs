@@ -192,7 +192,7 @@ forward! {
     ForgetCursor => delivery, Err(SubscribeError::NodeEnded);
 }
 
-/// How often a request for warnings that waits for the applier checks whether the database is locked.
+/// While a request for warnings waits for the applier, it checks at this interval whether the database is locked.
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Handler<GetHealthWarnings> for RaftActor {

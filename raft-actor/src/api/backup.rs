@@ -23,10 +23,12 @@ const BLOCKED_MACHINE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backup contains every command that any node had acknowledged before this request. With [`Consistency::Stale`],
 /// it contains what this node has on its disk, and needs no leader.
 ///
-/// A node with a state machine first takes a snapshot of these commands, as far as it has applied them, unless it
-/// already has one. If that fails, or if a stale backup finds the state machine blocked, the backup has the previous
-/// snapshot and the log. That is not possible if the previous snapshot is only the checkpoint of a database. Like every
-/// snapshot, this one shortens the log to its [margin](crate::SnapshotPolicy::margin_entries).
+/// A node with a state machine first takes a snapshot, unless its current snapshot already covers the commands that it
+/// has applied. Like every snapshot, the new one shortens the log to its
+/// [margin](crate::SnapshotPolicy::margin_entries).
+///
+/// If the snapshot fails, or if the state machine is blocked during a stale backup, the backup contains the previous
+/// snapshot and the log. If the previous snapshot is only a checkpoint, which lacks the database, the backup fails.
 ///
 /// An [outvoted](OfflineError::Outvoted) node gives no backup, not even a stale one.
 #[derive(Clone, Copy, Debug, Default, Message)]

@@ -8,9 +8,11 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 /// Blocks the thread until `future` is complete. It lets applications without an async runtime call the methods of
 /// [`Raft`](crate::Raft), and lets a state machine call async code, where tokio's own `block_on` would panic.
 ///
-/// In a state machine, the timers, sockets and tasks that the future creates use a tokio runtime on another thread. So
-/// create them inside the future: `block_on(async { sleep(time).await })`. To use your own multi-threaded runtime,
-/// call [`Handle::enter`] first. Never wait there for a proposal or a read: they need the thread that is blocked.
+/// When a state machine calls this function, the future's tokio timers, sockets and tasks use a runtime on another
+/// thread. So create them inside the future: `block_on(async { sleep(time).await })`. To use your own multi-threaded
+/// runtime, hold the guard of its [`Handle::enter`] during the call.
+///
+/// Never wait for a proposal or a read inside a state machine, because both need the thread that this function blocks.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let is_single_thread = |it: Handle| it.runtime_flavor() == RuntimeFlavor::CurrentThread;
     let blocks_runtime =

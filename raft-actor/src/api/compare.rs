@@ -22,10 +22,11 @@ impl Raft {
             .unwrap_or(Err(CompareError::NodeEnded))
     }
 
-    /// Compares the replicas, and declares the state of the voter `node` right. Use it to end a [tie](crate::Verdict::Tie).
+    /// Compares the replicas, and declares that the voter `node` has the correct state. Use it to end a
+    /// [tie](crate::Verdict::Tie).
     ///
     /// All running members that differ from `node`, or are outvoted, stop serving at once. They set their states aside,
-    /// and receive the right state in a snapshot. They keep voting meanwhile. If `node` itself is outvoted, it serves
+    /// and receive the correct state in a snapshot. They keep voting meanwhile. If `node` itself is outvoted, it serves
     /// again, and all other members rebuild. The call returns the comparison, and does not wait for the rebuilds.
     ///
     /// # Errors

@@ -71,8 +71,8 @@ impl DryRun {
         &self.members
     }
 
-    /// Returns a voter that takes the leadership from `leader` as soon as it is ready, because it has a higher
-    /// [priority](ChangeMembership::priority). Among several, this is the one with the highest priority.
+    /// Returns a voter that has a higher [priority](ChangeMembership::priority) than `leader`. That voter takes the
+    /// leadership as soon as it is ready. If there are several, returns the voter with the highest priority.
     #[must_use]
     pub fn preferred_over(&self, leader: NodeId) -> Option<NodeId> {
         let priority = |id| self.configuration.priority(id);

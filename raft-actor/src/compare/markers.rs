@@ -13,11 +13,12 @@ use crate::group::Group;
 use crate::group::ports::Ports;
 use crate::ledger::Request;
 
-/// A marker closes this session, which never exists. So it has no effect in any release.
+/// A marker is an entry that closes this session. The session never exists, so a marker has no effect in any release.
 const MARKER_SESSION: SessionId = SessionId(u64::MAX);
 /// How long a comparison waits for a member that is behind and cannot serve.
 const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
-/// How long a comparison waits for a fingerprint. Without a limit, one that hangs would prevent all further comparisons.
+/// How long a comparison waits for a fingerprint. Without a limit, a fingerprint that never finishes would prevent all
+/// further comparisons.
 const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[inline]
@@ -52,13 +53,14 @@ impl<P: Ports> Group<P> {
     /// Returns the index after which this node needs a comparison.
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
         let (comparer, marker) = (&self.comparer, self.comparer.marker.0);
-        // A further comparison can settle a doubt only if a member has missed the last one, or has left a tie.
+        // A further comparison can change the verdict only if a member has missed the last comparison, or has been
+        // outvoted during a tie.
         let has_changed =
             |(id, it): (NodeId, &ReplicaStatus)| match it.marker < marker.max(LogIndex(1)) {
                 true => self.view.can_serve(id),
                 false => it.is_outvoted && comparer.note(TIE).is_some(),
             };
-        // A node that restarts forgets that it was in the minority.
+        // A node that restarts forgets that it was in the minority, so the other nodes also ask for the next marker.
         let has_minority = comparer
             .last
             .as_ref()

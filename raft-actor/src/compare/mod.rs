@@ -5,10 +5,11 @@
 //! that differs from the majority twice in a row is *outvoted*, and [rebuilds](rebuild) its state.
 //!
 //! Invariants:
-//! - A node whose state came from another node's snapshot is a *copy* until all voters agree. It has no vote, and sends
-//!   no digests. Its [note](raft_storage::notes) is durable before the snapshot is.
+//! - A node whose state came from another node's snapshot is a *copy* until all voters agree. A copy has no vote in
+//!   comparisons, and sends no digests. The [note](raft_storage::notes) that marks it as a copy is durable before the
+//!   snapshot is.
 //! - A node is outvoted only by its own conclusion, or by an operator. It then sends no fingerprint for a later marker.
-//! - A fingerprint never ends a node.
+//! - A fingerprint that differs or fails never stops a node.
 
 mod markers;
 mod notes;
@@ -39,18 +40,18 @@ use crate::metrics::{Gauge, Registry};
 use crate::report::summary::clean_text;
 use crate::{FingerprintWriter, HealthWarning, HistoryKind, PartHash};
 
-/// The part that holds the ledger's digest.
+/// The name of the fingerprint's part that holds the ledger's digest.
 const RESPONSES: &str = "(responses)";
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often the status is repeated. It is also the shortest time between two comparisons, so that every node sees all
-/// results of one comparison before the next one replaces them.
+/// How often a node repeats its status to its peers. This is also the shortest time between two comparisons, so that
+/// every node sees all results of one comparison before the next comparison replaces them.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The state at a marker.
 pub(crate) struct PinnedState {
     pub(crate) index: LogIndex,
     pub(crate) log_time_ms: u64,
     pub(crate) digest: u128,
-    /// It holds `None` if the state machine has no fingerprints.
+    /// The function that hashes the state. The wrapper holds `None` if the state machine has no fingerprints.
     pub(crate) writer: Result<DropOnLargeStack<FingerprintWriter>, String>,
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct Comparer {
     sent: (ReplicaStatus, Instant),
     /// The digest for the fingerprint that is being computed. Dropping the `Arc` cancels the work.
     hashing: Option<(u128, Arc<()>)>,
-    /// The newest marker that is known, and since when.
+    /// The newest marker that this node knows, and when this node learned of it.
     marker: (LogIndex, Instant),
     /// The log time of the last marker, or of the state with which this process has started.
     marker_time_ms: u64,
@@ -74,7 +75,7 @@ pub(crate) struct Comparer {
     /// When a comparison was last seen running.
     busy_at: Option<Instant>,
     updated_at: Instant,
-    /// The marker at which this node has differed from the majority for the first time in a row.
+    /// The marker of the last comparison, if this node differed from the majority there and is not outvoted yet.
     in_minority_at: Option<LogIndex>,
     /// The last marker at which all voters agreed.
     agreed: LogIndex,
@@ -226,7 +227,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Acts on the verdict for the newest marker. A late result or a change of the members can change it again.
+    /// Acts on the verdict for the newest marker. A late result or a membership change can still change that verdict.
     fn conclude_comparison(&mut self) {
         let (index, id) = (self.comparer.marker.0, self.view.id);
         let Some(raft) = self

@@ -15,7 +15,7 @@ pub(crate) struct Notes {
     pub(crate) is_copy: bool,
     pub(crate) is_tied: bool,
     pub(crate) is_outvoted: bool,
-    /// Up to this index, each entry has its own transaction, so that a failure names the right entry.
+    /// Up to this index, each entry has its own transaction, so that a failure names the entry that has caused it.
     pub(crate) failed_batch: LogIndex,
 }
 

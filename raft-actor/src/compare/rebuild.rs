@@ -20,7 +20,8 @@ use crate::group::Group;
 use crate::group::ports::{Ports, ToDelivery};
 use crate::view::Lifecycle;
 
-/// The pause before a leader sends a snapshot again, and before a node checks again whether it may rebuild itself.
+/// How long a leader waits before it sends a snapshot again. An outvoted node waits equally long before it checks again
+/// whether it may rebuild its state.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The pause after the state could not be set aside. It is long, because each attempt writes the whole state.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
@@ -32,7 +33,7 @@ pub(super) struct Rebuild {
     is_required: bool,
     /// The index of the dispute for which the state was set aside.
     saved_for: Option<LogIndex>,
-    /// Set if the state could not be set aside.
+    /// The time of the next attempt, if the state could not be set aside.
     retry_at: Option<Instant>,
     /// When this leader may next send a snapshot to each outvoted peer.
     next_transfers: BTreeMap<NodeId, Instant>,
@@ -85,8 +86,9 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Whether a snapshot may replace the state. A node can also need one because it is far behind. If its state is
-    /// disputed, it may be the right one, so the node first sets it aside, and the leader sends the snapshot again.
+    /// Returns whether a snapshot may replace the state now. This also applies to a node that needs a snapshot because
+    /// it is far behind. A disputed state may be the correct state, so the node first sets it aside and returns
+    /// `false`. The leader then sends the snapshot again.
     pub(crate) fn prepare_for_snapshot(&mut self) -> bool {
         let comparer = &mut self.comparer;
         let disputed_at = comparer.note(OUTVOTED).or(comparer.note(TIE));
@@ -145,12 +147,14 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Returns the index after which this node accepts a snapshot, even of entries that it has committed.
+    /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
+    /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
         self.comparer.own.wants_snapshot_after
     }
 
-    /// Records a received snapshot without replacing the log, if this node waits for one and has committed its entries.
+    /// Records a received snapshot without replacing the log. Does so only if this node waits for a snapshot to rebuild
+    /// its state, and has committed the snapshot's entries.
     pub(crate) fn record_snapshot_for_rebuild(&mut self, last: LogId) -> bool {
         let is_wanted = self
             .wanted_snapshot()

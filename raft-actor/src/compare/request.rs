@@ -1,4 +1,4 @@
-//! An operator's requests: to compare the replicas now, and to decide which of them is right.
+//! An operator's requests: to compare the replicas now, and to decide which replica is correct.
 //!
 //! Invariant: all nodes that differ from a trusted node stop serving at once. So they cannot outvote the trusted node,
 //! and only a node with the trusted state can lead and send snapshots.
@@ -111,7 +111,8 @@ impl<P: Ports> Group<P> {
                     raft.commit().max(self.comparer.marker.0),
                     self.view.now.instant,
                 );
-                // An outvoted node must apply entries again before it can be compared, and all others differ from it.
+                // An outvoted node cannot be compared until it applies entries again. So if the operator trusts an
+                // outvoted node, all other members are declared wrong without a comparison.
                 if let Some(trusted) = trusted.filter(|id| self.is_outvoted(*id)) {
                     let wrong = raft
                         .configuration()
@@ -199,7 +200,8 @@ impl<P: Ports> Group<P> {
         self.comparer.requests.ignores_digests_until > Some(self.view.now.instant)
     }
 
-    /// Called when the replicas agree, so that a node that restarts does not follow the decision a second time.
+    /// Stops repeating the operator's decision, so that a node that restarts does not follow it a second time. Called
+    /// when the replicas agree.
     pub(super) fn end_decision(&mut self) {
         self.comparer.own.decision = None;
         self.comparer.requests.ignores_digests_until = None;

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - A complete file is never changed or deleted.
-//! - While another file is there, a node does not rebuild itself without an operator. So a state machine that is not
-//!   deterministic causes no loop, and cannot fill the disk.
+//! - While `set-aside` holds the file of an earlier dispute, a node does not rebuild its state without an operator. So
+//!   a state machine that is not deterministic causes no endless rebuilds, and cannot fill the disk.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,8 @@ pub(crate) fn exists(data_dir: &Path) -> bool {
 }
 
 impl SetAside {
-    /// Saves what `write` writes, unless that was done before a restart. Blocks until the file is durable.
+    /// Saves the output of `write`, unless the file already exists from before a restart. Blocks until the file is
+    /// durable.
     pub(crate) fn run(
         &self,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,

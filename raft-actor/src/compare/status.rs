@@ -17,13 +17,15 @@ use crate::machine::fingerprint::Parts;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
-    /// The newest marker that the sender knows. After restarts, it may be one that no running node has hashed.
+    /// The newest marker that the sender knows. After restarts, it is possible that no running node has a fingerprint
+    /// for this marker.
     pub(super) newest_marker: LogIndex,
     /// The last marker that the sender has applied to its current state since its start, or 0.
     pub(super) marker: LogIndex,
     /// The fingerprint at that marker, or why there is none. It is `None` while the sender computes it.
     pub(super) parts: Option<Result<Parts, String>>,
-    /// The version that the sender's state machine supports, if it has fingerprints. Only equal ones are compared.
+    /// The version that the sender's state machine supports, or `None` if that state machine has no fingerprints. Only
+    /// nodes with the same version are compared.
     pub(super) version: Option<u32>,
     /// Whether the sender was a copy at that marker.
     pub(super) is_copy: bool,
@@ -37,7 +39,7 @@ pub(crate) struct ReplicaStatus {
     pub(super) decision: Option<Decision>,
 }
 
-/// An operator's decision which replica is right.
+/// An operator's decision about which replica is correct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Decision {
     /// The decision is about the states at this index.

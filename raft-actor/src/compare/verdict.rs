@@ -1,7 +1,7 @@
-//! Decides from the fingerprints of one comparison which replicas are right.
+//! Decides from the fingerprints of one comparison which replicas are correct.
 //!
 //! Invariants:
-//! - A copy, a learner and a missing fingerprint have no vote.
+//! - Copies, learners and members without a fingerprint have no vote in a comparison.
 //! - A majority needs at least two votes, so one edited database never outvotes another node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,11 +52,13 @@ pub struct ComparedMember {
     pub id: NodeId,
     /// Why the member was not compared, or `None` if it was.
     pub missing: Option<String>,
-    /// Whether its state came from another node's snapshot, and was not confirmed since. A copy has no vote.
+    /// Whether the member's state came from another node's snapshot, and no comparison has confirmed it since. A copy
+    /// does not count towards the majority of a comparison.
     pub is_copy: bool,
-    /// Whether it differs from a majority of the voters.
+    /// Whether the member's state differs from the state of a majority of the voters.
     pub is_in_minority: bool,
-    /// Its fingerprint of each part in which any members differ. The part `(responses)` covers all responses so far.
+    /// The member's hash of each part of the state in which any members differ. The part `(responses)` covers all
+    /// responses so far.
     pub parts: BTreeMap<String, PartHash>,
 }
 

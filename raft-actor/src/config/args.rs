@@ -61,15 +61,15 @@ pub(super) fn parse_into<'a, T, V: Into<T>>(
 /// the file. A flag takes precedence over a variable, a variable over the file, and the file over the default. An empty
 /// variable counts as not set.
 ///
-/// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags there too, use
-/// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a table,
-/// as in the example below, which must come after all other settings.
+/// `--help` lists all settings. An unknown key in the file is an error. To allow your own flags in the file too, use
+/// [`service::parse_args`](crate::service::parse_args). In the file, a list can be an array. `peers` can also be a
+/// table, as in the example below. That table must come after all other settings.
 ///
 /// A path that begins with `~/` is relative to the home folder.
 ///
-/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Only a flag
-/// `--cluster-name`, `--first-state`, `--compare-every` or `--snapshot-margin-bytes` of your own needs no change:
-/// that setting then comes from the variable or the file.
+/// If your application has flags with the same names, use [`PrefixedConfigArgs`]. Four names do not need a prefix:
+/// `--cluster-name`, `--first-state`, `--compare-every` and `--snapshot-margin-bytes`. If your application has one of
+/// these flags, the node takes that setting only from the variable or the file.
 ///
 /// [`Raft::start`](crate::Raft::start) and [`RaftActor::start`](crate::RaftActor::start) start the node in the way
 /// that the settings select:
@@ -206,7 +206,7 @@ impl ConfigArgs {
         })
     }
 
-    /// Returns the line of the file that has set the program's flag `--long`, or else the flag itself.
+    /// Returns where the value of the program's flag `--long` comes from: a line of the file, or else the flag itself.
     #[doc(hidden)]
     #[must_use]
     pub fn source_of_flag(&self, long: &str) -> SettingSource {

@@ -30,12 +30,13 @@ pub use settings::Config;
 
 /// When a node with a state machine takes snapshots, and how many older entries its log keeps. The node takes a
 /// snapshot when it reaches one of the two thresholds, [`every_entries`](Self::every_entries) or
-/// [`every_bytes`](Self::every_bytes). Each node lowers both by up to a quarter, depending on its id, so that the nodes
-/// take their snapshots at different times. After a snapshot of more than 16 MiB, the next one also waits until the log
-/// has grown by about that size.
+/// [`every_bytes`](Self::every_bytes). Each node lowers both thresholds by up to a quarter, depending on its id, so
+/// that the nodes take their snapshots at different times. If the last snapshot was larger than 16 MiB, the log must
+/// also grow by about the size of that snapshot before the node takes the next one.
 ///
-/// With a [`DiskStateMachine`](crate::DiskStateMachine), these snapshots do not copy the database, and the margin is 100
-/// times as many entries and 16 times as many bytes.
+/// With a [`DiskStateMachine`](crate::DiskStateMachine), these snapshots are checkpoints, which do not copy the
+/// database. The log then keeps 100 times [`margin_entries`](Self::margin_entries), and the default limit on the size
+/// of these entries is 16 times as high.
 ///
 /// ```
 /// use raft_actor::{Config, NodeId, SnapshotPolicy};
@@ -60,8 +61,8 @@ pub struct SnapshotPolicy {
     /// time receives these entries instead of the whole snapshot. The default is 10,000. They are also limited to
     /// about a quarter of `every_bytes`, or 64 MiB if that is more, unless you set [`Config::snapshot_margin_bytes`].
     ///
-    /// A leader also keeps the entries that a connected follower still needs: up to 16 times that default size, or
-    /// three times the size of the snapshot if that is more.
+    /// A leader also keeps the entries that a connected follower still needs. Their size is limited to 16 times the
+    /// default size limit above, or to three times the size of the snapshot if that is more.
     pub margin_entries: u64,
 }
 
@@ -163,8 +164,8 @@ impl Config {
     /// - A node without data joins if a listed node belongs to a cluster. It gets a new id, and replaces the silent
     ///   member with its address. A node that is not listed can only join.
     /// - If all listed nodes are running, have no data, and have the same list and [name](Self::cluster_name), they
-    ///   found a cluster. Each of them first listens for 1.5 s, and founds none once a member of an existing cluster has
-    ///   dialled it.
+    ///   found a cluster. Each node first listens for 1.5 s. Once a member of an existing cluster has tried to connect
+    ///   to a node, that node founds no cluster.
     /// - Otherwise, the node waits.
     ///
     /// So there is no second cluster while one listed node keeps its folder. **If all listed nodes lose their folders,

@@ -175,11 +175,13 @@ settings! {
         /// default is the empty string, which means no name.
         ///
         /// A node with an empty data folder founds a cluster only with nodes that have the same name, and joins only
-        /// through a member that has it. Otherwise it keeps trying, and logs both names. The name is not stored, and
-        /// nodes with data ignore each other's names, so a rolling restart can set or change it.
+        /// through a member with the same name. If the names differ, the node keeps trying, and logs both names. The
+        /// name is not stored, and nodes with data ignore each other's names, so a rolling restart can set or change
+        /// the name.
         ///
-        /// If only one of the two nodes has a name, the new node still joins a cluster that invites it or dials a
-        /// member at its address. So a node can lose its folder during the restart that introduces the name.
+        /// There is one exception, so that a node can lose its folder during the rolling restart that introduces the
+        /// name. If either the new node or the member has no name, the new node still joins a cluster that expects it.
+        /// A cluster expects a node if it invites that node, or tries to connect to a member at that node's address.
         pub fn cluster_name(name: impl Into<String>) => name.into();
     }
 
@@ -187,12 +189,13 @@ settings! {
         flag: "FILE", text::parse_path;
         help: "Existing data with which lead creates a cluster, in the format of the state machine's snapshots. A \
                member ignores it";
-        /// Sets a file with existing data, which becomes the first state of a new cluster. It has the format that the
-        /// state machine's `restore` reads, at its [supported version](crate::StateMachine::supported_version). A
-        /// database must not contain [records](crate::Record).
+        /// Sets a file with existing data, which becomes the first state of a new cluster. The file has the format that
+        /// the state machine's `restore` reads, at its [supported version](crate::StateMachine::supported_version). If
+        /// a database contains the [records](crate::Record) of an earlier cluster, the node deletes them from its copy.
         ///
-        /// Only [`lead`](Self::lead) with an empty data folder uses it; nodes that join receive it from the cluster. A
-        /// member ignores it, and any other start fails with [`StartError::Restore`](crate::StartError::Restore).
+        /// Only a node that starts with [`lead`](Self::lead) and an empty data folder reads the file. Nodes that join
+        /// receive the state from the cluster. A node that is already a member ignores this setting. Any other start
+        /// with this setting fails with [`StartError::Restore`](crate::StartError::Restore).
         pub fn first_state(file: impl Into<PathBuf>) => Some(file.into());
     }
 
@@ -367,12 +370,13 @@ settings! {
         help: "The maximum size of the entries that --snapshot-margin-entries keeps. The default is a quarter of \
                --snapshot-every-bytes or 64MiB, whichever is more, and 16 times that with a database";
         range: Bytes(1 << 20, MAX_BYTES_SETTING), "the size of the log is measured in steps of 1 MiB";
-        /// Limits the size of the entries that [stay in the log](SnapshotPolicy::margin_entries) after a snapshot. Raise
-        /// both limits if the log should reach back to the last backup, so that a command can be undone. Each start of
-        /// the node reads the whole log.
+        /// Limits the size of the entries that [stay in the log](SnapshotPolicy::margin_entries) after a snapshot. To
+        /// undo a command, you need a log that reaches back to the last backup. For that purpose, raise both this limit
+        /// and `margin_entries`. A longer log slows down the start, because the node reads the whole log.
         ///
-        /// The default is a quarter of [`every_bytes`](SnapshotPolicy::every_bytes) or 64 MiB, whichever is more, and 16
-        /// times that with a database. The range is 1 MiB to 1 TiB. Without a state machine, the setting has no effect.
+        /// The default is a quarter of [`every_bytes`](SnapshotPolicy::every_bytes) or 64 MiB, whichever is more. With
+        /// a database, the default is 16 times as large. The range is 1 MiB to 1 TiB. Without a state machine, the
+        /// setting has no effect.
         pub fn snapshot_margin_bytes(bytes: u64) => Some(bytes);
     }
 
@@ -448,8 +452,8 @@ settings! {
         range: Bytes(1 << 10, MAX_BYTES_SETTING), "at a lower rate, one pass would take days";
         /// Sets how fast the node rereads its log and its snapshot from the disk to find
         /// [damage](crate::HealthWarning::Damaged) early, in bytes per second. The default is 2 MiB, the range 1 KiB to
-        /// 1 TiB. Before each pass, the check rests for as long as 32 MiB would take. `None` turns it off; the node still
-        /// repairs the damage that it meets.
+        /// 1 TiB. Before each pass, the check pauses for the time that reading 32 MiB would take. `None` turns the
+        /// check off. The node then still repairs the damage that other reads find.
         pub fn check_bytes_per_second(bytes: impl Into<Option<u64>>) => bytes.into();
     }
 

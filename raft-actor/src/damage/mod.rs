@@ -1,18 +1,21 @@
 //! Repairs a damaged log or snapshot while the node runs.
 //!
-//! The state in memory or in the database is intact, so a new snapshot replaces a damaged one. It also makes damaged
-//! entries unnecessary, and the log is compacted beyond them. Every reader and a slow background check [find](watch)
-//! the damage.
+//! The state in memory or in the database is intact, so the node can replace a damaged snapshot with a new snapshot. A
+//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is [found](watch)
+//! by ordinary reads and by a slow background check.
 //!
-//! The next commit may depend on a follower that needs the damaged bytes, so that follower never waits for a commit.
-//! It receives the current snapshot if that is intact and covers the damage, and otherwise a new full snapshot. If the
-//! snapshot is damaged and no later entry is committed, Raft accepts no new one. The node then writes the same state
-//! to a *substitute* file, which it only sends.
+//! A follower may need the damaged bytes, and the next commit may depend on that follower. So the node must be able to
+//! serve the follower without a further commit. It sends the current snapshot if that snapshot is intact and covers the
+//! damaged entries. Otherwise it sends a new full snapshot.
+//!
+//! Raft accepts a new snapshot only if an entry after the current snapshot is committed. If the current snapshot is
+//! damaged and there is no such entry, the node writes the same state to a *substitute* file. The substitute is used
+//! only for sending.
 //!
 //! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only reports its damage.
 //!
 //! Invariants:
-//! - Only applied entries are removed, by an ordinary compaction. So the node votes by its whole log.
+//! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
 pub(crate) mod watch;
@@ -38,7 +41,7 @@ const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// For how long after a failed attempt to serve a follower the node assumes that the follower still waits.
 const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
-/// Before each pass, the check rests for as long as this many bytes would take.
+/// Before each pass, the background check pauses for the time that reading this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
 
 /// Whether a read has failed because of the disk or the system, and not because of what was requested.
@@ -47,7 +50,8 @@ pub(crate) fn is_unreadable(error: &StorageError) -> bool {
     matches!(error, Damaged { .. } | Io { .. } | Database { .. })
 }
 
-/// Like [`is_unreadable`], but without a lack of resources, which passes by itself. RocksDB's errors have only a text.
+/// Like [`is_unreadable`], but excludes a temporary lack of memory or file descriptors. The function compares texts,
+/// because RocksDB's errors have only a text.
 pub(crate) fn is_damage(error: &StorageError) -> bool {
     let shortages = [
         "Too many open files",
@@ -83,14 +87,15 @@ pub(crate) struct Healing {
     /// Until this time, a follower is assumed to wait for a new snapshot.
     follower_waits_until: Option<Instant>,
     found_at: Option<Instant>,
-    /// How many passes of the check have ended since damage was last found. The second one has read everything again.
+    /// How many passes of the check have ended since damage was last found. Only the second pass has certainly read
+    /// everything again.
     clean_passes: u32,
     /// The reads that Raft waits for, and when they are repeated.
     failed_reads: Vec<(Option<RequestId>, ReadEntries)>,
     retry_at: Option<Instant>,
     next_handover_at: Option<Instant>,
     pub(crate) warning: Option<HealthWarning>,
-    /// When and where the check continues. `None` while it reads, or if it is off.
+    /// When and where the background check continues. `None` while the check is reading, or if it is turned off.
     next_check: Option<(Instant, Option<CheckPosition>)>,
     pub(crate) checked_at: Option<Instant>,
 }
@@ -112,8 +117,9 @@ impl Healing {
         self.log_through.filter(|_| self.has_machine)
     }
 
-    /// If a new snapshot would repair damage, returns the index that it must cover. Later entries may only be committed
-    /// with a follower that needs a damaged one, so that follower does not wait for more than the `applied` entries.
+    /// If a new snapshot would repair damage, returns the index that the snapshot must cover. While a follower waits
+    /// for the snapshot, this index is at most `applied`, because the commit of later entries may depend on that
+    /// follower.
     pub(crate) fn snapshot_target(&self, applied: LogIndex, now: Instant) -> Option<LogIndex> {
         let target = self.compaction_target().max(self.snapshot)?;
         Some(match self.is_follower_waiting(now) {
@@ -141,7 +147,7 @@ impl Healing {
         Some(substitute.unwrap_or(last))
     }
 
-    /// Forgets the damage that a durable snapshot has made unreachable.
+    /// Forgets the damage in the entries and the snapshot that a new durable snapshot has replaced.
     pub(crate) fn on_snapshot_recorded(&mut self, log: &NewLogStart) {
         let was_damaged = self.is_damaged();
         self.log_through.take_if(|through| *through < log.first);
@@ -260,7 +266,7 @@ impl<P: Ports> Group<P> {
     fn damage_warning(&self) -> HealthWarning {
         let (view, healing) = (&self.view, &self.healing);
         let (now, applied) = (view.now.instant, self.ports.applied().index);
-        // A new snapshot needs an entry after the current one, which only a majority can commit.
+        // A new snapshot needs a committed entry after the current snapshot, and a commit needs a majority.
         let is_applied =
             healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
         let is_in_database = self.snapshots.is_database_damaged;
@@ -291,7 +297,8 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Schedules the next step of the check after one that has read `bytes`. Without a position, a new pass follows.
+    /// Schedules the next step of the check. The previous step has read `bytes`. If `next` is `None`, a new pass
+    /// begins.
     pub(crate) fn schedule_check(&mut self, bytes: u64, next: Option<CheckPosition>) {
         let config = &self.view.config;
         if let Some(rate) = config

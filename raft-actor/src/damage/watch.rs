@@ -1,6 +1,6 @@
 //! Finds damage: tells the node about every failed read, and rereads the log and the snapshot in the background.
 //!
-//! Invariant: the check keeps no file open between its steps, so it keeps no deleted file alive.
+//! Invariant: the check keeps no file open between its steps, so the space of a deleted file is freed.
 
 use std::sync::Arc;
 

@@ -8,7 +8,8 @@
 //!   memory are read from the log.
 //! - A proposal gets the outcome that the ledger returns when its entry is applied. The proposal is superseded only
 //!   when an entry of another term is applied in its place.
-//! - With a database, no answer, progress, digest or event of a batch leaves before its transaction is committed.
+//! - With a database, the answers, progress, digests and events of a batch are published only after the batch's
+//!   transaction is committed.
 //! - If the application does not support the cluster's current versions, nothing is applied until it is upgraded.
 //! - Applying yields after a time slice, so other messages wait at most for that time plus one command.
 //!
@@ -48,7 +49,8 @@ const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_DIGEST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the applier applies entries before it yields to other messages.
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
-/// The same for a database. Its commit writes each changed page once, so fewer commits write less.
+/// The time slice if the state is in a database. It is longer, because each commit writes every changed page once, so
+/// fewer commits write less.
 const MAX_TRANSACTION_TIME: Duration = Duration::from_millis(25);
 /// While applying, the clock is read after the first, second, fourth and eighth entry, and then after every 16th.
 const ENTRIES_PER_CLOCK_CHECK: usize = 16;
@@ -116,7 +118,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     pub(crate) digests: Digests,
     is_leader: bool,
     digest_announced_at: Instant,
-    /// The last applied entry, and when it was first seen or its digest was last repeated.
+    /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
     idle_since: (LogIndex, Instant),
     /// Whether the current batch has reached a [marker](crate::compare), and therefore ends.
     is_at_marker: bool,
@@ -240,7 +242,8 @@ impl<P: ApplierPorts> Applier<P> {
             Apply::Restore(meta) => self.restore(&meta),
         }
         // If a call to `resume` is scheduled, leave the work to it. It runs after the queued messages, so a series of
-        // commits does not delay those messages. A database always waits for it, so that they share a transaction.
+        // commits does not delay those messages. With a database, the applier always waits for `resume`, so that the
+        // queued commits share one transaction.
         if self.is_on_disk {
             self.resume_later();
         } else if !self.is_resume_scheduled {
@@ -392,8 +395,8 @@ impl<P: ApplierPorts> Applier<P> {
         self.compare_digests(now);
     }
 
-    /// In an idle cluster, the leader announces nothing, but all nodes are at the same entry. So each node repeats its
-    /// digest, and a node that has diverged before a restart notices that.
+    /// Repeats this node's digest while the cluster is idle. The leader then announces no digests, but all nodes are at
+    /// the same entry. The repeated digests let a node notice that it has diverged before a restart.
     fn repeat_digest_if_idle(&mut self, now: Instant) {
         let (index, (before, since)) = (self.applied_index(), self.idle_since);
         if index != before {
@@ -422,7 +425,7 @@ impl<P: ApplierPorts> Applier<P> {
     }
 
     fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
-        // Peers count every digest as a vote.
+        // Peers count every digest as a vote, and a copy or an outvoted node must have no vote in a comparison.
         let notes = self.replica.borrow().notes;
         if notes.is_copy || notes.is_outvoted {
             return;

@@ -126,7 +126,8 @@ impl Digests {
         self.disagreement.record_comparison(now, Some(index), None);
     }
 
-    /// Records whether the fingerprints have found a tie, which has the same metric and the same warning.
+    /// Records whether a comparison of fingerprints has found a tie. That tie has the same metric and the same warning
+    /// as a tie of digests.
     pub(crate) fn set_tied(&mut self, is_tied: bool) {
         self.disagreement.set_tied(is_tied);
     }

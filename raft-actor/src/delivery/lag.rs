@@ -18,7 +18,8 @@ pub(crate) struct BacklogCounters {
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
     applied_bytes: AtomicU64,
-    /// The other bytes that count towards the next snapshot: a database's records, and what it had applied at the start.
+    /// Further bytes that count towards the next snapshot: the records in a database, and the entries after the
+    /// snapshot that were applied before this process started.
     other_growth_bytes: AtomicU64,
     /// How often the applier has begun a piece of work. If this stops growing, the applier's thread is blocked.
     activity: AtomicU64,
@@ -138,7 +139,7 @@ impl Backlog {
         self.counters.unapplied_bytes.load(Ordering::Acquire)
     }
 
-    /// The total size of the entries applied since the node started, with [`BacklogCounters::other_growth_bytes`].
+    /// The total size of the entries applied since the node started, plus [`BacklogCounters::other_growth_bytes`].
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.counters.applied_bytes.load(Ordering::Acquire)
             + self.counters.other_growth_bytes.load(Ordering::Acquire)

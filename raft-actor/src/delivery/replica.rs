@@ -237,7 +237,7 @@ impl Replica {
         self.machine.is_some()
     }
 
-    /// Returns the function that states the space for a snapshot, if the state is in a database.
+    /// If the state is in a database, returns the function that computes how much disk space a snapshot needs.
     pub(crate) fn snapshot_space(&mut self) -> Option<crate::space::SnapshotSpaceFn> {
         Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
     }
@@ -418,7 +418,8 @@ impl Replica {
         })
     }
 
-    /// Captures only the ledger. It must not be stored before a later transaction is synced.
+    /// Captures a checkpoint, which has only the ledger. The checkpoint must not be stored until a later transaction is
+    /// synced.
     pub(super) fn capture_checkpoint(&self) -> CapturedState {
         CapturedState {
             kind: SnapshotKind::Checkpoint,

@@ -60,7 +60,7 @@ const MAX_SHORT_BATCH_BYTES: usize = 256 << 10;
 /// After this time without new entries, the subscription task checks whether the subscriber has handled the last batch.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How often unreadable entries are read before their reader gets an error. This takes a minute.
+/// How many times a read of unreadable entries is tried before the reader gets an error. All attempts take a minute.
 const MAX_READ_ATTEMPTS: u32 = 300;
 
 /// The state that all subscriptions of a node share.

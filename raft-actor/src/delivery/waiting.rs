@@ -116,8 +116,8 @@ impl WaitingProposals {
         proposal
     }
 
-    /// Removes and returns the proposals that are [due](Proposal::is_due). Unless `has_outcomes` is set, only a
-    /// deadline can have made them due.
+    /// Removes and returns the proposals that are [due](Proposal::is_due). If `has_outcomes` is false, a proposal can
+    /// be due only because its deadline has passed.
     pub(crate) fn take_due(&mut self, now: Instant, has_outcomes: bool) -> Vec<Proposal> {
         if !has_outcomes && self.next_deadline.is_none_or(|deadline| now < deadline) {
             return Vec::new();

@@ -158,8 +158,8 @@ pub enum ProposeError {
     },
     /// A new leader has overwritten the log entry of the command before it was committed. The command was not applied
     /// and never will be. Usually, only proposals [without a session](crate::Propose::without_session) return this
-    /// error, because the node sends all others again. It also occurs if a client has taken the id that the node gave the
-    /// command.
+    /// error, because the node sends all others again. The error also occurs if a client has already used the proposal
+    /// id that the node gave to this command.
     #[error("the command has no effect, because another entry took its place in the log")]
     Superseded,
     /// The node is shutting down, is leaving the cluster, or has stopped. The command was not proposed.
@@ -420,7 +420,7 @@ pub enum NodeFailure {
     /// A majority of the other nodes refuses this node permanently, and this node has not known a leader since it was
     /// started. It probably has the wrong data folder, id or list of peers.
     ///
-    /// A single member is enough if it reports that this node runs on a copy of a running node's data folder
+    /// The node also fails if a single member reports that this node runs on a copy of a running node's data folder
     /// ([`Refusal::CopyOfRunningNode`]). Commands that the copy has acknowledged are not in the original cluster.
     #[error("node {peer} refuses this node: {refusal}")]
     Refused {

@@ -132,8 +132,9 @@ impl<P: Ports> Group<P> {
             return;
         }
         self.fail_if_disk_lost_data(peer, refusal);
-        // Copies can accept each other and elect a leader before they reach an original. So a node at its recorded
-        // address believes no peer that has moved, and none that has accepted it before.
+        // Copies of nodes can accept each other and elect a leader before they reach an original node. They then report
+        // the original as a copy. So a node at its recorded address ignores that report if the peer has moved, or if
+        // the peer has accepted this process before.
         let members = self.view.raft().map(Raft::configuration);
         let recorded = members.and_then(|members| members.about.get(&peer));
         let addresses = self.ports.local().addresses(peer);

@@ -83,8 +83,8 @@ pub(crate) enum Event {
     AllowUpgrade,
     /// The application has requested a snapshot. The reply is the last entry that the snapshot covers.
     TakeSnapshot(Reply<Result<raft_core::LogId, SnapshotError>>),
-    /// A backup needs the whole state in the snapshot and the log, and a state machine's snapshot should cover this index.
-    /// The reply is `NothingNew` if that is already the case.
+    /// Prepares a backup: the snapshot and the log must contain the whole state. With a state machine, the snapshot
+    /// should also cover this index. The reply is `NothingNew` if no new snapshot is needed.
     PrepareBackup(
         raft_core::LogIndex,
         Reply<Result<raft_core::LogId, SnapshotError>>,

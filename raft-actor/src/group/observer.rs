@@ -39,7 +39,7 @@ pub(crate) struct PublishedState {
     missing_leader: RefCell<Option<MissingLeader>>,
     /// The warnings that do not come from the applier.
     pub(crate) warnings: RefCell<Vec<HealthWarning>>,
-    /// Whether this node is the only member, and most of its list belongs to another cluster.
+    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     is_outnumbered: Cell<bool>,
 }
 
@@ -124,7 +124,8 @@ pub(crate) struct StatusPublisher {
     pending_writes: VecDeque<(WriteId, Instant)>,
     /// The oldest pending disk write, and the number of metric samples during which it has been pending.
     oldest_write: (WriteId, u32),
-    /// The entry for which the applier is beginning a transaction or 0, and the number of samples that have seen it.
+    /// The index of the entry for which the applier is beginning a transaction (0 if there is none), and the number of
+    /// metric samples that have seen this index.
     beginning: (u64, u32),
     pub(crate) leaderless_monitor: LeaderlessMonitor,
 }

@@ -55,8 +55,9 @@ impl<P: Ports> Group<P> {
     }
 }
 
-/// Gives the only member of a cluster the address and the TLS name from its settings, because it may have been restored
-/// on another machine. No other node relies on the old ones. The entry that admits the next member records the new ones.
+/// Gives the only member of a cluster the address and the TLS name from its settings, because the member may have been
+/// restored on another machine. No other node relies on the old address and name. The new values reach the log with the
+/// entry that admits the next member.
 pub(crate) fn describe_only_member(
     id: NodeId,
     config: &Config,

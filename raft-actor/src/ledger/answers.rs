@@ -46,7 +46,8 @@ fn response_len(kept: &StoredResponse) -> usize {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Responses {
-    /// Sorted by index. Most responses are removed in that order, and the others leave an empty slot for a while.
+    /// The responses, sorted by index. Most are removed in that order. A response that is removed out of order leaves
+    /// an empty slot for a while.
     slots: VecDeque<(LogIndex, Option<StoredResponse>)>,
     empty_slots: usize,
     memory_bytes: usize,

@@ -96,7 +96,8 @@ impl Encoded {
         limit: usize,
     ) -> Result<(Self, Nils), CodecError> {
         Depth::run_with_limit(limit, |depth| {
-            // An exact copy from a reused buffer is one allocation. A growing `Vec` in a `Bytes` takes several.
+            // Copying the result from a reused buffer takes one allocation. Growing a new `Vec` and converting it to
+            // `Bytes` takes several.
             let mut buffer = ENCODE_BUFFER.take();
             let nils = encode::serialize(value, &mut buffer, true, depth)
                 .map_err(|error| CodecError::Encode(error.to_string()))?;

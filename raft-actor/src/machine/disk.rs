@@ -16,10 +16,10 @@ use crate::FingerprintWriter;
 use crate::space::Space;
 
 /// An error of one node's own database, such as a full disk. It stops only this node, and the outcomes of the commands
-/// in its transaction are unknown to their callers. `?` converts other errors and strings into it.
+/// in the failed transaction are unknown to their callers. `?` converts other errors and strings into a `Fatal`.
 ///
-/// **It must not depend on the command.** With `?` on a constraint violation, the same command stops every node, and
-/// again after each restart. Return such an error as an [`ApplyError`].
+/// **A fatal error must not depend on the command.** If you use `?` on a constraint violation, the same command stops
+/// every node, and does so again after each restart. Return an [`ApplyError`] for an error that the command causes.
 pub type Fatal = Box<dyn std::error::Error + Send + Sync>;
 
 /// The text by which the node recognises an error of [`damaged_database`], however that error is wrapped.
@@ -27,7 +27,7 @@ pub(crate) const DAMAGED_DATABASE: &str = "the database is damaged or has lost f
 
 /// Returns the error with which a [snapshot](DiskStateMachine::snapshot) or
 /// [`check_files`](DiskStateMachine::check_files) reports that the database is damaged. The node keeps running, and
-/// shows [`HealthWarning::Damaged`](crate::HealthWarning::Damaged) until a later attempt succeeds.
+/// shows [`HealthWarning::Damaged`](crate::HealthWarning::Damaged) until it has taken or restored a full snapshot.
 pub fn damaged_database(cause: impl std::fmt::Display) -> io::Error {
     let text = format!("{DAMAGED_DATABASE}: {cause}");
     io::Error::new(io::ErrorKind::InvalidData, text)
@@ -40,8 +40,11 @@ pub fn damaged_database(cause: impl std::fmt::Display) -> io::Error {
 /// which log entries the database contains. So the state can be larger than memory, a restart applies no command again,
 /// and the database is copied only when another node or a backup needs it. `docs/database.md` has an example.
 ///
-/// The database must keep two promises. A transaction is atomic. A power failure loses only the newest transactions,
-/// and none up to the last one that was [begun](Self::begin) with `sync`.
+/// The database must give two guarantees:
+///
+/// - Each transaction is atomic.
+/// - A power failure loses only the newest transactions. It never loses a committed transaction that was
+///   [begun](Self::begin) with `sync`, or any earlier transaction.
 pub trait DiskStateMachine: Sized + Send + 'static {
     /// The commands that clients propose; see [`StateMachine::Command`](crate::StateMachine::Command).
     type Command: Serialize + DeserializeOwned;
@@ -54,12 +57,13 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// and is inside the node's data folder. To pass options, use [`OnDisk::with`].
     fn open(folder: &Path) -> Result<Self, Fatal>;
 
-    /// Returns the [values](Record::value) of the next few records whose keys are at least `from`, in the order of their
-    /// keys. 16 is a good number. The result is empty only if there is no such record.
+    /// Returns the [values](Record::value) of the records whose keys are at least `from`, in the order of their keys.
+    /// Return only the first few, for example 16: the library asks again for more. The result may be empty only if
+    /// there is no such record.
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal>;
 
-    /// Begins a transaction. With `sync`, its commit must make it and all earlier transactions durable. That is rare, so
-    /// let other commits return without a sync.
+    /// Begins a transaction. If `sync` is true, the commit must make this transaction and all earlier ones durable.
+    /// `sync` is rarely true. When it is false, let the commit return without a sync.
     fn begin(&mut self, sync: bool) -> Result<Self::Transaction<'_>, Fatal>;
 
     /// Applies a command. It must be deterministic, as [`StateMachine::apply`](crate::StateMachine::apply) is.
@@ -80,9 +84,9 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// thread, so this method must pin the current state before it returns, for example with a read transaction.
     ///
     /// # Errors
-    /// An error from either fails only this snapshot, and the node tries again later. Let the function verify the
-    /// database's checksums and return [`damaged_database`] if they are wrong, so that damage reaches no other node
-    /// and no backup.
+    /// An error from this method or from the returned function fails only this snapshot, and the node tries again
+    /// later. Let the function verify the database's checksums and return [`damaged_database`] if they are wrong, so
+    /// that damage reaches no other node and no backup.
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal>;
 
     /// Returns a function that hashes the whole state; see [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).
@@ -91,8 +95,9 @@ pub trait DiskStateMachine: Sized + Send + 'static {
         Ok(None)
     }
 
-    /// Returns how much free disk space a [snapshot](Self::snapshot) needs, if the files in the database's folder have
-    /// `database_bytes`. Count what the snapshot writes, and any temporary copy. The default is twice the database.
+    /// Returns how many bytes of free disk space a [snapshot](Self::snapshot) needs. `database_bytes` is the size of
+    /// the files in the database's folder. Count what the snapshot writes, and any temporary copy. The default is twice
+    /// `database_bytes`.
     ///
     /// With less free space, the node takes no snapshot. It [warns](crate::HealthWarning::LowDiskSpace) beforehand.
     #[must_use]
@@ -101,7 +106,8 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     }
 
     /// Checks quickly that the database's files still exist. Writes to a deleted file succeed, but are lost at the next
-    /// start. The node calls this before each checkpoint and snapshot. By itself, it notices only that all files are gone.
+    /// start. The node calls this method before each checkpoint and snapshot. If you do not implement it, the node
+    /// notices a loss only when all files are gone.
     ///
     /// # Errors
     /// Return [`damaged_database`] if a file is missing. After any error, the node keeps its log, and tries again later.
@@ -145,7 +151,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     /// copies the file. Override it to check the file, or to include other files that belong to it.
     ///
     /// # Errors
-    /// An error from either prevents the start of the node.
+    /// If this method or the returned function fails, the node does not start.
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         Ok(copy_file(file)?)
     }
@@ -234,7 +240,7 @@ impl<D: DiskStateMachine> OnDisk<D> {
         let complete = folders.finish(&empty)?;
         let opened = self.open_in(&complete);
         if let (Err(_), Some(folders)) = (&opened, &self.folders) {
-            // Give the database up, or the next start would refuse it instead of restoring again.
+            // Discard the new database. Otherwise, the next start would reject it instead of restoring again.
             drop(folders.begin());
         }
         opened
@@ -246,7 +252,8 @@ impl<D: DiskStateMachine> OnDisk<D> {
         Ok(StateFolders::sync_names(folder)?)
     }
 
-    /// Begins a snapshot, unless it could fill the disk: that would stop one leader after another.
+    /// Begins a snapshot, unless the snapshot could fill the disk. A full disk would stop this leader, and then each
+    /// following leader that takes the same snapshot.
     fn begin_snapshot(&self) -> Result<SnapshotWriter, Fatal> {
         let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
         folders.remove_old();

@@ -33,8 +33,9 @@ impl ApplyError {
     }
 
     /// Creates an error that stops this node with [`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine),
-    /// instead of refusing the command: `write().map_err(ApplyError::fatal)?`. The other nodes apply the command, so its
-    /// proposer gets either their response or an unknown outcome. After a restart, this node applies it again.
+    /// instead of refusing the command: `write().map_err(ApplyError::fatal)?`. The other nodes still apply the command,
+    /// so the proposer gets either their response or an unknown outcome. After a restart, this node applies the command
+    /// again.
     #[must_use]
     pub fn fatal(reason: impl std::fmt::Display) -> Self {
         Self {

@@ -62,7 +62,7 @@ impl PartHash {
 pub struct Fingerprint {
     parts: Parts,
     other_parts: PartHash,
-    /// The work is cancelled when the other end is dropped.
+    /// The work is cancelled when the requester drops its `Arc`.
     requester: Option<Weak<()>>,
     bytes_per_second: Option<u64>,
     step_bytes: usize,
@@ -70,7 +70,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Adds a row to the named part, such as a table. It sometimes sleeps, so that the work does not slow down writes.
+    /// Adds a row to the named part, such as a table. This method sometimes sleeps, so that hashing does not slow down
+    /// writes.
     ///
     /// # Errors
     /// The comparison was cancelled. Return this error.

@@ -250,7 +250,8 @@ impl<P: Ports> Group<P> {
                 request.resend_at = self.view.now.instant + NOT_LEADER_BACKOFF;
             }
             LeaderAnswer::Success(done) => self.finish_pending_request(number, Ok(done)),
-            // These refusals do not rule out that an earlier attempt has succeeded. It may even have used up the id.
+            // These errors do not rule out that an earlier attempt has succeeded. That attempt may even be the reason
+            // why the node id is used.
             LeaderAnswer::Error(MembershipError::Busy | MembershipError::IdUsed(_))
                 if request.earlier_attempt_may_be_executed =>
             {

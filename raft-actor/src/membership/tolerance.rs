@@ -46,8 +46,8 @@ pub enum UnhealthyReason {
     /// - It has not acknowledged them: the number exceeds 10,000, the same entry has been unacknowledged for two election
     ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
     ///   have in common.
-    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). This can also be the leader. The
-    ///   number can be 0, for example if a read blocks its state machine.
+    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). The leader can also be behind in
+    ///   this way. The number can be 0, for example if a read blocks the member's state machine.
     #[error("{}", describe_lag(*.0))]
     Behind(u64),
 }

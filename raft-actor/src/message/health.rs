@@ -32,12 +32,16 @@ pub struct Health {
     /// Whether the node takes part in the cluster, knows a leader, and has recent data. If the node is not ready,
     /// [`why`](Self::why) has the reason.
     ///
-    /// The node must have applied every entry that was committed two seconds ago. If it keeps applying, it only needs
-    /// what the best voter had applied then, so a backlog on all nodes leaves them ready. No command or read may have
-    /// blocked its state machine for two seconds. After a restart, the node must first apply its existing log and the
-    /// entries that it has missed.
+    /// The node has recent data if all of these conditions hold:
     ///
-    /// If four [minimum election timeouts](crate::Config::election_timeout) are longer, they replace the two seconds.
+    /// - It has applied every entry that was committed two seconds ago. A node that keeps applying needs only the
+    ///   entries that the fastest voter had applied two seconds ago. So if all nodes are equally behind, they stay
+    ///   ready.
+    /// - No command or read has been blocking its state machine for two seconds.
+    /// - After a restart, it has applied its existing log and the entries that it has missed.
+    ///
+    /// The limit of two seconds rises to four times the [minimum election timeout](crate::Config::election_timeout), if
+    /// that time is longer.
     pub ready: bool,
     /// The current leader, or `None` if this node does not know one.
     pub leader: Option<NodeId>,
@@ -49,8 +53,9 @@ pub struct Health {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NotReady {
-    /// The cluster is new and has not started, because some of its nodes are not running yet. Or this node is its only
-    /// member, and most of the listed nodes belong to [another cluster](HealthWarning::OtherCluster).
+    /// The cluster is new and has not started, because some of its nodes are not running yet. A node also gives this
+    /// reason if it is the only member, and most of the listed nodes belong to
+    /// [another cluster](HealthWarning::OtherCluster).
     #[error("{}", describe_forming(.waiting_for))]
     Forming {
         /// The nodes that have not answered yet. It is empty if the listed nodes belong to another cluster.
@@ -164,11 +169,11 @@ pub enum HealthWarning {
         /// The index of the first log entry at which a difference was found.
         index: LogIndex,
     },
-    /// Some of the addresses in [`Config::cluster`](crate::Config::cluster), or of those to join, belong to another
-    /// cluster. The node logs them.
+    /// Some of the addresses in [`Config::cluster`](crate::Config::cluster) or [`Config::join`](crate::Config::join)
+    /// belong to another cluster. The node logs these addresses.
     ///
-    /// If this node is the only member and most of its list is in the other cluster, it is also not ready: clients
-    /// would otherwise write to both clusters.
+    /// If this node is the only member and most of the listed nodes are in the other cluster, this node is also not
+    /// ready. Otherwise, clients would write to both clusters.
     #[error(
         "another cluster has {nodes} of the listed nodes: see this node's log, and run `raftctl status` with all nodes"
     )]
@@ -199,16 +204,17 @@ pub enum HealthWarning {
         /// The number of consecutive attempts that have failed.
         attempts: u32,
     },
-    /// This node's log, snapshot or database is damaged. The node keeps voting, but may refuse its folder at the next
-    /// start.
+    /// This node's log, snapshot or database is damaged. The node keeps voting, but may reject its data folder at the
+    /// next start.
     #[error("{}", match .is_in_database {
         true => describe_database_damage(*.can_rebuild, *.can_be_replaced),
         false => describe_damage(*.can_heal, *.can_be_replaced),
     })]
     #[non_exhaustive]
     Damaged {
-        /// Whether the node is repairing the damage with a new snapshot. For a damaged entry, it needs a state machine
-        /// that has applied the entry. It also needs a committed entry after its current snapshot.
+        /// Whether the node is repairing the damage with a new snapshot. A repair needs a committed entry after the
+        /// current snapshot. To repair a damaged entry, the node also needs a state machine that has applied that
+        /// entry.
         can_heal: bool,
         /// Whether a majority of the voters is healthy and undamaged without this node.
         can_be_replaced: bool,

@@ -154,8 +154,9 @@ impl Propose {
         self
     }
 
-    /// For raft-http: sets `flag` before the answer if that is the outcome of an earlier call with the same id. If the
-    /// node itself had to send the command again, it cannot tell, and leaves the flag as it is.
+    /// For raft-http: if the answer is the outcome of an earlier call with the same id, the node sets `flag` before it
+    /// answers. If the node itself had to send the command again, it cannot recognise a repeated call, and leaves the
+    /// flag unchanged.
     #[doc(hidden)]
     #[must_use]
     pub fn report_repeat(mut self, flag: Arc<AtomicBool>) -> Self {
@@ -177,7 +178,7 @@ pub struct ProposeBatch(pub Vec<Propose>);
 /// The response to a proposal that is committed and applied. A majority of the voters has the command on disk, and
 /// every node applies it at the same log index.
 ///
-/// The leader has applied the command, or else the node that proposed it has. Other nodes may do so a moment later.
+/// The command has been applied by the leader or by the node that proposed it. Other nodes may apply it a moment later.
 /// To see its effect on any node, use a [linearizable](crate::Consistency::Linearizable) read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {

@@ -1,7 +1,8 @@
-//! Founds a cluster with existing data, which becomes the snapshot of the first entry. So every node that joins
-//! receives it.
+//! Founds a cluster with existing data. The data becomes a snapshot that ends at the first entry, so every node that
+//! joins receives the data.
 //!
-//! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and `lead` completes it.
+//! Invariant: the members are stored last. Until then, the folder belongs to no cluster, and the next start with `lead`
+//! completes the founding.
 
 use std::sync::Arc;
 
@@ -30,7 +31,8 @@ fn first_state_error(why: String) -> StartError {
 }
 
 impl PreparedNode {
-    /// Fails if a node that is not about to `lead` has a first state, which the cluster would never get.
+    /// Fails if a new node has a first state but does not start with `lead`, because the cluster would never get that
+    /// state.
     pub(super) fn check_no_first_state(&self) -> Result<(), StartError> {
         let has_first_state =
             self.config.first_state.is_some() || self.store.recovered.snapshot.is_some();

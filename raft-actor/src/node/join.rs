@@ -26,7 +26,8 @@ use crate::membership::joining::message::{
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 
-/// How long a node waits for a DNS lookup, and a restarted member for another node to report the members' addresses.
+/// How long a node waits for a DNS lookup. A restarted member waits equally long for another node to report the
+/// members' addresses.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl RaftActor {
@@ -295,7 +296,7 @@ fn check_addresses(addresses: &[String], own: Option<&str>) -> Result<(), JoinEr
 }
 
 /// Asks for the current addresses of this cluster's nodes. Fails only if a node of another cluster answers and no node
-/// of this cluster does. If this node is listed itself, it counts as one that answers.
+/// of this cluster does. If this node's own address is listed, that counts as an answer from this cluster.
 async fn find_members(prepared: &mut PreparedNode, addresses: &[String]) -> Result<(), StartError> {
     let Some(ours) = prepared.store.identity.cluster else {
         return Ok(());

@@ -67,7 +67,7 @@ pub(super) async fn start_from_list(
             tokio::select! {
                 biased;
                 Some(attempt) = listening.connection_attempts.recv() => {
-                    // The obstacle stays, because the members may stop dialling only to restart.
+                    // The obstacle is never removed: if the members stop connecting, they may only be restarting.
                     if let Some(cluster) = attempt.cluster && expected_by.send_replace(Some(cluster)).is_none() {
                         start.borrow_mut().founding_obstacle = Some(describe_attempt(&attempt, cluster));
                     }
@@ -94,7 +94,7 @@ pub(super) async fn start_from_list(
     prepared.start(id?)
 }
 
-/// Explains why a node that a member of `cluster` has dialled founds no cluster.
+/// Explains that this node founds no cluster, because a member of `cluster` has tried to connect to it.
 fn describe_attempt(attempt: &ConnectionAttempt, cluster: ClusterId) -> String {
     let (from, host, to) = (attempt.from, attempt.remote.ip(), attempt.to);
     format!(
@@ -164,7 +164,7 @@ async fn ask(
             Some((answer @ InquiryAnswer::Starting(_), name)) => {
                 check_cluster_name(&name, cluster_name).map(|()| answer)
             }
-            // The name of a running node is compared before the request to join.
+            // The cluster name of a running node is checked later, before this node asks to join.
             Some((answer, _)) => Ok(answer),
             None => Err("its answer is invalid".to_owned()),
         },

@@ -55,7 +55,7 @@ pub(crate) struct Shell {
     pub(crate) limits: Limits,
     pub(crate) tls: Option<Tls>,
     pub(crate) encoder: FrameEncoder,
-    /// Each running fingerprint holds a receiver.
+    /// Each thread that computes a fingerprint holds a receiver, so that a shutdown can wait for these threads.
     pub(crate) fingerprints: watch::Sender<()>,
     pub(crate) pending_actions: ContextActions,
 }
@@ -160,7 +160,8 @@ impl Ports for Shell {
             }
             // If the storage actor has died, the node detects that on the next tick.
             Task::Record { update, then } => {
-                // A new address can always queue one message, even in a full mailbox. So no later write overtakes it.
+                // A new clone of an actor's address can always queue one message, even in a full mailbox. So no later
+                // write overtakes this update.
                 let sent = self.components.storage.clone().send(update);
                 self.forward(sent, move |result| Event::MetadataWritten(then, result));
             }
@@ -307,7 +308,7 @@ impl Shell {
         let (tls, node) = (self.tls.clone(), self.node.clone());
         let incarnation: Incarnation = request.incarnation();
         self.spawn_inquiry(async move {
-            // The lookup has its own timeout. If it takes longer, the addresses from the previous one are used.
+            // The lookup has its own timeout. After that timeout, the addresses from the previous lookup are used.
             let began = Instant::now();
             let mut addresses = resolve_addresses(std::slice::from_ref(&request.address)).await;
             let is_lookup_slow = began.elapsed() >= LOOKUP_TIMEOUT;
@@ -322,7 +323,8 @@ impl Shell {
                         {
                             return Reachability::Reached;
                         }
-                        // Only this answer shows an old release. After silence, the name may just not be up to date.
+                        // Only this answer proves that the release is too old. If there is no answer, the host name may
+                        // just resolve to an outdated address.
                         Err(InquiryError::NotUnderstood { .. }) => {
                             return Reachability::ReleaseTooOld;
                         }

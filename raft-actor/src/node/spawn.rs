@@ -356,7 +356,8 @@ fn create_actors(
                 ));
             }
         };
-        // With a database, there is much to read. Until then, only the margin's number of entries is limited.
+        // With a database, there are many entries to read, so another thread measures them. Until it has finished, the
+        // margin is limited only by its number of entries, not by their size.
         match replica.journal.is_some() || is_persistent {
             true => drop(actix_rt::task::spawn_blocking(measure)),
             false => measure(),

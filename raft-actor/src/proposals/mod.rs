@@ -274,7 +274,8 @@ impl Proposal {
         if self.copy_count == 1 {
             let is_done = |it: &Settled| it.outcome == EntryOutcome::AlreadyAcknowledged;
             if self.ticket.is_some() && (self.is_duplicate || outcome.as_ref().is_ok_and(is_done)) {
-                // A client has used this number of the node's session on another node, so this is not our outcome.
+                // A client has used this sequence number of this node's session through another node. So the outcome
+                // belongs to that client's command.
                 outcome = Err(ProposeError::Superseded);
             } else if let Some(flag) = &self.repeat_flag {
                 flag.store(self.is_duplicate, Ordering::Release);

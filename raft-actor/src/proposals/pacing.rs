@@ -80,9 +80,9 @@ impl BatchPacer {
         }
     }
 
-    /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries, or
-    /// unsynced ones if the majority is far away. `outstanding` is the number of callers awaiting an answer. Returns how
-    /// many proposals to wait for, if any.
+    /// Updates the phase after an event. `has_uncommitted` is true if this node leads and has uncommitted entries. If
+    /// the majority is far away, it is true only while the leader has unsynced entries. `outstanding` is the number of
+    /// callers awaiting an answer. Returns how many proposals to wait for, if any.
     pub(crate) fn update_phase(
         &mut self,
         has_uncommitted: bool,

@@ -219,8 +219,9 @@ impl ProposalRouter {
         }
     }
 
-    /// Errors reveal ids of the node's session, so that callers can repeat them. Refuses numbers that were not issued,
-    /// and keeps callers from declaring other numbers done.
+    /// Protects the node's own session from callers. Errors reveal proposal ids of that session, so that callers can
+    /// retry with them. This method rejects sequence numbers that the node has not issued, and keeps callers from
+    /// declaring other sequence numbers done.
     fn protect_own_session(&self, gathered: &mut Vec<Proposal>, now: Instant) {
         let is_unissued = |proposal: &mut Proposal| {
             let (Request::InSession {
@@ -356,7 +357,7 @@ impl ProposalRouter {
     }
 
     /// Answers the proposals whose deadline has passed, and those whose outcome is in this node's ledger.
-    /// `has_outcomes` is whether there may be any of the second kind.
+    /// `has_outcomes` is whether the ledger may have the outcome of any unanswered proposal.
     pub(crate) fn answer_due(&mut self, now: Instant, is_forming: bool, has_outcomes: bool) {
         if !has_outcomes && self.next_deadline.is_none_or(|due| now < due) {
             return;

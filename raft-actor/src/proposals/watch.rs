@@ -1,10 +1,12 @@
 //! Lets a node answer its proposals from its own ledger, if the leader's answer is lost or late.
 //!
 //! After a change of leader, the second copy of a proposal waits behind the whole backlog, although the first copy may
-//! be applied much earlier. So the node *watches* every id whose outcome it does not get from an entry of its own.
+//! be applied much earlier. So the node *watches* its ledger for the id of a proposal, unless the outcome will come
+//! from an entry that this node has appended itself.
 //!
 //! Invariants:
-//! - The applier looks up the watched ids after each time slice, so a later command that blocks it hides no outcome.
+//! - The applier looks up the watched ids after each time slice. So an outcome is found even if a later command blocks
+//!   the applier.
 //! - [`Proposal::answer`] replaces an unknown outcome with the one that was found.
 //! - The list holds only unanswered proposals, and those that were answered since the last tick.
 
@@ -18,8 +20,9 @@ use super::{Proposal, Settled};
 use crate::ProposalId;
 use crate::ledger::{EntryOutcome, Ledger, Lookup};
 
-/// How long a proposal with a single copy still waits for the leader's answer after this node has applied it. Only the
-/// leader can tell a concurrent duplicate, and the wait keeps callers from outpacing a leader that is a little slower.
+/// How long a proposal that was sent only once still waits for the leader's answer after this node has applied it. Only
+/// the leader can recognise a concurrent call with the same id. The wait also keeps callers from outpacing a leader
+/// that is a little slower than this node.
 const LEADER_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Receives the outcome of one proposal from the applier.

@@ -70,8 +70,8 @@ pub struct ClusterReport {
     pub missing_leader: Option<MissingLeader>,
     /// The versions that the cluster uses, and the members that prevent a switch to newer ones.
     pub versions: VersionStatus,
-    /// This node's warnings, disk usage and subscribers. It is `None` until they have been measured once, or
-    /// there is a warning.
+    /// This node's warnings, disk usage and subscribers. It is `None` if they have not been measured yet and the node
+    /// has no warning.
     pub resources: Option<NodeResources>,
     /// The highest index that a member knows to be committed.
     pub commit: LogIndex,
@@ -106,7 +106,8 @@ pub struct MemberReport {
     pub priority: u32,
     /// Why the member is not healthy, or `None` if it is.
     pub unhealthy: Option<UnhealthyReason>,
-    /// Whether the member's log or snapshot has damage that it has not repaired. It can be healthy in spite of that.
+    /// Whether the member's log, snapshot or database has damage that is not repaired. A damaged member can still be
+    /// healthy.
     pub is_damaged: bool,
     /// Whether the member's program is too old for the versions that the cluster uses, so that it applies nothing.
     pub is_too_old: bool,

@@ -40,7 +40,7 @@ pub(super) struct Summary {
     pub(super) members: BTreeMap<NodeId, MemberView>,
     /// The newest events that are about the sender, oldest first.
     pub(super) events: Vec<SharedEvent>,
-    /// It follows in a second array, which older releases neither send nor read.
+    /// This field is encoded in a second array, which older releases neither send nor read.
     #[serde(skip)]
     pub(super) missing_disk_bytes: Option<u64>,
 }

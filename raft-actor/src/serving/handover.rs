@@ -7,9 +7,9 @@
 //! - A leader waits longer if other leaders have just stalled too. The cause is then probably work that every leader
 //!   does, such as a slow read in a leader's task, and a transfer would only start that work again.
 //! - The leadership moves only by a transfer, which first ends the leader's lease.
-//! - A voter ignores the pre-votes of a node that cannot serve only while a better candidate can be elected, or
-//!   while the voter has just started and cannot tell yet. It does so for at most [`MAX_IGNORED_ELECTIONS`] election
-//!   timeouts.
+//! - A voter ignores the pre-votes of a node that cannot serve in only two cases: a better candidate can be elected, or
+//!   the voter has just started and does not know the other candidates yet. It ignores them for at most
+//!   [`MAX_IGNORED_ELECTIONS`] election timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -31,9 +31,9 @@ const MAX_IGNORED_ELECTIONS: u32 = 4;
 /// The request number for requests that need no answer. No other request uses this number.
 const NO_ANSWER_REQUEST_NUMBER: u64 = 0;
 
-/// Each other leader that has stalled multiplies the wait before a transfer by four, at most this many times.
+/// The maximum number of other leaders' stalls that count. Each of them multiplies the wait before a transfer by four.
 const MAX_COUNTED_STALLS: u32 = 3;
-/// Stalls are forgotten when there has been none for this many times [`GroupView::max_lag`].
+/// Stalls are forgotten after a period without a stall. This is that period, as a multiple of [`GroupView::max_lag`].
 const STALL_EXPIRY: u32 = 15;
 
 /// The recent terms in which another node led and could not serve, while this node could.
@@ -52,7 +52,8 @@ impl LeaderStalls {
         let leader = view.leader().and_then(|id| view.peers.get(&id)?.report());
         let is_stalled = leader.is_some_and(|it| it.leads && !it.serves) && view.can_serve(view.id);
         self.since = is_stalled.then(|| self.since.unwrap_or(now));
-        // A command that is slow on all nodes does not begin and end at exactly the same time on each.
+        // Ignore short stalls, because a command that is slow on all nodes does not run at exactly the same time on
+        // each node.
         if self.since.is_some_and(|since| now >= since + max_lag / 4) {
             let term = view.raft().map(Raft::term).unwrap_or_default();
             let is_new = std::mem::replace(&mut self.last_counted, term) != term;
@@ -83,7 +84,7 @@ pub(crate) struct HandoverState {
     /// When another voter first became able to take over from this leader, which cannot serve requests.
     successor_ready_since: Option<Instant>,
     pub(crate) stalls: LeaderStalls,
-    /// The earliest time of the next transfer for a failed snapshot.
+    /// The earliest time at which a failed snapshot may cause the next transfer of the leadership.
     pub(super) next_snapshot_transfer_at: Instant,
 }
 

@@ -2,7 +2,8 @@
 //! that the cluster uses.
 //!
 //! The state is recent if it includes every entry that was committed [`max_lag`](GroupView::max_lag) ago. Under a
-//! backlog, no node achieves that. So a node that keeps applying only needs what the best voter had applied by then.
+//! backlog, no node meets that condition. So a node that keeps applying needs only the entries that the *best voter*
+//! had applied `max_lag` ago. The best voter is the voter that has applied the most entries.
 //!
 //! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
 //! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
@@ -10,8 +11,8 @@
 //!
 //! Invariants:
 //! - Safety does not depend on anything here.
-//! - Entries from before this process started are due immediately, because their age is unknown. A backlog does not
-//!   excuse them.
+//! - Entries from before this process started are due immediately, because their age is unknown. This holds even under
+//!   a backlog.
 //! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
 
 pub(crate) mod handover;
@@ -46,9 +47,14 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 /// count.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
 
-/// The status that a node periodically sends to its peers. It is encoded as [`REPORT_TAG`], a MessagePack array of
-/// the fields up to `library`, each field up to `is_damaged`, the sender's [labels](crate::labels) or nil, and each
-/// further field. It is not answered. Later versions can append bytes to the encoding.
+/// The status that a node periodically sends to its peers. It is not answered. The encoding has these parts, and later
+/// versions can append more:
+///
+/// - [`REPORT_TAG`]
+/// - a MessagePack array of the fields up to `library`
+/// - `last`, `best` and `is_damaged`, as separate values
+/// - the sender's [labels](crate::labels), or nil
+/// - the remaining fields, as separate values
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StatusReport {
     pub(crate) serves: bool,
@@ -91,7 +97,7 @@ impl StatusReport {
         Ok(bytes.into())
     }
 
-    /// Returns the report, and the bytes from its labels on.
+    /// Returns the report, and the rest of `data` that begins with the labels.
     pub(crate) fn decode(data: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = data.strip_prefix(&REPORT_TAG)?;
         let report = rmp_serde::from_read(&mut rest).ok()?;
@@ -285,7 +291,8 @@ impl<L> GroupView<L> {
             .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
             .fold(LogIndex::ZERO, |best, (_, index)| best.max(index));
         let own_best = serving.own_best.update(best, now, max_lag);
-        // A node that was cut off has no history of its own. An older release serves only if it has applied `due`.
+        // Also use the peers' values, because a node that was cut off has missed their earlier reports. An older
+        // release sends no `best`, but it serves only if it has applied `due`.
         let reported = reports.filter_map(|it| it.best.or(it.serves.then_some(it.due)));
         serving.best = reported.fold(own_best, Ord::max);
     }

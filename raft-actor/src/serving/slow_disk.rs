@@ -19,12 +19,13 @@ use crate::view::GroupView;
 
 /// A sync is late if it ends this long after the commit, and has taken three times as long as the commit.
 const MIN_DELAY: Duration = Duration::from_millis(3);
-/// This many late syncs cause a transfer, once they have lasted for [`MIN_DURATION`]. Each sync in time cancels four.
+/// This many late syncs cause a transfer, once syncs have been late for [`MIN_DURATION`]. Each sync that is not late
+/// lowers the count by four.
 const MAX_LATE_SYNCS: u32 = 40;
 const MIN_DURATION: Duration = Duration::from_secs(2);
 /// A follower counts as slow from this many late syncs on.
 const SLOW_FOLLOWER_SYNCS: u32 = MAX_LATE_SYNCS / 2;
-/// The pause after the first transfer. It becomes four times as long after each of the next four.
+/// The pause after the first transfer. Each of the next four transfers multiplies the pause by four.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 /// Earlier transfers are forgotten this long after the end of the pause.
 const TRANSFER_EXPIRY: Duration = Duration::from_secs(600);
@@ -32,7 +33,7 @@ const TRANSFER_EXPIRY: Duration = Duration::from_secs(600);
 /// Compares the leader's syncs with those of its followers, for one entry at a time.
 #[derive(Default)]
 pub(crate) struct SlowDisk {
-    /// The last entry at the previous event.
+    /// The index of the log's last entry when the previous event was handled.
     last: LogIndex,
     sample: Option<Sample>,
     /// When this node last had no late syncs.

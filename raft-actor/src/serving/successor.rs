@@ -7,9 +7,10 @@
 //! - A node that is shutting down or leaving is never chosen.
 //! - A priority or a slow disk moves the leadership only to a reliable voter that can bring followers up to date, and
 //!   only while no follower receives a snapshot. So these two reasons never undo a transfer for another reason.
-//! - A slow disk never moves the leadership to a lower priority, so a priority does not undo that transfer either.
-//! - If no voter can take a snapshot, each leads at most once. The former leaders then keep trying as followers, and
-//!   the first one that succeeds takes over.
+//! - A slow disk never moves the leadership to a voter with a lower priority. So a priority does not undo a transfer
+//!   that a slow disk has caused.
+//! - If no voter can take a snapshot, each voter leads at most once. The former leaders keep trying to take a snapshot
+//!   as followers, and the first one that succeeds takes over.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use crate::ledger::Versions;
 use crate::serving::StatusReport;
 use crate::view::{GroupView, Lifecycle, Link};
 
-/// The minimum time between two transfers of one node for a failed snapshot. An older release returns the leadership to
-/// a node with a priority at once.
+/// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
+/// because an older release returns the leadership at once to a node with a higher priority.
 const SNAPSHOT_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a leader transfers the leadership by itself.
@@ -135,7 +136,8 @@ impl<P: Ports> Group<P> {
         self.transfer_leadership_if_stalled();
         self.transfer_leadership_if_snapshot_failed();
         self.transfer_leadership_if_disk_is_slow();
-        // Raft times the transfer to a higher priority, but may only choose this node's successor.
+        // Raft decides when a voter with a higher priority takes over. Exclude all peers except the successor that this
+        // node has chosen.
         let has_priorities = self
             .view
             .raft()
@@ -159,7 +161,8 @@ impl<P: Ports> Group<P> {
             .leader()
             .is_some_and(|id| view.peer_reports(id, |it| it.has_failed_snapshot))
         {
-            // The leader learns from the result whether this node could take over.
+            // The leader cannot take a snapshot either, so try again. The result tells the leader whether this node
+            // could take over.
             self.request_full_snapshot(LogIndex::ZERO, None);
         } else if self.leader_handover.next_snapshot_transfer_at <= now
             && self.is_withholding_snapshot()

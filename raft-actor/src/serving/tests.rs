@@ -268,7 +268,8 @@ fn the_successor_is_a_voter_without_a_reason_to_hand_over() {
         view.serving.late_syncs.insert(first, late_syncs);
         let best =
             |ids: &[NodeId]| view.best_successor(view.raft().unwrap(), |id| ids.contains(&id));
-        // Whether the first voter is chosen among both, and whether it is chosen if there is no other.
+        // Whether the first voter is chosen if both voters are eligible, and whether it is chosen if it alone is
+        // eligible.
         (
             best(&[first, second]) == Some(first),
             best(&[first]).is_some(),

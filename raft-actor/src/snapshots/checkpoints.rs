@@ -1,12 +1,13 @@
 //! Compacts the log of a node whose state is in a database, and copies that database only on demand.
 //!
 //! A *checkpoint* is a snapshot with only the ledger. The applier captures it before a batch, and syncs that batch. A
-//! follower, a backup or a subscriber needs a *full snapshot* instead, which replaces the checkpoint. The next checkpoint
-//! would delete that file, so checkpoints pause while it may be needed again.
+//! follower, a backup or a subscriber needs a *full snapshot* instead, which replaces the checkpoint. The next
+//! checkpoint would delete the full snapshot, so the node takes no checkpoints while the full snapshot may be needed
+//! again.
 //!
 //! Invariants:
-//! - The database is durably ahead of the checkpoint. Raft accepts only a newer snapshot than the current one, so even
-//!   a node without a leader can always take a full snapshot.
+//! - The database is durably ahead of the checkpoint. So even a node without a leader can always take a full snapshot,
+//!   although Raft accepts only a snapshot that is newer than the current one.
 //! - A checkpoint is never sent.
 
 use std::collections::BTreeSet;
@@ -21,9 +22,11 @@ use crate::group::ports::{Ports, WakeReason};
 use crate::message::reply::Reply;
 use crate::{CloseSession, SessionId, SnapshotError};
 
-/// With a database, the log keeps this many times the configured margin, so that a short outage costs no copy.
+/// With a database, the log keeps this many times the configured margin, so that a follower needs no copy of the
+/// database after a short outage.
 pub(crate) const MARGIN_FACTOR: u64 = 100;
-/// A pause ends early when the log has grown by this many bytes, and by the size of the snapshot.
+/// Checkpoints resume early when the log has grown by this many bytes or by the size of the full snapshot, whichever is
+/// more.
 const MAX_GROWTH_BYTES: u64 = 1 << 30;
 /// The minimum time between two empty entries.
 const EMPTY_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -80,7 +83,7 @@ impl<P: Ports> Group<P> {
         }
     }
 
-    /// Delays the transfer of the snapshot that ends at `last` if it is a checkpoint, and returns whether it is one.
+    /// If the snapshot that ends at `last` is a checkpoint, delays the transfer and returns `true`.
     pub(super) fn delays_transfer(&mut self, to: NodeId, last: LogId) -> bool {
         let is_connected = self.view.peers.get(&to).is_some_and(|peer| peer.connected);
         let checkpoints = &mut self.snapshots.checkpoints;

@@ -298,8 +298,9 @@ pub(crate) fn size_bytes(snapshots: &dyn Snapshots, last: LogId) -> u64 {
 /// A snapshot file that is being sent to a peer.
 pub(crate) struct OutgoingSnapshot {
     pub(crate) source: Box<dyn SnapshotSource>,
-    /// The current id of the cluster, which is sent instead of the one in the file. They differ after a recovery. A new
-    /// snapshot would not help then: it needs a new commit, which may need the very node that waits for the snapshot.
+    /// The current id of the cluster, which is sent instead of the id in the file. The two ids differ after a recovery.
+    /// The node cannot just take a new snapshot with the new id: that needs a new commit, and the commit may need the
+    /// follower that waits for the snapshot.
     pub(crate) cluster: Option<ClusterId>,
 }
 
@@ -351,7 +352,8 @@ impl IncomingSnapshots {
 pub(crate) struct SnapshotFilter {
     pub(crate) term: Term,
     pub(crate) leader: Option<NodeId>,
-    /// The node needs no snapshot that ends at or before this index. It is lower during a [rebuild](crate::compare).
+    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::compare), this index can
+    /// be lower than Raft's commit index.
     pub(crate) commit_index: LogIndex,
     pub(crate) cluster: Option<ClusterId>,
     /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its

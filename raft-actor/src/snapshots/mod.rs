@@ -57,7 +57,8 @@ const MAX_MARGIN_FACTOR: u64 = 16;
 
 /// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
 const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
-/// For how long after its retry is due a failed snapshot is still reported. A snapshot on demand may never be retried.
+/// A failed snapshot is reported until this long after its retry is due. The limit is needed because a snapshot that
+/// was taken on demand may never be retried.
 const WARNING_TIME: Duration = Duration::from_secs(60);
 
 const STALLED: &str =
@@ -68,7 +69,7 @@ const STALLED: &str =
 pub(crate) struct StoredSnapshot {
     pub(crate) last: LogId,
     pub(crate) bytes: u64,
-    /// Set if the state is in a database.
+    /// The kind of the snapshot if the state is in a database, and `None` otherwise.
     pub(crate) kind_on_disk: Option<SnapshotKind>,
 }
 
@@ -128,7 +129,8 @@ impl SnapshotSchedule {
             interval_entries: or_never(policy.every_entries),
             interval_bytes: or_never(policy.every_bytes),
             margin_bytes: (policy.every_bytes / 4).max(MIN_MARGIN_BYTES),
-            // 158 is 256 divided by the golden ratio, which spreads consecutive ids evenly over a quarter.
+            // 158 is 256 divided by the golden ratio. This factor spreads the shares of consecutive ids evenly between
+            // three quarters and the whole threshold.
             threshold_share: 1024 - id.0.wrapping_sub(1).wrapping_mul(158) % 256,
             retention,
             is_on_disk: stored.kind_on_disk.is_some(),
@@ -275,7 +277,8 @@ impl<P: Ports> Group<P> {
         {
             return;
         }
-        // Two cases do not wait for a threshold: damage, and the unused full snapshot of a database, which wastes space.
+        // In two cases, the node does not wait for a threshold: it has found damage, or an unused full snapshot of its
+        // database wastes space.
         let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
         let target = self
             .healing
@@ -426,8 +429,9 @@ impl<P: Ports> Group<P> {
         if self.snapshots.retention.is_none() && margin != u64::MAX {
             margin = margin.min(sizes.entries_within(last, margin_bytes));
         }
-        // A limit in entries would be too short for a large snapshot, and its receiver would never catch up.
-        // Between two large snapshots, the log grows by at least their size.
+        // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
+        // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
+        // snapshot.
         let held =
             sizes.entries_within(last, snapshot_bytes.saturating_mul(3).max(max_margin_bytes));
         let damaged = self.healing.compaction_target();

@@ -34,7 +34,7 @@ impl<P: Ports> Group<P> {
             || self.healing.is_follower_waiting(self.view.now.instant)
     }
 
-    /// Whether a follower waits for a snapshot that this node may not try to take yet.
+    /// Whether a follower waits for a snapshot, but this node must still wait before its next attempt to take one.
     pub(crate) fn is_withholding_snapshot(&self) -> bool {
         self.has_waiting_follower()
             && !self

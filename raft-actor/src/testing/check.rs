@@ -22,11 +22,11 @@ use case::Step;
 use rules::{Subject, Violation};
 
 const SEED_VARIABLE: &str = "RAFT_CHECK_SEED";
-/// The default number of seeds. A database needs files and syncs, so it gets a tenth.
+/// The default number of seeds. A state machine with a database needs files and syncs, so it gets a tenth as many.
 const DEFAULT_SEEDS: u64 = 200;
-/// This many lists share one wait for the clock.
+/// The check waits for the system clock to change only once for this many lists.
 const SEEDS_PER_WAIT: u64 = 250;
-/// Many programs read the clock in whole seconds.
+/// How long the check waits before it applies a list again. Many programs read the clock in whole seconds.
 const CLOCK_WAIT: Duration = Duration::from_secs(1);
 /// Shortening ends when the lists that it has tried have this many steps in total.
 const MAX_SHORTENING_STEPS: usize = 20_000;
@@ -35,8 +35,8 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 ///
 /// - `new_machine` creates an empty state machine. For a database, pass [`OnDisk::new`](crate::OnDisk::new).
 /// - `random_command` creates a command. Choose keys from a small set, so that the commands affect each other.
-/// - `view` returns the whole state in a form that can be compared. It must not share anything that commands change.
-///   All NaNs are equal. [`check_by_fingerprint`] needs no view.
+/// - `view` returns the whole state in a form that can be compared. The result must not share any data that later
+///   commands change. All NaNs count as equal. [`check_by_fingerprint`] needs no view.
 ///
 /// ```
 /// use std::collections::HashMap;
@@ -59,10 +59,15 @@ const MAX_SHORTENING_STEPS: usize = 20_000;
 ///     .run();
 /// ```
 ///
-/// The check cannot find a missing sync, or a dependence on the host, on global variables that do not change, or on
-/// coarser units of the system time than seconds, unless a tool such as `faketime` advances the clock.
-/// The log time stops at each deadline, so a timer that fires every
-/// second keeps a list from reaching later ones.
+/// The check cannot find these mistakes:
+///
+/// - A missing sync.
+/// - A dependence on the host, or on global variables that do not change.
+/// - A dependence on units of the system time that are longer than a second, such as the date. To find it, advance the
+///   clock with a tool such as `faketime`.
+///
+/// The check advances the log time by about one deadline at a time. So if a timer fires every second, the check does
+/// not reach deadlines that are much later.
 pub fn check<'a, M, V>(
     new_machine: impl Fn() -> M + 'a,
     random_command: impl Fn(&mut Rng) -> M::Command + 'a,
@@ -208,8 +213,8 @@ where
         self
     }
 
-    /// Sets the number of random seeds, each of which makes a list of up to 60 commands. Every tenth list has 260
-    /// more. The default is 200, or 20 for a database.
+    /// Sets the number of random seeds. The default is 200, or 20 for a database. Each seed makes a list of up to 60
+    /// commands, and every tenth list has 260 additional commands.
     pub fn seeds(mut self, count: u64) -> Self {
         self.seed_count = count.max(1);
         self
@@ -279,7 +284,8 @@ where
         })
     }
 
-    /// Returns the first list that breaks a rule, or the rule `wanted` if that is set, and the list's position.
+    /// Returns the first list that breaks a rule, with its position and the violation. If `wanted` is set, only that
+    /// rule counts.
     fn find_violation(
         &self,
         lists: impl Iterator<Item = Vec<Step>>,

@@ -8,7 +8,7 @@ use crate::support::{
     Adder, Cluster, Command, Gate, LIMIT, NEVER, Requests, add_command, in_time, wait_until,
 };
 
-/// Starts three nodes that have a session each. Node 1 leads. A node's gate is at the index that is its id.
+/// Starts three nodes that have a session each. Node 1 leads. The array of gates is indexed by node id.
 async fn start() -> (Cluster, [Gate; 4]) {
     let gates: [Gate; 4] = Default::default();
     let shared = gates.clone();

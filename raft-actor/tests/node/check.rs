@@ -188,7 +188,7 @@ fn check_store(mistake: Mistake) -> Check<'static, Store, State> {
     })
 }
 
-/// A sum and the records, in one file that each commit replaces.
+/// A database that keeps a sum and the library's records in one file, which each commit replaces.
 struct SumFile {
     mistake: Mistake,
     path: PathBuf,

@@ -190,7 +190,8 @@ async fn a_leader_heals_although_its_last_entry_needs_the_follower_that_is_behin
     };
     let nodes = join_all([1, 2, 3].map(&start)).await;
     lead(&nodes[0]).await;
-    // Segments grow with the log. After 32 MiB, one has room for both the damaged and the last entry.
+    // Segments grow with the log. After 32 MiB, a single segment has room for both the damaged entry and the last
+    // entry.
     for _ in 0..64 {
         nodes[0].propose(vec![0xc1; 512 << 10]).await.unwrap_err();
     }

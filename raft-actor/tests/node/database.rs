@@ -59,7 +59,7 @@ async fn add_ones(raft: &Raft, count: usize) {
     }
 }
 
-/// Adds ones until a checkpoint covers all current entries, and returns the sum.
+/// Adds 1 repeatedly until a checkpoint covers all current entries, and returns the sum.
 async fn compact(raft: &Raft) -> i64 {
     let (index, mut sum) = (raft.read_index().await.unwrap(), 0);
     wait_until("a checkpoint", async || {
@@ -474,7 +474,8 @@ async fn a_backup_and_a_subscriber_get_a_full_snapshot_which_is_deleted_later() 
         backup.write_to(&fs::File::create(&file).unwrap()).unwrap();
     }
     assert_eq!(probe.calls().snapshots, 1);
-    // A later command needs a new snapshot. If that fails, the previous one and the log have the whole state.
+    // After a further command, a backup needs a new snapshot. If that snapshot fails, the previous snapshot and the log
+    // have the whole state.
     raft.apply::<Disk>(&Add(0)).await.unwrap();
     for (fails_in, snapshots) in [("snapshot", 1), ("", 2)] {
         probe.calls().fails_in = fails_in;

@@ -70,7 +70,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     }
 }
 
-/// Proposes a command on the leader `at`. Waits until the leader has the acknowledgement of node `id`, and this node
+/// Proposes a command on the leader `at`. Waits until the leader has the acknowledgement of node `id`, and node `id`
 /// knows that the command is committed.
 async fn commit_acknowledged_by(cluster: &Cluster, id: u64, at: u64) -> LogIndex {
     let index = cluster[at].commit("kept").await.index;

@@ -1,4 +1,4 @@
-//! What replaces a leader, and what must not.
+//! Which events cause the election of a new leader, and which events must not.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};

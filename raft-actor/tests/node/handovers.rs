@@ -30,7 +30,7 @@ impl Databases {
         Raft::start_with(config, machine).await.unwrap()
     }
 
-    /// Leaves node 3 stopped.
+    /// Starts the cluster, and leaves node 3 stopped.
     async fn start() -> Self {
         let mut this = Self {
             cluster: TestCluster::new(3).unwrap(),

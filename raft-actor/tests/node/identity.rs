@@ -15,7 +15,7 @@ async fn start_cluster<const N: usize>() -> ([Host; N], Vec<Raft>) {
     let mut nodes = vec![Raft::lead(hosts[0].config()).await.unwrap()];
     for host in &hosts[1..] {
         nodes.push(join(host, &[&hosts[0]]).await);
-        // Otherwise, a later node could catch up first and take the vote.
+        // Without this wait, a later node could catch up first and become the voter.
         wait_for_voters(&nodes[0], (nodes.len() - 1) | 1).await;
     }
     for node in &nodes {

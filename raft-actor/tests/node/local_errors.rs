@@ -1,4 +1,4 @@
-//! What a state machine in memory may do that concerns only its own node: fail, and wait for async code.
+//! State machines in memory that fail on only one node, or that wait for async code.
 
 use std::time::Duration;
 

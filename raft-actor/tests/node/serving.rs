@@ -64,7 +64,7 @@ impl BlockableMachine {
     }
 }
 
-/// Starts the nodes. Returns the gate of each state machine, at the index that is the id of its node.
+/// Starts the nodes. Returns the gates of their state machines, indexed by node id.
 fn start(cluster: Cluster) -> (Cluster, [Gate; 4]) {
     let gates: [Gate; 4] = Default::default();
     let shared = gates.clone();

@@ -339,7 +339,8 @@ async fn invalid_settings_are_reported() {
     ));
 }
 
-/// Grows a cluster from `listed_count` listed nodes, and empties all of them. The others are a majority.
+/// Starts a cluster with `listed_count` listed nodes, adds further nodes, and empties the disks of all listed nodes.
+/// The added nodes are a majority.
 async fn empty_all_listed_nodes(listed_count: usize) {
     let mut hosts = sorted_hosts::<5>();
     let list = hosts[..listed_count].to_vec();
@@ -421,7 +422,7 @@ async fn a_rolling_restart_names_a_cluster_although_nodes_lose_their_folders() {
     let mut nodes = start_listed(&hosts).await;
     let mut ids = [1, 2, 3];
     let cluster = wait_for_cluster(&nodes, &ids).await;
-    // The first node with the name is empty, and so is the last one without it.
+    // Two nodes start with an empty disk: the first node that gets the cluster name, and the last node that lacks it.
     for (n, name, id) in [(0, "shop", 4), (1, "shop", 2), (2, "", 5), (2, "shop", 5)] {
         nodes[n].stop().await;
         if std::mem::replace(&mut ids[n], id) != id {

@@ -55,7 +55,7 @@ impl Raft {
     /// # Errors
     /// The same errors as [`add`](Self::add), and [`MembershipError::TimedOut`] if the new node has not received the
     /// log within a minute. You can repeat the call. It then returns [`MembershipError::NotAMember`] if `old` has
-    /// already been replaced. After an error, the new node may be a member although `old` still is one.
+    /// already been replaced. After an error, both the new node and `old` may be members.
     pub async fn replace(
         &self,
         old: NodeId,
@@ -102,7 +102,7 @@ impl Raft {
             let members = self.members().await?.members;
             let found = members.iter().find(|member| member.id == new);
             let mut change = ChangeMembership::new().remove(old);
-            // If the admission has begun to remove `old`, it has passed on the priority, and `old` has none left.
+            // If the admission has begun to remove `old`, it has already moved the priority of `old` to the new node.
             if let Some(old) = members.iter().find(|it| it.id == old && it.priority > 0) {
                 change = change.priority(new, old.priority);
             }

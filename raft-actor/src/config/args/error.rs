@@ -110,7 +110,8 @@ pub(super) fn unknown_key_hint(key: &str, flags: &[String]) -> String {
         ("join", _) => "did you mean cluster_start = \"join=HOST:PORT\"?".to_owned(),
         _ if is_about_http && flags.iter().any(|it| it == "http") => "did you mean http = \"HOST:PORT\"?".to_owned(),
         ("lead", _) => "did you mean cluster_start = \"lead\"?".to_owned(),
-        // `cluster_name` would accept a list of addresses, and the node would then found a cluster of its own.
+        // Do not suggest `cluster_name`. It would accept a list of addresses, and the node would then found a cluster
+        // of its own.
         _ if is_about_nodes => {
             "did you mean cluster_start, which lists the addresses of the nodes?".to_owned()
         }
@@ -129,7 +130,7 @@ fn normalize(key: &str) -> String {
         .to_owned()
 }
 
-/// Returns the setting, or the one of `flags`, whose name is most similar to `key`, if any is similar enough.
+/// Returns the name that is most similar to `key` among the settings and `flags`, if any name is similar enough.
 pub(super) fn find_similar_key<'a>(key: &str, flags: &'a [String]) -> Option<&'a str> {
     let key = &normalize(key);
     let settings = SETTINGS

@@ -1,6 +1,6 @@
 //! Reads the configuration file, and converts each value to the text that its flag would have.
 //!
-//! Invariant: every key is used or refused, and each error names its line.
+//! Invariant: every key is used or rejected, and each error names its line.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -174,7 +174,7 @@ fn setting_text(setting: &Setting, name: &str, value: &DeValue<'_>) -> Result<St
     }
 }
 
-/// Returns the words that give `value` to the flag `--long`.
+/// Returns the command-line arguments that set the flag `--long` to `value`.
 fn flag_words(flag: &Arg, long: &str, value: &DeValue<'_>) -> Result<Vec<OsString>, String> {
     let mut items = items(value)
         .ok_or("a table is not allowed here. Write --some-flag as some_flag = value")?;

@@ -27,7 +27,8 @@ fn add_flags(command: Command, prefix: &str) -> Command {
     command.args(flags).arg(file.help_heading("Node"))
 }
 
-/// The settings that have a flag only if the application has no flag of the same name, which clap would reject.
+/// The settings that have a flag only if the application has no flag of the same name. clap rejects two flags with one
+/// name.
 const YIELDING_SETTINGS: [&str; 4] = [
     "cluster_name",
     "first_state",

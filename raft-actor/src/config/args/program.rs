@@ -3,7 +3,7 @@
 //! The file's values become words of the command line, so clap checks them by the same rules.
 //!
 //! Invariants:
-//! - A flag that the command line or a variable sets takes nothing from the file, also if it is a list.
+//! - If the command line or a variable sets a flag, the file's value for that flag is ignored, even for a list.
 //! - The file is read once, so it can be a pipe.
 
 use std::convert::Infallible;
@@ -97,7 +97,7 @@ fn match_words(command: Command, words: Vec<OsString>) -> Result<ArgMatches, Con
         command.clone().try_get_matches_from(line)
     };
     parse(None).map_err(|error| {
-        // The wrong line is the one without which this error goes away.
+        // To find the wrong line, leave out one of the file's flags at a time until the error goes away.
         let is_same = |other: clap::Error| {
             other.kind() == error.kind() && describe(&other).contains(&subject(&error))
         };

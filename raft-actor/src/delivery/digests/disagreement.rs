@@ -21,7 +21,8 @@ const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct DigestDisagreement {
     /// A gauge that is 1 while the replicas differ and no majority agrees.
     replicas_differ: Gauge,
-    /// Whether the fingerprints have found a tie, about which the node warns by itself.
+    /// Whether a comparison of fingerprints has found a tie. The warning for that tie comes from the node, not from the
+    /// applier.
     is_tied: bool,
     /// The last entry for which a majority had the same digest, as far as this process knows.
     last_agreed_index: LogIndex,

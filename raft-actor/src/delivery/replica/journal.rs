@@ -1,7 +1,7 @@
 //! The journal: the records that the library stores in the database of a [`DiskStateMachine`](crate::DiskStateMachine).
 //!
-//! Each batch of entries is one transaction with one record. The record has everything that the state machine has
-//! returned, because that cannot be computed again from a database that has moved on. So a restart can
+//! Each batch of entries is one transaction with one record. The record has all results that the state machine has
+//! returned, because they cannot be computed again after the database has changed. So a restart can
 //! [rebuild](super::replay) the ledger from the snapshot, the log and the records.
 //!
 //! Invariants:
@@ -35,13 +35,13 @@ pub(crate) struct Journal {
     pub(crate) snapshot_index: LogIndex,
     /// The kind of the snapshot with which the node has started.
     pub(crate) kind_at_start: SnapshotKind,
-    /// The size of the records written since the last reset of this field, and of what the start has replayed.
+    /// The size of the records written since this field was last reset. After a start, it includes the replayed bytes.
     pub(crate) new_bytes: u64,
     /// No record has a lower key.
     lowest_key: u64,
 }
 
-/// Describes the entries from `first` through `last`, which is the record's key. The record of a restored snapshot has
+/// Describes the entries from `first` through `last`. The record's key is `last`. The record of a restored snapshot has
 /// no entries.
 #[derive(Serialize, Deserialize)]
 pub(super) struct BatchRecord {
@@ -189,7 +189,7 @@ impl Replica {
                 (replica.last_applied().index.0, replica.ledger.digest());
             if applied.is_ok() && record.last >= record.first {
                 replica.commit(transaction, &record, obsolete)?;
-                // The log is about to be compacted, after which a missing record would be found too late.
+                // Check now that the record can be read. The log is about to be compacted, and then it is too late.
                 if sync && read_records(disk, record.last)?.is_empty() {
                     return Err(
                         "`records` does not return the record that `commit` has just received"
@@ -306,7 +306,7 @@ impl Replica {
         })
     }
 
-    /// Replaces the records that a first state has from an earlier cluster with `own`.
+    /// Deletes the records that an earlier cluster has left in a first state, and stores the record `own`.
     fn replace_records(&mut self, disk: &mut dyn DiskHook, own: &BatchRecord) -> Result<(), Fatal> {
         let (mut keys, mut next) = (Vec::new(), 0);
         while let records = read_records(disk, next)?
@@ -315,7 +315,8 @@ impl Replica {
             next = newest.last + 1;
             keys.extend(records.iter().map(|record| record.last));
         }
-        // Each commit stores a record, and the key of `own` may still be in use.
+        // Each commit must store a record, but an old record may have the key of `own`. So the commit that deletes the
+        // old records stores a temporary record.
         let temporary = BatchRecord {
             last: next,
             ..self.empty_record()

@@ -1,11 +1,11 @@
 //! Checks a state machine's database at the start, and rebuilds the ledger from its [records](super::journal).
 //!
-//! Only records prove what a database contains, because opening a deleted database creates an empty one. The digest
-//! exposes the database of another cluster.
+//! Only records prove what a database contains, because opening a deleted database creates an empty one. The digest in
+//! a record shows whether the database belongs to another cluster.
 //!
 //! Invariants:
 //! - The state machine applies nothing during a replay: the database already has the effects.
-//! - A database that is refused is not changed.
+//! - A database that the node rejects is not changed.
 
 use std::path::Path;
 
@@ -42,7 +42,7 @@ fn refusal(why: &str, can_rebuild: bool) -> RecoverError {
     ))
 }
 
-/// An interrupted founding with a first state leaves one record without entries.
+/// Whether `record` is the record without entries that remains if a founding with a first state is interrupted.
 fn is_founding(record: &BatchRecord) -> bool {
     (record.first, record.last) == (2, 1)
 }
@@ -74,7 +74,8 @@ impl Replica {
         if let Some(last) = snapshot {
             let opened = match file::open(snapshots.as_ref(), last) {
                 Ok(opened) => opened,
-                // The records do not reach back to entry 1, so the ledger can only be rebuilt with the database.
+                // The records do not reach back to entry 1. So to rebuild the ledger, the node must also rebuild the
+                // database.
                 Err(_) if can_replace_damaged_snapshot(store, last) => {
                     let checked = self.with_database(|_, disk| match disk.open(data_dir)? {
                         true => check_not_ahead(disk, store.recovered.last.index),

@@ -5,7 +5,7 @@ use rmpv::Value;
 
 use super::NESTED_NIL;
 
-/// Limits the stack that `rmpv` uses. It counts each level twice.
+/// Limits the stack that `rmpv` uses. `rmpv` counts each level of nesting twice.
 const MAX_DEPTH: usize = 256;
 
 /// The parts of a value that contain a `Some` around nil, sorted by their keys or indexes.

@@ -58,8 +58,8 @@ pub(super) fn deserialize<T: DeserializeOwned>(
     })
 }
 
-/// Reads a value that fills `bytes` and has no nested `Some`s, without the copies that a [`Source`] needs. Returns `None`
-/// in all other cases.
+/// Decodes a value directly from `bytes`, which avoids the copies that a [`Source`] needs. The value must have no
+/// nested `Some`s. Returns `None` if decoding fails, or if bytes remain after the value.
 pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Option<T> {
     let (source, some_mode) = (&Source::from_slice(&[]), NestedSomeMode::Ignored);
     let from = &mut rmp_serde::Deserializer::from_read_ref(bytes);
@@ -70,7 +70,7 @@ pub(super) fn from_slice<T: DeserializeOwned>(bytes: &[u8], depth: &Depth) -> Op
     }
     .read(&mut *from)
     .ok()?;
-    // A `bool` is a single byte, so reading its marker fails only at the end.
+    // Check that no bytes remain. A `bool` is a single byte, so reading its marker fails only at the end of the input.
     matches!(bool::deserialize(from), Err(Error::InvalidMarkerRead(_))).then_some(value)
 }
 
@@ -105,7 +105,8 @@ enum ReadPosition {
 }
 
 /// Wraps a serde deserializer, visitor, seed or accessor, so that the depth limit and the decoding of `Some(None)` also
-/// apply to nested values. It lends no strings or bytes to the type, so a slice and a stream give the same result.
+/// apply to nested values. The decoded type cannot borrow strings or bytes from the input, so a slice and a stream give
+/// the same result.
 struct DecodeWrapper<'c, 's, T> {
     inner: T,
     context: &'c DecodeContext<'c, 's>,
@@ -372,7 +373,8 @@ impl<'de, 'c, 's, A: EnumAccess<'de>> EnumAccess<'de> for DecodeWrapper<'c, 's, 
     type Error = A::Error;
     type Variant = DecodeWrapper<'c, 's, A::Variant>;
 
-    /// The name of a variant has no options, and is no level of nesting. It is wrapped only so that it is not borrowed.
+    /// The name of a variant contains no `Option`, and does not count as a level of nesting. The seed is wrapped only
+    /// to keep it from borrowing the name from the input.
     fn variant_seed<T: DeserializeSeed<'de>>(
         self,
         seed: T,

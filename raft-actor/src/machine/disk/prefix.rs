@@ -6,8 +6,8 @@
 //!
 //! MessagePack never uses the byte `0xC1`, so a state machine that knows no prefixes refuses such a command.
 //!
-//! Invariant: only [`Propose::with_prefix`] creates a prefix for a database. Raw bytes, such as those of an HTTP client,
-//! cannot.
+//! Invariant: only [`Propose::with_prefix`] creates a prefix for a database. Raw bytes, such as those of an HTTP
+//! client, are never read as a prefix.
 
 use bytes::Bytes;
 

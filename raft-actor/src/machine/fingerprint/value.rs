@@ -13,7 +13,7 @@ use crate::machine::stack::{Depth, MAX_LEGACY_NESTING};
 
 /// The name of the only part of a state that is not a struct.
 const WHOLE_STATE: &str = "state";
-/// The work for one value, in addition to the bytes of a string.
+/// How many bytes of work each value counts as when the hashing is paced. A string also counts with its length.
 const BYTES_PER_VALUE: usize = 8;
 
 /// Returns a function that hashes `state`, for [`StateMachine::fingerprint`](crate::StateMachine::fingerprint).

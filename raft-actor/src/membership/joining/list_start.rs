@@ -48,7 +48,8 @@ pub(crate) struct ListStart {
     founders: Option<Configuration>,
     /// The folder with which the first listed node has asked this node since the last decision.
     first_node_folder: Option<Incarnation>,
-    /// Why this node must not become a founder: members that are not listed may still run a cluster. It can join.
+    /// The reason why this node must not become a founder, if members that are not listed may still run a cluster. The
+    /// node can still join a cluster.
     pub(crate) founding_obstacle: Option<String>,
 }
 

@@ -1,7 +1,8 @@
 //! Reports that a node with an empty data folder has taken the address or the TLS name of a member.
 //!
-//! This is the normal repair after the loss of a disk. But it also hides a folder that does not survive restarts, until
-//! all nodes restart at once. Every other member reports it, because the leader may be the next node to be replaced.
+//! A replacement is the normal repair after the loss of a disk. But replacements also hide that a data folder does not
+//! survive restarts, until all nodes restart at once and lose their data. All remaining members report a replacement,
+//! because the leader may be the next node to be replaced.
 
 use raft_core::membership::{Configuration, Member};
 

@@ -4,8 +4,8 @@
 //! peers: all nodes may have moved while it was offline, and the current leader may have joined since. An unknown node
 //! is a provisional peer until it appears in the log. New addresses of members are tried in addition to the known ones.
 //!
-//! The node also keeps asking at listed addresses that no member has. This reveals a second cluster, such as an empty
-//! one that was founded before a backup was restored.
+//! The node also keeps asking at listed addresses that belong to no member. The answers reveal a second cluster, such
+//! as an empty cluster that was founded before a backup was restored.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::{Config, HealthWarning};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
 const MAX_SEARCHED_NODES: usize = 16;
-/// An address counts as belonging to another cluster for this long after it has said so.
+/// After a node has answered that it belongs to another cluster, that answer counts for this long.
 const OTHER_CLUSTER_EXPIRY: Duration = Duration::from_secs(7);
 
 /// The state of the search for the current addresses of members that this node cannot reach.
@@ -31,7 +31,7 @@ pub(crate) struct MemberSearch {
     last_search: Option<Instant>,
     /// The unknown nodes that are dialled because a peer has reported their addresses.
     dialled_nodes: Vec<NodeId>,
-    /// The listed addresses that belong to another cluster, and when each has last said so.
+    /// The listed addresses that belong to another cluster, each with the time of its last answer.
     in_other_cluster: BTreeMap<String, Instant>,
     /// The number of these addresses in the last warning in the log.
     logged_count: usize,
@@ -125,7 +125,7 @@ impl MemberSearch {
         (nodes > 0).then_some(HealthWarning::OtherCluster { nodes })
     }
 
-    /// Whether this node is the only member, and most of its list belongs to another cluster.
+    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
     pub(crate) fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
         2 * self.in_other_cluster.len() > self.join_addresses.len() + 1 && is_only_member(view)
     }

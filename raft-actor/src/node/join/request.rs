@@ -116,7 +116,7 @@ pub(crate) struct JoinAttempt {
     request: JoinRequest,
     seed_addresses: Vec<String>,
     cluster_name: String,
-    /// The cluster that has invited this node, or has dialled one of its members at this node's address.
+    /// The cluster that has invited this node, or has tried to connect to a member at this node's address.
     pub(crate) expected_by: watch::Sender<Option<ClusterId>>,
     tls: Option<Tls>,
     test_hook: StepHook,
@@ -248,7 +248,8 @@ impl JoinAttempt {
         let mut asked = BTreeSet::new();
         let mut pause = RETRY_PAUSE;
         while let Some((address, is_seed)) = next.pop_front() {
-            // The target of a redirect needs no check, because it belongs to the cluster of a node that has passed it.
+            // The target of a redirect needs no check of its cluster name. It is in the same cluster as a node that has
+            // passed the check.
             if asked.contains(&address)
                 || asked.len() >= MAX_ADDRESSES
                 || is_seed && !self.is_intended_cluster(&address).await?

@@ -14,7 +14,8 @@ use crate::ledger::{LIBRARY_VERSION, Request, Versions};
 use crate::machine::codec;
 
 pub(super) const MAX_COMMANDS: usize = 60;
-/// One in this many lists has a *burst*: many commands of one variant, which reach size limits of up to 256.
+/// One in this many lists has a *burst*: enough commands of one variant to reach a state machine's size limits of up to
+/// 256 items.
 const SEEDS_PER_BURST: u64 = 10;
 const BURST_COMMANDS: usize = 260;
 /// How many commands are drawn to find all variants, or a command of one variant.
@@ -25,9 +26,10 @@ const MAX_WAITS_MS: [u64; 4] = [100, 10_000, 3_600_000, 7 * 24 * 3_600_000];
 #[derive(Clone)]
 pub(super) enum Step {
     Command(Bytes),
-    /// The log time advances by this many milliseconds, or only until at most a second after the next deadline.
+    /// The log time advances by this many milliseconds, but stops at most a second after the next deadline.
     Wait(u64),
-    /// The replica that later needs the snapshot stops here. Without this step, it applies nothing before.
+    /// The replica that later needs the snapshot stops here. Without this step, that replica applies nothing before it
+    /// restores the snapshot.
     FallBehind,
     /// Without this step, the snapshot is taken at the end.
     Snapshot,
@@ -42,7 +44,8 @@ pub(super) fn find_variants<C>(draw: impl Fn(&mut Rng) -> C) -> Vec<Discriminant
     variants.filter(|variant| seen.insert(*variant)).collect()
 }
 
-/// Creates the list for `seed`. With an odd seed, all variants are equally likely, so that rare commands meet.
+/// Creates the list for `seed`. With an odd seed, all variants are equally likely, so that rare commands occur in the
+/// same list.
 pub(super) fn generate<C>(
     seed: u64,
     variants: &[Discriminant<C>],
@@ -76,8 +79,8 @@ pub(super) fn generate<C>(
     steps
 }
 
-/// Returns copies of `steps` from which a range was removed, the shortest first. With `tries_singles`, each step alone
-/// comes before them, which saves waits for the clock.
+/// Returns copies of `steps` from which a range was removed, the shortest copy first. With `tries_singles`, the result
+/// begins with all lists of a single step, which saves waits for the clock.
 pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step>> {
     let singles = steps
         .iter()
@@ -90,7 +93,7 @@ pub(super) fn shorter_lists(steps: &[Step], tries_singles: bool) -> Vec<Vec<Step
         for start in (0..steps.len()).step_by(size) {
             let (before, rest) = steps.split_at(start);
             let (range, after) = rest.split_at(size.min(rest.len()));
-            // Most failures need the snapshot, so such steps are removed only one by one.
+            // Most failures need the snapshot, so steps other than commands and waits are removed only one by one.
             let kept = range.iter().filter(|step| size > 1 && is_marker(step));
             lists.push(before.iter().chain(kept).chain(after).cloned().collect());
         }

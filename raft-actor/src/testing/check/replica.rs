@@ -14,7 +14,7 @@ use crate::snapshots::file::CapturedState;
 use crate::testing::create_temporary_folder;
 
 pub(super) struct TestReplica {
-    /// It is declared first, so that the database is closed before its folder is deleted.
+    /// This field is declared first, so that the database is closed before its folder is deleted.
     pub(super) replica: Replica,
     folder: Option<Folder>,
 }

@@ -15,9 +15,10 @@ use crate::machine::{call_catching_panic, codec};
 /// How often a log is applied again to see whether the results vary. Two keys of a `HashMap` have the same order half of
 /// the time.
 const REPETITIONS: usize = 16;
-/// A snapshot is written after this time even if commands remain, because they may wait for a lock that it holds.
+/// A snapshot is written after this time even if commands remain, because the commands may be waiting for a lock that
+/// the snapshot holds.
 const MAX_WRITE_DELAY: Duration = Duration::from_secs(1);
-/// In a log of at most this length, a replica is restored after each entry, or a database is reopened.
+/// The maximum lengths of a log in which the check restores a replica, or reopens a database, after every entry.
 const MAX_RESTORES: usize = 100;
 const MAX_REOPENINGS: usize = 30;
 
@@ -85,7 +86,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                     else {
                         continue;
                     };
-                    // Timers get their own entry, so that their changes are not taken for those of a refusal.
+                    // A timer gets its own entry, so that its changes are not attributed to a refused command.
                     if due_ms.is_some_and(|due_ms| due_ms <= log.time_ms) {
                         log.push_request(None);
                         self.observe(&mut replica, log, trace)?;
@@ -233,7 +234,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
         Ok(())
     }
 
-    /// Finds lost state that matters only for a few entries, which a single snapshot would rarely interrupt.
+    /// Restarts the replica after every entry. This finds the loss of state that matters only for a few entries,
+    /// because a single snapshot would rarely fall between those entries.
     fn test_restart_after_each_entry(&self, log: &Log, trace: &Trace<V>) -> Result<(), Violation> {
         let mut replica = start(&self.new_machine)?;
         let is_database = replica.replica.journal.is_some();
@@ -400,8 +402,8 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
     }
 }
 
-/// Compares two views. A view with a NaN is not even equal to itself, so the lines of its text are compared instead, in
-/// any order because of `HashMap`.
+/// Compares two views. A view with a NaN is not even equal to itself, so the lines of its `Debug` output are compared
+/// instead. The lines are sorted, because the order of a `HashMap` varies.
 fn is_same<V: PartialEq + Debug>(first: &V, second: &V) -> bool {
     let has_nan = |view: &V| view.ne(view);
     let sorted_lines = |view: &V| {

@@ -112,8 +112,8 @@ impl Cluster {
     /// Starts at least two nodes with the minimum election timeout `timeout`. Returns when node 1 leads and all nodes
     /// are healthy.
     ///
-    /// This does not wait for the timeout: the last node wins the first election with a shorter one, transfers its
-    /// leadership, and restarts.
+    /// This method does not wait for `timeout` to expire. The last node starts with a shorter timeout, wins the first
+    /// election, transfers its leadership, and restarts.
     pub(crate) async fn start_stable(self, timeout: Duration) -> Self {
         let mut cluster = self.configure(election_timeout(timeout));
         let last = *cluster.ids().end();

@@ -1,4 +1,4 @@
-//! A state machine whose database is one file, which each commit replaces, and the same state machine in memory.
+//! A state machine in two forms: in memory, and with a database. The database is one file, which each commit replaces.
 
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -35,7 +35,7 @@ pub(crate) use subscribers::{Collector, CompactionEvent, StalledSubscriber};
 
 /// How long a test waits for something that must happen.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-/// An election timeout that expires during a test, but is longer than a busy machine delays a thread.
+/// An election timeout that is short enough to expire during a test, but longer than the delays on a busy machine.
 pub(crate) const STEADY: Duration = Duration::from_millis(1500);
 /// An election timeout that expires in no test.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
