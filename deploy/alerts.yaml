@@ -60,7 +60,8 @@ groups:
         annotations:
           summary: The state of node {{ $labels.node }} was found wrong. Keep its data folder, and follow docs/compare.md.
 
-      # The metric is 0 after a start, so `for` measures most of the time. It is -1 if no comparison is scheduled.
+      # The metric is 0 after a start, which makes the expression true at once. So most of the waiting time is in `for`.
+      # The metric is -1 if no comparison is scheduled.
       - alert: RaftReplicasNotCompared
         expr: time() - max by (job) (raft_last_agreement_timestamp_seconds >= 0) > 3600
         for: 49h # more than twice compare_every
@@ -74,7 +75,8 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} has found damaged data. Check its disk.
 
-      # A node repairs most damage by itself. Until it has, it would refuse its folder at the next start.
+      # A node repairs most damage by itself. Until the repair is complete, the node would reject its folder at the next
+      # start.
       - alert: RaftDamaged
         expr: raft_damaged == 1
         for: 5m # time for the snapshot that repairs the damage
@@ -82,8 +84,9 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} has not repaired its damaged data. Keep it running, and see `raftctl status`.
 
-      # If this follows each restart, the data folder is not on the volume, and a restart of all nodes loses everything.
-      # The second condition covers a node that is new itself, and has counted a replacement before its first scrape.
+      # If this alert follows each restart, the data folder is not on the volume, and a restart of all nodes loses
+      # everything. The second condition covers a node that is new itself, and has counted a replacement before its
+      # first scrape.
       - alert: RaftMemberReplaced
         expr: |
           max by (job) (increase(raft_members_replaced_total[1h]) > 0
@@ -131,7 +134,7 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} cannot take a snapshot, so its log grows. Check the free space on its disk.
 
-      # Below a factor of 1, backups and the replacement of a node fail.
+      # If the free space falls below raft_snapshot_space_bytes, backups and the replacement of a node fail.
       - alert: RaftLowDiskSpace
         expr: raft_disk_free_bytes < 1.25 * raft_snapshot_space_bytes
         for: 5m
@@ -181,7 +184,7 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} answers commands slowly. Check the disks, the network and the state machine.
 
-      # At the limit, a new connection replaces an idle one. Streams and running requests keep theirs.
+      # At the limit, a new connection replaces an idle one. Streams and running requests keep their connections.
       - alert: RaftHttpManyConnections
         expr: raft_http_connections / raft_http_connections_limit > 0.8
         for: 5m

@@ -4,7 +4,8 @@
 # This recipe trusts the network of the containers, which on Linux includes the programs of this machine: nothing is
 # encrypted, and port 7001 has no authentication. Only the HTTP ports are published, and only on loopback.
 
-# The whole folder is mounted. Editors replace a file, and a container would keep seeing the old one, with revoked tokens.
+# The whole folder is mounted, because editors replace a file when they save it. If only the file were mounted, a
+# container would keep seeing the old file, including revoked tokens.
 x-tokens: &tokens ./secrets/server:/run/secrets:ro
 
 x-node: &node

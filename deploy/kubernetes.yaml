@@ -129,7 +129,7 @@ spec:
             - { name: tokens, mountPath: /etc/kv, readOnly: true }
       volumes:
         # The pods do not start until this secret exists, with the key `tokens`. A change needs no restart, but
-        # Kubernetes can take a minute or two to deliver it. With `subPath`, it would never arrive.
+        # Kubernetes can take a minute or two to deliver it. With `subPath`, a change would never arrive.
         - name: tokens
           secret:
             secretName: kv-tokens

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, urlsplit
 
-# No session expires sooner after its last command.
+# A session lasts at least this long after its last command.
 _MIN_SESSION_SECONDS = 10
 # No server accepts a larger body.
 _MAX_BODY_BYTES = 6 << 20
@@ -189,7 +189,8 @@ class Client:
             return Applied(body["index"], body["response"])
         if code in ("refused", "cancelled", "response_forgotten"):  # These outcomes are final.
             raise RaftError(code, body["detail"], body["effect"])
-        # A node also resends commands. During a slow attempt, the session may have expired after one was applied.
+        # A node also resends commands. During a slow attempt, the session may have expired after the command was
+        # applied.
         expired_late = code == "session_expired" and time.monotonic() - started >= _MIN_SESSION_SECONDS
         may_be_applied = sent_before or expired_late or code in ("internal", "proxy")
         raise RaftError(code, body["detail"], "unknown" if may_be_applied else "none")
@@ -217,7 +218,7 @@ class Client:
                 with closing(connection):
                     connection.connect()
                     sent_before, was_sent = was_sent, True
-                    # A server can refuse a request and close the connection before it has read the whole body.
+                    # A server can reject a request and close the connection before it has read the whole body.
                     with suppress(ConnectionError, ssl.SSLEOFError):
                         connection.request(method, url.path + path, data, {**self._headers, **headers})
                     response = connection.getresponse()

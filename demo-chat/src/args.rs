@@ -84,7 +84,7 @@ pub(crate) struct ConnectArgs {
     /// terminal.
     #[arg(long)]
     plain: bool,
-    /// A file that contains only the token, which needs read and write rights [env: the token itself in
+    /// A file that contains only the token, which needs read and write permissions [env: the token itself in
     /// DEMO_CHAT_TOKEN].
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,

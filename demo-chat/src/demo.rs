@@ -116,7 +116,7 @@ impl Demo {
         ));
     }
 
-    /// Kills or restarts a child for the user. A removed node is not restarted, because the cluster would refuse it.
+    /// Kills or restarts a child for the user. A removed node is not restarted, because the cluster would reject it.
     pub(crate) async fn control(
         self: Arc<Self>,
         control: Control,
@@ -144,7 +144,8 @@ impl Demo {
         status.is_ok_and(|status| status.configuration.has_departed(id))
     }
 
-    /// Kills or starts a child, unless it already is in that state. This blocks until a killed process has ended.
+    /// Kills or starts a child, unless it already is in the requested state. This blocks until a killed process has
+    /// ended.
     fn control_process(&self, control: Control, id: NodeId) -> Result<(), Box<Problem>> {
         let mut children = self.children();
         let result = match control {
@@ -223,8 +224,9 @@ async fn avoid_leading(raft: Addr<RaftActor>) {
     let mut has_priorities = false;
     while let Ok(status) = raft.send(GetStatus).await {
         if status.role == Role::Leader {
-            // Node 1 can win an early election, which ignores the priorities, or one in which the others lack entries.
-            // The priorities alone would move the leadership to a restarted node only after seconds.
+            // Node 1 can win an early election, which ignores the priorities. It can also win an election in which the
+            // other nodes lack entries. The priorities alone would move the leadership to a restarted node only after
+            // seconds.
             let _ = raft.send(TransferLeadership { to: None }).await;
         } else if status.leader.is_some() && !has_priorities {
             let prefer = |change: ChangeMembership, id| change.priority(id, 1);

@@ -31,8 +31,8 @@ use crate::wish::{self, Said, Wish};
 const STATUS_MAX: Duration = Duration::from_secs(1);
 /// How long a shutdown may take.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
-/// A signal that follows the first one within this time is a repetition of it, and does not interrupt the shutdown:
-/// `timeout` signals the program and then its process group, and a key that is held down repeats itself.
+/// A signal within this time after the first signal counts as a repetition, and does not interrupt the shutdown. For
+/// example, `timeout` signals the program and then its process group, and a key that is held down repeats itself.
 const REPETITION: Duration = Duration::from_secs(1);
 
 type Future0<T> = Pin<Box<dyn Future<Output = T>>>;

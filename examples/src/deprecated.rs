@@ -1,4 +1,4 @@
-//! The former names of what is now in the libraries.
+//! Deprecated names for items that have moved into the libraries.
 #![allow(deprecated, missing_docs)]
 
 use std::io;

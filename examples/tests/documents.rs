@@ -32,7 +32,7 @@ impl Node {
         Self::start_command(command(DOCUMENTS), folder, port, start)
     }
 
-    /// Starts a node on a disk of 1 GiB that only its process sees, after the shell command `setup`.
+    /// Starts a node on a disk of 1 GiB that only its process sees. The shell command `setup` runs first.
     fn start_on_own_disk(
         folder: &Path,
         port: u16,
@@ -205,7 +205,7 @@ fn prepare_small_disks(folder: &Path) -> bool {
     options.create_if_missing(true);
     options.set_compression_type(rocksdb::DBCompressionType::None);
     let existing = rocksdb::DB::open(&options, folder.join("old")).unwrap();
-    // The bytes are random, because a compaction in the node would compress others.
+    // The bytes are random, because a compaction in the node would compress regular data.
     let mut large = vec![0; 32 << 20];
     raft_actor::testing::Rng::with_seed(1).fill(&mut large);
     existing.put("large", large).unwrap();
@@ -488,8 +488,8 @@ async fn the_state_of_an_earlier_cluster_becomes_a_first_state() {
     }
 }
 
-/// Makes the files of a power cut just after RocksDB has begun a new write-ahead log: the old one has lost its last
-/// transaction, and the new one is complete.
+/// Imitates a power cut just after RocksDB has begun a new write-ahead log. The old log has lost its last transaction,
+/// and the new log is complete.
 #[test]
 fn recovery_stops_at_the_first_lost_transaction() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -508,7 +508,7 @@ fn recovery_stops_at_the_first_lost_transaction() {
         copy(file);
     }
     append(&mut machine, 2, &[2]);
-    // A checkpoint begins a new log.
+    // Taking a snapshot makes RocksDB begin a new write-ahead log.
     drop(machine.snapshot().unwrap());
     append(&mut machine, 3, &[3]);
     let new_log = files(true).into_iter().max().unwrap();

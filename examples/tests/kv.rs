@@ -361,7 +361,7 @@ fn a_node_without_a_majority_answers_only_stale_reads() {
 
 #[test]
 fn concurrent_reads_share_a_large_value() {
-    // More answers would exceed the memory that the server allows them, and get 503.
+    // With more reads, the answers would exceed the server's memory limit, and some reads would get 503.
     const READS: usize = 40;
     let folder = tempfile::tempdir().unwrap();
     let node = Node::alone(folder.path());

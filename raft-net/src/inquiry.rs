@@ -117,7 +117,7 @@ pub async fn inquire(
             Ok(answer) => return Ok(answer),
             Err(error) => match failed {
                 Some(InquiryError::Refused { .. }) => {}
-                // The caller must learn that a node may have received the request.
+                // Keep the handshake error, because the caller must learn that a node may have received the request.
                 Some(InquiryError::Unreachable(DialError::Handshake { .. }))
                     if !matches!(error, InquiryError::Refused { .. }) => {}
                 _ => failed = Some(error),

@@ -51,8 +51,8 @@ pub struct Limits {
     /// The timeout for a handshake. When it expires, the accepting node refuses the connection
     /// ([`Refusal::Slow`](crate::Refusal::Slow)), and the connecting node closes it.
     pub handshake_timeout: Duration,
-    /// How often the connecting node sends a ping, unless the last one is unanswered. The handshake of a restarted peer
-    /// can wait for three intervals, so `handshake_timeout` must be longer than that.
+    /// How often the connecting node sends a ping, unless the last ping is unanswered. The handshake of a restarted
+    /// peer can wait for three intervals, so `handshake_timeout` must be longer than three intervals.
     pub ping_interval: Duration,
     /// How long an accepting node waits for data, and a connecting node for the answer to a ping. Then the connection
     /// is closed ([`DisconnectReason::Idle`](crate::DisconnectReason::Idle)). It must be much longer than

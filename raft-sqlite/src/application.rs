@@ -72,8 +72,9 @@ pub trait Application: 'static {
         0
     }
 
-    /// Returns the first version in which all nodes run this crate. Only a program that moves here from its own
-    /// `DiskStateMachine` needs it. Below this version, nodes refuse plain SQL and migrations, as the old program does.
+    /// Returns the first version in which all nodes run this crate. A program needs this method only if it moves from
+    /// its own `DiskStateMachine` to this crate. Below this version, nodes refuse plain SQL and migrations, as the old
+    /// program does.
     #[must_use]
     fn first_version() -> u32 {
         0
@@ -83,7 +84,8 @@ pub trait Application: 'static {
     /// a migration can be corrected and repeated.
     ///
     /// # Errors
-    /// After an error, the changes are undone and the node logs it. The cluster switches its version nevertheless.
+    /// After an error, the changes are undone and the node logs the error. The cluster switches its version
+    /// nevertheless.
     fn version_changed(db: &Connection, from: u32, to: u32) -> Result<(), Error> {
         let _ = (db, from, to);
         Ok(())
@@ -116,7 +118,8 @@ pub struct Context {
     pub version: u32,
 }
 
-/// The [`Application`] of a program that uses only plain SQL. It has no values, and so no typed commands.
+/// The [`Application`] of a program that uses only plain SQL. This enum has no values, so the program has no typed
+/// commands.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum SqlOnly {}

@@ -1,4 +1,4 @@
-//! Decides what a command and a read may do. SQLite asks while it prepares a statement.
+//! Decides what a command and a read may do. SQLite calls the authorizer while it prepares a statement.
 //!
 //! A command must not end the transaction, change the connection, or see anything that differs between nodes: the
 //! layout of the file, and the crate's own tables.
@@ -128,7 +128,8 @@ impl Authorizer {
                 self.is_moving_root_page = column_name == "rootpage";
                 return Ok(Authorization::Allow);
             }
-            // This table cannot be dropped, and would hide the real one.
+            // A temporary `sqlite_sequence` cannot be dropped, and would hide the table of that name in the main
+            // database.
             CreateTable {
                 table_name: "sqlite_sequence",
             }
@@ -243,7 +244,7 @@ impl Authorizer {
     }
 }
 
-/// The authorizer of the read-only connections. A read must leave nothing behind for the next one.
+/// The authorizer of the read-only connections. A read must leave nothing behind for the next read.
 pub(crate) fn authorize_read(request: AuthContext<'_>) -> Authorization {
     match request.action {
         AuthAction::Attach { .. } => Authorization::Deny,

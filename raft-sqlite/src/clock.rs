@@ -1,7 +1,8 @@
 //! The replicated time of day, and the secret for random numbers. Both are in the only row of the table `raft_meta`.
 //!
 //! A command from [`Db`](crate::Db) has a *stamp*: its proposer's time of day. Timers and commands from elsewhere, such
-//! as HTTP, have none. Their time is that of a recent stamp, plus the log time since then.
+//! as HTTP, have no stamp. Their time of day is the time of a recent stamp, plus the log time that has passed since
+//! that stamp.
 //!
 //! Invariant: the first stamped command creates the table, so it appears at the same entry on every node.
 
@@ -18,7 +19,8 @@ pub(crate) type Secret = [u8; 32];
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub(crate) unix_time_ms: u64,
-    /// A proposer sends random bytes until one of its commands is applied. The cluster keeps the first ones.
+    /// Random bytes for the cluster's secret. A proposer sends them until one of its commands is applied. The cluster
+    /// keeps the first bytes that it applies.
     #[serde(with = "serde_bytes")]
     pub(crate) secret: Option<Secret>,
 }

@@ -1,5 +1,5 @@
-//! The crate's own part of a command in the log. raft-actor stores it as a *prefix* of the typed command, if there is
-//! one. It is MessagePack with structs as arrays, and every later release must read it.
+//! The crate's own part of a command in the log. raft-actor stores it as a *prefix* before the typed command, if there
+//! is a typed command. The prefix is MessagePack with structs as arrays, and every later release must read it.
 
 use raft_actor::CodecError;
 use serde::de::DeserializeOwned;

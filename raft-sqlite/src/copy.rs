@@ -26,7 +26,7 @@ pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<Connection> {
 
 /// A temporary file with all pages of a database. It is not synced.
 struct Copy {
-    /// It is declared first, so that it is closed before the file is deleted.
+    /// The connection is declared first, so that it is closed before the file is deleted.
     db: Connection,
     file: NamedTempFile,
 }
@@ -42,7 +42,8 @@ impl Copy {
         if Backup::new(pinned, &mut db)?.step(-1)? != StepResult::Done {
             return Err("the database is locked".into());
         }
-        // The pages say that the file uses a WAL. A connection must read them before it can change that.
+        // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
+        // journal mode.
         db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF")?;
         Ok(Self { db, file })
     }
@@ -50,7 +51,8 @@ impl Copy {
     /// Checks the structure of the file. SQLite has no checksums, so a changed value is not found.
     fn check(self, setup: Setup) -> Result<Self, Fatal> {
         setup(&self.db)?;
-        // A statement can make a row or a full-text index inconsistent. That is the same on all nodes, and no damage.
+        // A statement can make a row or a full-text index inconsistent. Such an inconsistency is the same on all nodes,
+        // so it does not count as damage.
         ffi::remove_modules(
             &self.db,
             &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"],
@@ -63,7 +65,8 @@ impl Copy {
         {
             Ok(result) if result == "ok" => Ok(self),
             Ok(problem) => Err(damaged_database(problem.replace('\n', " ")).into()),
-            // The structure is checked first. Afterwards, the expression of a generated column can fail.
+            // SQLite checks the structure first, and then evaluates generated columns. An error in such a column's
+            // expression is not damage.
             Err(error)
                 if matches!(
                     error.sqlite_error_code(),
@@ -161,8 +164,8 @@ fn write_new_file(
     create().map_err(|error| Error::file(file, error))
 }
 
-/// Copies an existing database to a new `file` for `Config::first_state`, and notes that it already has the migrations
-/// `applied`. Without migrations, `Config::first_state` can name the database itself.
+/// Copies an existing database to a new `file` for `Config::first_state`, and notes in the copy that the database
+/// already has the migrations in `applied`. Without migrations, `Config::first_state` can name the database itself.
 ///
 /// # Errors
 /// The database cannot be read, is damaged or cannot be replicated, or `file` exists or cannot be written.
@@ -251,7 +254,8 @@ fn copy_existing(database: &Path, folder: &Path) -> Result<Copy, Fatal> {
     ) {
         return Err(error.into());
     }
-    // SQLite must write to recover a WAL or a journal. If it cannot, for example on a read-only volume, it gets copies.
+    // SQLite must write to recover a WAL or a journal. If SQLite cannot write, for example on a read-only volume, it
+    // works on copies of the files.
     let (database, scratch) = (fs::canonicalize(database)?, tempfile::tempdir_in(folder)?);
     for suffix in ["", "-wal", "-journal"] {
         let mut from = database.clone().into_os_string();

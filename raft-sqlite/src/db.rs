@@ -22,7 +22,8 @@ use crate::{
     migration,
 };
 
-/// How long [`Db::migrate`] waits. It covers the start of the other nodes, and the limits on a migration's work.
+/// How long [`Db::migrate`] waits. This is long enough for the other nodes to start, and for a migration that works up
+/// to its limits.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How often a read is attempted if the node replaces its database meanwhile.
 const READ_ATTEMPTS: usize = 3;
@@ -39,7 +40,7 @@ pub struct Db<A = SqlOnly> {
 }
 
 struct Shared {
-    /// A read waits here, so that it does not occupy a thread.
+    /// Limits the number of running reads. A read waits for its permit without occupying a thread.
     reads: Arc<Semaphore>,
     /// Whether a stamped command was applied. Then all nodes run this crate, and the cluster has its secret.
     has_stamped: AtomicBool,
@@ -124,7 +125,7 @@ impl<A: Application> Db<A> {
     /// use `last_insert_rowid()` and `changes()`.
     ///
     /// # Errors
-    /// Those of [`execute`](Self::execute). The text of a refusal has the number of the statement, counted from 1.
+    /// The errors of [`execute`](Self::execute). The text of a refusal has the number of the statement, counted from 1.
     pub async fn transaction(
         &self,
         statements: impl IntoIterator<Item = Statement>,
@@ -138,14 +139,14 @@ impl<A: Application> Db<A> {
     /// Applies the migrations that the database does not have yet, either all of them or none, and returns their
     /// number. Every node may call this at each start. It waits up to 30 minutes for a leader and for the migrations.
     ///
-    /// Only add migrations at the end of the list. A list that is shorter than the applied ones is accepted, so that an
-    /// older program can still start.
+    /// Only add migrations at the end of the list. A list that is shorter than the list of applied migrations is
+    /// accepted, so that an older program can still start.
     ///
     /// # Errors
     /// [`Error::Refused`] if a migration fails, or differs from the one that was applied at its position. After any
     /// error, it is safe to call this again.
     pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
-        // This only keeps applied scripts out of the log, so an outdated answer does no harm.
+        // The count only serves to keep applied scripts out of the log, so an outdated count does no harm.
         let applied = self
             .stale()
             .read(|db| Ok(migration::applied(db)?.len()))
@@ -162,7 +163,7 @@ impl<A: Application> Db<A> {
     /// Proposes a typed command, and returns the response of [`Application::apply`].
     ///
     /// # Errors
-    /// Those of [`execute`](Self::execute), and [`Error::Codec`].
+    /// The errors of [`execute`](Self::execute), and [`Error::Codec`].
     pub async fn apply(&self, command: &A::Command) -> Result<A::Response, Error> {
         if !self.is_on_all_nodes().await {
             return self
@@ -174,11 +175,11 @@ impl<A: Application> Db<A> {
         committed.response_as().map_err(Error::Codec)
     }
 
-    /// Runs a query on this node, and converts each row with `convert`. It sees every write that any node has
+    /// Runs a query on this node, and converts each row with `convert`. The query sees every write that any node has
     /// acknowledged before the call.
     ///
     /// # Errors
-    /// Those of [`read`](Self::read).
+    /// The errors of [`read`](Self::read).
     pub fn query<P, T, F>(
         &self,
         sql: &str,
@@ -201,7 +202,7 @@ impl<A: Application> Db<A> {
     /// Calls `read` with a read-only connection, on another thread. All its queries see the same state, which includes
     /// every write that any node has acknowledged before the call.
     ///
-    /// Eight reads run at a time, and further ones wait. They never delay writes. Dropping the future interrupts the
+    /// Eight reads run at a time, and further reads wait. Reads never delay writes. Dropping the future interrupts the
     /// query.
     ///
     /// # Errors
@@ -238,17 +239,17 @@ impl<A: Application> Db<A> {
     /// write that any node has acknowledged before the call.
     ///
     /// # Errors
-    /// Those of [`read`](Self::read), and [`Error::File`] if `file` exists or cannot be written, or the database is
-    /// damaged.
+    /// The errors of [`read`](Self::read), and [`Error::File`] if `file` exists or cannot be written, or the database
+    /// is damaged.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), Error> {
         let file = file.as_ref().to_owned();
         self.read(move |db| copy::write_backup(db, A::setup, &file))
             .await
     }
 
-    /// Waits like a read, and returns the path of this node's database, for libraries such as sqlx and diesel. Open it
-    /// read-only. The path changes when the node receives a snapshot, so call this before each read, and open the file
-    /// again if the path is new.
+    /// Returns the path of this node's database, for libraries such as sqlx and diesel. The call first waits for recent
+    /// writes, as a read does. Open the file read-only. The path changes when the node receives a snapshot, so call
+    /// this before each read, and open the file again if the path is new.
     ///
     /// # Errors
     /// [`Error::Read`] if this node cannot reach a majority in time.

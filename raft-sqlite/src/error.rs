@@ -1,7 +1,7 @@
 //! The crate's error, and the texts of refusals.
 //!
-//! Invariant: the `reason` of a refusal contains no text from SQLite. Nodes compare it, and SQLite's texts change
-//! between versions. Each node keeps SQLite's text as the `detail`.
+//! Invariant: the `reason` of a refusal contains no text from SQLite. Nodes compare the reason, and SQLite's texts
+//! change between versions. Each node keeps SQLite's text as the `detail`.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ pub enum Error {
     #[error("refused: {}", detail.as_ref().unwrap_or(reason))]
     #[non_exhaustive]
     Refused {
-        /// The text that is the same on every node: that of [`Error::refuse`], or the kind of SQLite's error.
+        /// The text that is the same on every node: the text given to [`Error::refuse`], or the kind of SQLite's error.
         reason: String,
         /// This node's own explanation, such as the name of the constraint that has failed.
         detail: Option<String>,
@@ -45,7 +45,7 @@ pub enum Error {
     File {
         /// The file or the folder.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file or the folder.
         reason: String,
     },
 }
@@ -76,8 +76,8 @@ impl Error {
         }
     }
 
-    /// Whether the write that has returned this error is certainly without effect. Otherwise, it may have taken effect
-    /// once, so do not repeat it unless it is idempotent.
+    /// Whether the write that has returned this error is certainly without effect. If this returns `false`, the write
+    /// may have taken effect once, so do not repeat it unless it is idempotent.
     #[must_use]
     pub fn is_certainly_not_applied(&self) -> bool {
         match self {
@@ -141,10 +141,10 @@ impl Error {
         }
     }
 
-    /// Begins the detail of a refusal with the place in the command at which it has happened.
+    /// Prefixes the detail of a refusal with `place`, which says where in the command the error has happened.
     pub(crate) fn at(self, place: &str) -> Self {
         match self {
-            // The guard decides whether these are faults of this node.
+            // The guard decides whether these errors are faults of this node.
             error if error.sqlite_code().is_some_and(crate::guard::is_fault) => error,
             error => match error.into_refusal() {
                 Self::Refused { reason, detail } => {

@@ -39,10 +39,10 @@ struct Vfs {
     base: *mut sqlite3_vfs,
 }
 
-/// What the VFS stores behind the default VFS's own data for each open file. All zeros is a valid value.
+/// The data that this VFS stores for each open file, after the data of the default VFS. All zeros is a valid value.
 #[repr(C)]
 struct FileData {
-    /// A copy of the file's methods, with another `xWrite`. The file points to it.
+    /// A copy of the file's methods, with another `xWrite`. The file points to this copy.
     methods: sqlite3_io_methods,
     base: *const sqlite3_io_methods,
     /// The name of a temporary file, which must stay valid until the file is closed.
@@ -227,7 +227,8 @@ pub(crate) fn violates_deferred_key(db: &Connection) -> bool {
 /// Whether the path of the database no longer leads to the open file.
 pub(crate) fn has_moved(db: &Connection) -> bool {
     let (mut has_moved, request): (c_int, _) = (0, ffi::SQLITE_FCNTL_HAS_MOVED);
-    // SAFETY: The handle is valid, and this request writes one `int`. A VFS that does not know it writes nothing.
+    // SAFETY: The handle is valid, and this request writes one `int`. A VFS that does not know the request writes
+    // nothing.
     unsafe {
         ffi::sqlite3_file_control(
             db.handle(),

@@ -1,4 +1,4 @@
-//! The fingerprint of a database. Each table is a part, and the schema is another one.
+//! The fingerprint of a database. Each table is a part, and the schema is another part.
 //!
 //! Invariants:
 //! - Only stored values are read. Views, virtual generated columns and other modules' virtual tables can fail, or
@@ -19,14 +19,15 @@ use crate::{copy, schema::quote};
 
 /// The part for the schema. No table can have this name.
 const SCHEMA: &str = "sqlite_schema";
-/// Whitespace is left out, because the line ends of an initial schema depend on the checkout.
+/// Selects the definitions that belong to a table. Whitespace is left out, because the line ends of an initial schema
+/// depend on the checkout.
 const DEFINITIONS: &str = "SELECT name, replace(replace(replace(replace(sql, ' ', ''), char(9), ''), char(10), ''), char(13), '')
     FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE";
-/// The WAL grows while the state is pinned. When it has grown by the size of the database, but at least by this much,
-/// the scan stops pausing. At twice that growth, the scan fails.
+/// The WAL grows while the state is pinned. The allowed growth is the size of the database or this many bytes,
+/// whichever is larger. Beyond the allowed growth, the scan stops pausing. At twice the allowed growth, the scan fails.
 const MIN_WAL_ALLOWANCE: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 const BYTES_PER_WAL_CHECK: usize = 256 << 10;
-/// SQLite's limit for a table and for a result.
+/// SQLite's limit for the number of columns in a table or a result.
 const MAX_COLUMNS: usize = 2000;
 
 /// Pins the current state with a connection of its own, so that the pool's reads do not wait for the scan.
@@ -95,7 +96,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Lists the columns with the rowid, which commands can read, and which snapshots and `VACUUM INTO` keep.
+    /// Lists the stored columns of a table, and its rowid. The rowid is part of the state: commands can read it, and
+    /// snapshots and `VACUUM INTO` keep it.
     fn stored_columns(&self, table: &str, is_without_rowid: bool) -> rusqlite::Result<String> {
         const VIRTUAL_GENERATED: u8 = 2;
         let mut columns = Vec::new();

@@ -24,9 +24,9 @@ const FORBIDDEN: [&str; 10] = [
     "load_extension",
 ];
 
-/// The random numbers of one command: the key stream of XChaCha20. Without the secret, they cannot be predicted.
+/// The random numbers of one command: the key stream of XChaCha20. Without the secret, the numbers cannot be predicted.
 ///
-/// Replicas compute them, so the algorithm and the nonce must never change.
+/// Each replica computes the numbers itself, so the algorithm and the nonce must never change.
 #[derive(Default)]
 pub(crate) struct Random {
     secret: Secret,

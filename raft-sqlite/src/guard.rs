@@ -1,12 +1,13 @@
-//! Watches the SQL of one command: gives it the replicated time, limits its work, and notices what its code may ignore.
+//! Watches the SQL of one command: gives it the replicated time, limits its work, and notices errors that the command's
+//! code may ignore.
 //!
 //! SQLite calls its hooks on the thread that runs the statement, and some hooks are global. So the state of the running
 //! command is thread-local. Outside of [`run`], the hooks allow everything.
 //!
 //! Invariants:
 //! - A fault of this node's disk or memory is never a refusal, whatever the command returns.
-//! - The first cause that dooms a command decides its refusal. What the command does afterwards can differ between
-//!   nodes, because SQLite may have rolled back the earlier commands of the batch.
+//! - If there are several reasons to refuse a command, the first reason is used. What the command does afterwards can
+//!   differ between nodes, because SQLite may have rolled back the earlier commands of the batch.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,13 +26,13 @@ use crate::{Error, ffi};
 const MAX_STEPS: u64 = 100_000_000;
 const MAX_WRITTEN_BYTES: u64 = 1 << 30;
 const MAX_CPU_TIME: Duration = Duration::from_secs(10);
-/// A migration may do this many times as much work.
+/// A migration may do this many times as much work as an ordinary command.
 const MIGRATION_FACTOR: f64 = 100.0;
 const STEPS_PER_CHECK: u16 = 1000;
 /// Reading the CPU time is a system call, so it happens at most this often.
 const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One text for all limits, because nodes may reach different ones first.
+/// One text for all limits, because nodes may reach different limits first.
 const TOO_MUCH_WORK: &str = "the command needs too much work: more than 100 million steps, 1 GiB of writes or 10 s \
                              of CPU time. Check its joins and recursion, or split it";
 /// The start of SQLite's message for a schema that it cannot parse.
@@ -66,7 +67,7 @@ struct Running {
     is_trusted: bool,
     steps: u64,
     written_bytes: u64,
-    /// The CPU time at the first check, and when it was last read.
+    /// The CPU time at the first check, and when the CPU time was last read.
     cpu_clock: Option<(ThreadTime, Instant)>,
     cpu_time: Duration,
     /// The extended code of the last error that SQLite has logged.
@@ -75,7 +76,8 @@ struct Running {
     lost_transaction: bool,
     refusal: Option<Error>,
     has_invalid_schema: bool,
-    /// Corruption that is a fault, unless it turns out to be an [invalid schema](invalid_schema).
+    /// The corruption that SQLite has reported. It is a fault of this node, unless the cause turns out to be an
+    /// [invalid schema](invalid_schema).
     corruption: Option<String>,
     fault: Option<String>,
 }
@@ -129,7 +131,8 @@ impl Running {
             );
         }
         Ok(match (self.refusal, result.map_err(Error::into_refusal)) {
-            // The returned error has SQLite's text, but the command may have replaced it with another one.
+            // Prefer the returned error, because it has SQLite's text. But the command may have returned a different
+            // error, so the reasons must match.
             (Some(first), Err(Error::Refused { reason, detail })) if matches!(&first, Error::Refused { reason: expected, .. } if *expected == reason) => {
                 Err(Error::Refused { reason, detail })
             }
@@ -206,10 +209,11 @@ pub(crate) fn fill_with_random_bytes(bytes: &mut [u8]) {
     with_running(|running| running.inputs.random.fill(bytes));
 }
 
-/// Whether only a node's own disk causes this extended result code.
+/// Whether this extended result code can only be caused by a node's own disk.
 ///
-/// A statement can cause `FULL` with `AUTOINCREMENT`, `NOMEM` with a value of 2 GiB, and `BUSY` with a savepoint. The
-/// hooks recognise a full disk and a lack of memory at their source, and the batch already holds the lock.
+/// Three codes do not count, because a statement can cause them: `FULL` with `AUTOINCREMENT`, `NOMEM` with a value of 2
+/// GiB, and `BUSY` with a savepoint. The hooks recognise a full disk and a lack of memory at their source. Another
+/// program cannot cause `BUSY`, because the batch already holds the lock.
 pub(crate) fn is_fault(code: i32) -> bool {
     use codes::{
         SQLITE_CANTOPEN, SQLITE_CORRUPT, SQLITE_IOERR, SQLITE_NOLFS, SQLITE_NOTADB, SQLITE_PERM,
@@ -230,7 +234,7 @@ pub(crate) fn is_fault(code: i32) -> bool {
         )
 }
 
-/// Receives SQLite's error log, which has every error of a statement, even if the command ignores it.
+/// Receives SQLite's error log, which has every error of a statement, even if the command ignores the error.
 pub(crate) fn on_log(code: i32, message: &str) {
     with_running(|running| {
         running.last_code = code;
@@ -246,7 +250,7 @@ pub(crate) fn on_log(code: i32, message: &str) {
             if running.has_invalid_schema {
                 return;
             } else if message.starts_with("database corruption at") {
-                // The next message tells whether this is about the new schema.
+                // The next message tells whether the new schema is the cause of this corruption.
                 return running.corruption = Some(describe());
             }
         }
@@ -258,9 +262,10 @@ pub(crate) fn on_log(code: i32, message: &str) {
     });
 }
 
-/// Returns the refusal of a command whose schema SQLite cannot read back, such as an index with the name `if`, or whose
-/// new column invalidates an index. SQLite reports that as corruption, and allows no further write in the transaction.
-/// If the schema is still invalid after the rollback, the file is damaged, and the node stops.
+/// Returns the refusal of a command that makes the schema invalid. Either SQLite cannot read the schema back, as with
+/// an index named `if`, or a new column invalidates an index. SQLite reports both cases as corruption, and allows no
+/// further write in the transaction. If the schema is still invalid after the rollback, the file is damaged, and the
+/// node stops.
 pub(crate) fn invalid_schema() -> Error {
     Error::refuse(
         "the changed schema is not valid. Quote names that are keywords, and do not give a new column a name that an \
@@ -305,7 +310,8 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), raft_actor::Fatal> {
         });
     }))?;
     db.update_hook(Some(|action, _: &str, table: &str, rowid| {
-        // SQLite's own inserts into `sqlite_sequence` do not call this hook, so they need room.
+        // SQLite's own inserts into `sqlite_sequence` do not call this hook. So that table has a lower limit, which
+        // leaves free rowids for those inserts.
         let is_highest = rowid == i64::MAX || table == "sqlite_sequence" && rowid > i64::MAX / 2;
         if is_highest && action != Action::SQLITE_DELETE {
             with_running(|running| {

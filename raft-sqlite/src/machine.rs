@@ -3,7 +3,7 @@
 //! The state folder contains the database `db`, and the folder `copies` for snapshots and temporary files.
 //!
 //! Invariant: a batch keeps its applied commands until the commit. If a later command makes SQLite roll back the whole
-//! transaction, the batch repeats them, so that only that command is refused.
+//! transaction, the batch repeats the earlier commands, so that only the later command is refused.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -48,7 +48,8 @@ impl Options {
     }
 
     /// Sets statements that run once before the first command, in the empty database or on the first state. Use this
-    /// for `raft_actor::testing::check`, and for a log that has no migrations because it is older than this crate.
+    /// for `raft_actor::testing::check`, and for a log that has no migrations because it was written before the program
+    /// used this crate.
     ///
     /// **Never change this text** once a cluster has started with it: an emptied node would replay the log on another
     /// schema. Use [migrations](crate::Db::migrate) instead.
@@ -400,7 +401,8 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
 
     fn version_changed(batch: &mut Batch<'_, A>, from: u32, to: u32) -> Result<(), Fatal> {
         batch.machine.version = to;
-        // A switch has no entry context. The version makes its random numbers unique.
+        // A version switch has no entry context. The version is used as the term, so that each switch gets different
+        // random numbers.
         let at = EntryContext {
             index: LogIndex::ZERO,
             term: raft_actor::Term(to.into()),

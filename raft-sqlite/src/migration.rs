@@ -18,8 +18,8 @@ use crate::{Error, guard, schema, statement};
 pub struct Migration {
     /// The name in error messages and in the table `raft_migrations`.
     pub name: String,
-    /// Any number of statements. Foreign keys are off while they run, and are checked after the last migration.
-    /// `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` are ignored.
+    /// Any number of statements. Foreign keys are off while the statements run, and are checked after the last
+    /// migration. `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` are ignored.
     pub sql: String,
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn apply_all(db: &Connection, migrations: &[ProposedMigration]) -> Re
         run_script(db, sql).map_err(|error| error.at(&format!("migration {}", migration.name)))?;
         record(db, migration)?;
     }
-    // One migration may break keys that a later one repairs.
+    // One migration may break foreign keys that a later migration repairs.
     let after = schema::count_orphans(db)?;
     match after.last_table.filter(|_| after.count > before.count) {
         Some(table) => Err(Error::refuse(format!(

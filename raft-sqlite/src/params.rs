@@ -115,7 +115,8 @@ macro_rules! arrays_and_tuples {
 arrays_and_tuples!(16 A 15 B 14 C 13 D 12 E 11 F 10 G 9 H 8 I 7 J 6 K 5 L 4 M 3 N 2 O 1 P);
 
 thread_local! {
-    /// A [`ToSql`] can only pass its value to a statement, so an empty database in memory returns it.
+    /// A [`ToSql`] can only pass its value to a statement. So a query on this empty database in memory is used to get
+    /// the value back.
     static CONVERTER: OnceCell<Connection> = const { OnceCell::new() };
 }
 

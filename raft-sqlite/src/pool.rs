@@ -10,13 +10,14 @@ use rusqlite::{Connection, OpenFlags};
 use crate::authorizer::authorize_read;
 use crate::{Error, ffi};
 
-/// The number of reads that can run at the same time. Further ones wait.
+/// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
 
-/// Runs queries on one node's database. It blocks, so use it on a thread of your own, and not inside `Raft::read`.
+/// Runs queries on one node's database. The queries block, so run them on a thread of your own, and not inside
+/// `Raft::read`.
 ///
-/// A query sees at least the state at the time of [`Sqlite::reader`](crate::Sqlite::reader). Get a new handle for each
-/// request, because the node replaces its database when it receives a snapshot.
+/// A query sees at least the state at the time of the call to [`Sqlite::reader`](crate::Sqlite::reader). Get a new
+/// handle for each request, because the node replaces its database when it receives a snapshot.
 #[derive(Clone)]
 pub struct Reader(pub(crate) Arc<Pool>);
 
@@ -41,7 +42,7 @@ pub(crate) struct Pool {
     pub(crate) wal: PathBuf,
     pub(crate) temporary_folder: PathBuf,
     pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
-    /// Each running fingerprint holds a clone. The WAL cannot be copied into the database meanwhile.
+    /// Each running fingerprint holds a clone. The WAL cannot be copied into the database while a fingerprint runs.
     pub(crate) pins: Arc<()>,
     state: Mutex<State>,
     changed: Condvar,
@@ -128,7 +129,7 @@ impl Pool {
             .prepare_cached("PRAGMA schema_version")?
             .query_row([], |row| row.get(0))?;
         if version != known {
-            // Until it runs, a statement for the old schema would report the old columns.
+            // A statement that was cached for the old schema would report the old columns until it runs again.
             db.flush_prepared_statement_cache();
             db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
         }
@@ -169,7 +170,7 @@ impl Pool {
     }
 }
 
-/// One of the pool's places, with a connection in a read transaction.
+/// A connection that one read has borrowed from the pool. The connection is in a read transaction.
 pub(crate) struct Lease<'a> {
     pool: &'a Pool,
     db: Option<(Connection, i64)>,

@@ -1,4 +1,4 @@
-//! Inspects the schema, and removes from it what would not be the same after a restart.
+//! Inspects the schema, and removes the objects that would not be the same after a restart.
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OptionalExtension as _};
@@ -95,7 +95,8 @@ pub(crate) fn finish_change(db: &Connection, has_meta: bool) -> Result<(), Error
     }
 }
 
-/// Refuses the setting `automerge` of FTS3 and FTS4. It works during the commit, so it depends on the batches.
+/// Refuses the setting `automerge` of FTS3 and FTS4. The merge runs during the commit, so its result depends on how a
+/// node divides the commands into batches.
 pub(crate) fn check_no_automerge(db: &Connection) -> Result<(), Error> {
     let sql = "SELECT s.name FROM main.sqlite_schema v, main.sqlite_schema s
         WHERE v.rootpage = 0 AND v.sql LIKE '%USING%fts%' AND s.name = v.name || '_stat' AND s.sql LIKE '%value BLOB)'";

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::params::{self, Value};
 use crate::{Error, Params};
 
-/// The limit for the rows that one command returns. Each value counts with [`BYTES_PER_VALUE`] besides its content.
+/// The size limit for the rows that one command returns. Each value counts as its content plus [`BYTES_PER_VALUE`].
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const BYTES_PER_VALUE: usize = 8;
 
@@ -89,7 +89,8 @@ impl Statement {
             }
             Ok(all)
         })?;
-        // After a statement that is no INSERT, UPDATE or DELETE, `changes` still has the count of an earlier one.
+        // After a statement that is not an INSERT, UPDATE or DELETE, `changes` still has the count of an earlier
+        // statement.
         let changes = if db.total_changes() == changes_before {
             0
         } else {
@@ -104,7 +105,7 @@ impl Statement {
     }
 }
 
-/// SQLite would silently ignore everything after a NUL character.
+/// Refuses SQL that contains a NUL character. SQLite would silently ignore everything after that character.
 pub(crate) fn check_text(sql: &str) -> Result<(), Error> {
     match sql.contains('\0') {
         true => Err(Error::refuse(
@@ -149,7 +150,8 @@ pub(crate) fn execute_all(
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Executed {
-    /// How many rows the statement has inserted, updated or deleted, without those of triggers and foreign keys.
+    /// How many rows the statement has inserted, updated or deleted. Rows that triggers and foreign keys have changed
+    /// do not count.
     pub changes: u64,
     /// The rowid of the last row that this transaction has inserted so far, or 0.
     pub last_insert_rowid: i64,

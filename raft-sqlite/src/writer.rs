@@ -1,7 +1,7 @@
 //! The only connection that writes. It runs each command in a savepoint, under the [guard](crate::guard).
 //!
-//! Invariant: at the start of a command, the connection is in the same state on every node, however the commands were
-//! divided into batches, and whenever the node has last started.
+//! Invariant: at the start of a command, the connection is in the same state on every node. That state does not depend
+//! on how the commands were divided into batches, or on when the node last started.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -34,8 +34,8 @@ const SETUP: &str = "
     PRAGMA temp_store = FILE;
     PRAGMA foreign_keys = ON;";
 
-/// Runs one of the crate's own cached statements. The authorizer does not see a statement that comes from the cache, so
-/// the text has a comment that no command knows.
+/// Runs one of the crate's own cached statements. The authorizer does not see a statement that comes from the cache. So
+/// the SQL ends with a random comment, which keeps a command from reusing the cached statement.
 macro_rules! own {
     ($db:expr, $sql:literal) => {{
         static SQL: LazyLock<String> =
@@ -217,8 +217,8 @@ impl Writer {
             }
             Err(refusal) => Outcome::Refused {
                 refusal,
-                // A virtual table can keep a changed setting until the transaction ends. If the undo fails because of
-                // the disk, the restart fails too.
+                // A virtual table can keep a changed setting until the transaction ends, so a change of the schema
+                // requires a restart of the transaction. If the undo fails because of the disk, that restart fails too.
                 lost_transaction: effects.lost_transaction
                     || effects.may_have_changed_schema
                     || undo(db).is_err(),
@@ -245,14 +245,16 @@ impl Writer {
             self.may_defer_keys |= schema::may_defer_keys(db)?;
         }
         if self.may_defer_keys || effects.may_have_changed_schema {
-            // A command that repairs an old violation can make SQLite's count of violations negative, and the commit
-            // would fail. Preparing this statement resets the count. Running it would expire all other statements.
+            // A command that repairs an old violation of a foreign key can make SQLite's count of violations negative,
+            // and the commit would fail. Preparing this statement resets the count. Running it would expire all other
+            // statements.
             db.prepare("PRAGMA defer_foreign_keys = OFF")?;
         }
         Ok(outcome)
     }
 
-    /// Runs code that must not write. This needs no savepoint, but a write costs the whole transaction.
+    /// Runs code that must not write. There is no savepoint, so if the code does write, the whole transaction must be
+    /// restarted.
     pub(crate) fn query<T>(
         &self,
         code: impl FnOnce(&Connection) -> Result<T, Error>,
@@ -283,7 +285,7 @@ fn run_guarded<T>(
     code: impl FnOnce() -> Result<T, Error>,
 ) -> Result<(Result<T, Error>, guard::Effects), Fatal> {
     ffi::reset_step_counts(db);
-    // A record can be larger than this limit.
+    // The limit applies only while the command runs, because the library's record can be larger.
     let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
     let result = guard::run(inputs, code);
     db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;

@@ -5,7 +5,8 @@
 
 /// The beginning of the name of each note. Notes do not count towards the limit of cursors.
 pub const PREFIX: &str = "\0raft ";
-/// The state came from another node's snapshot, which ended at this index, and no comparison has confirmed it since.
+/// The state came from another node's snapshot, which ended at this index, and no comparison has confirmed the state
+/// since.
 pub const COPY: &str = "\0raft copy";
 /// The replicas differed at this index, and no majority agreed.
 pub const TIE: &str = "\0raft tie";

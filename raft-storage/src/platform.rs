@@ -233,7 +233,7 @@ mod system {
         pub(crate) fn is_at(&self, path: &Path) -> io::Result<bool> {
             let id = |found: Metadata| (found.dev(), found.ino());
             let compare = || Ok(id(fs::metadata(path)?) == id(self.0.metadata()?));
-            // Compare twice, because the number can change between the two calls.
+            // Compare twice, because the inode number can change between the two calls.
             compare().and_then(|is_same| if is_same { Ok(true) } else { compare() })
         }
     }
@@ -460,7 +460,7 @@ mod system {
         fs4::available_space(dir).ok()
     }
 
-    /// Returns the length of a file, because the standard library does not report its holes.
+    /// Returns the full length of a file, including any holes, because the standard library does not report holes.
     pub(crate) fn stored_bytes(file: &Metadata) -> u64 {
         file.len()
     }

@@ -61,7 +61,7 @@ pub trait LogReader: Send + Sync + 'static {
     /// # Errors
     /// [`Compacted`](StorageError::Compacted), [`Missing`](StorageError::Missing) and
     /// [`EmptyRange`](StorageError::EmptyRange) refer to the requested range. Any other error means that the entry at
-    /// `from` is unreadable. If a later entry is, a data folder returns the entries before it.
+    /// `from` is unreadable. If only a later entry is unreadable, a data folder returns the entries before that entry.
     fn read(
         &self,
         from: LogIndex,
@@ -70,7 +70,7 @@ pub trait LogReader: Send + Sync + 'static {
     ) -> Result<Vec<Entry>, StorageError>;
 
     /// Rereads the next few megabytes of the log from the disk. `position` is 0 at the start of a pass. Returns the
-    /// number of bytes, or `None` at the end of the pass. An error has the result of
+    /// number of bytes read, or `None` at the end of the pass. An error includes the index from
     /// [`isolate_damage`](Self::isolate_damage).
     #[doc(hidden)]
     fn check(&self, position: &mut u64) -> Result<Option<u64>, (LogIndex, StorageError)> {

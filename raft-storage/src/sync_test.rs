@@ -24,7 +24,8 @@ use crate::{
 };
 
 thread_local! {
-    /// The folder that this thread observes, and the paths that it has synced there, with their content at that time.
+    /// The folder that this thread observes, and the paths that the thread has synced in that folder. Each path is
+    /// stored with its content at the time of the sync.
     static SYNCS: RefCell<Option<(PathBuf, Vec<Synced>)>> = const { RefCell::new(None) };
 }
 

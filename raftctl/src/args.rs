@@ -90,7 +90,7 @@ pub(crate) enum Command {
     /// exits with 1, and the copy only starts after `recover`.
     ///
     /// With RocksDB, only the snapshot and damaged blocks of table files can be repaired, except the blocks with the
-    /// records or the last entry. Its write-ahead log, its MANIFEST and missing files cannot.
+    /// records or the last entry. RocksDB's write-ahead log, its MANIFEST and missing files cannot be repaired.
     Repair(RepairArgs),
     /// Let the remaining nodes continue after the permanent loss of a majority. This is the last resort.
     ///

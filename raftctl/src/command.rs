@@ -18,7 +18,8 @@ impl<'a> Command<'a> {
     /// input is ambiguous: the text `5` is also the MessagePack number 53.
     pub(crate) fn decode(data: &'a [u8]) -> Option<Self> {
         if let Some((prefix, typed)) = raft_actor::split_prefix(data) {
-            // The prefix of raft-actor-sqlite is a time stamp and the SQL, unless a typed command follows.
+            // The prefix of raft-actor-sqlite contains a time stamp. It also contains the SQL, unless a typed command
+            // follows.
             let (Self(ValueRef::Array(mut fields)), []) = (Self::decode_value(prefix)?, typed)
             else {
                 return Self::decode_value(typed);
@@ -38,7 +39,7 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Returns the statements with their parameters, or the new migrations, of a command of raft-actor-sqlite.
+/// Returns the SQL in a command of raft-actor-sqlite: the statements with their parameters, or the new migrations.
 pub(crate) fn sql(data: &[u8]) -> Option<String> {
     raft_actor::split_prefix(data).filter(|(_, typed)| typed.is_empty())?;
     let command = serde_json::to_value(Command::decode(data)?).ok()?;

@@ -46,7 +46,7 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
             through: LogIndex::MAX,
         },
     );
-    // The second pass reports an error, after the entries before it.
+    // Ignore errors in this first pass. The second pass prints the readable entries, and then reports the error.
     let _ = offline::entries(&args.dir, rest, |entry| {
         end_ms = log_time_ms(&entry).unwrap_or(end_ms);
         true
@@ -76,7 +76,7 @@ pub(crate) fn entries(args: &EntriesArgs, out: &mut Out) -> anyhow::Result<Exit>
     Ok(Exit::Good)
 }
 
-/// Returns `None` for the entries of Raft itself, which have no time.
+/// Returns the log time of an entry, or `None` for the entries of Raft itself, which have no time.
 fn log_time_ms(entry: &Entry) -> Option<u64> {
     let data = (entry.kind == EntryKind::Command).then_some(&entry.data)?;
     let switch = VersionSwitch::decode(data).map(|(time, _)| time);

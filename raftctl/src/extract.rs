@@ -81,7 +81,7 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
     Ok(Exit::Good)
 }
 
-/// Copies the state machine's data from `snapshot`. Without one, the source must be a raw export.
+/// Copies the state machine's data from `snapshot`. Without a snapshot, the source must be a raw export.
 fn copy_state(
     args: &ExtractArgs,
     snapshot: Option<&dyn SnapshotSource>,
@@ -140,7 +140,7 @@ fn only_checkpoint(source: &Path) -> anyhow::Error {
     )
 }
 
-/// Says how to get the current state, as the end of a sentence.
+/// Says how to get the current state. The text is meant to end a sentence.
 fn snapshot_advice(source: &Path) -> String {
     let advice = "start the node, download a backup with `raftctl --node URL backup NEW`, and extract that. Without \
                   HTTP, call `Raft::take_snapshot`, stop the node, and extract its folder. If you have only a backup, \

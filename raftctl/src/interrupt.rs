@@ -7,7 +7,7 @@ use raft_storage::offline;
 
 use crate::out::Exit;
 
-/// Locked from a signal until the process exits.
+/// This mutex is locked when a signal arrives, and stays locked until the process exits.
 static ENDING: Mutex<()> = Mutex::new(());
 
 /// Runs `command`, which creates the file or folder `target`.
@@ -30,7 +30,7 @@ pub(crate) fn with_cleanup(
         std::process::exit(Exit::Bad as i32);
     })?;
     let result = command();
-    // The cleanup makes the command fail, which must not end the process before the cleanup is complete.
+    // The cleanup makes the command fail. That failure must not end the process before the cleanup is complete.
     drop(ENDING.lock());
     result
 }

@@ -6,7 +6,7 @@
 //!
 //! Exit codes:
 //! - 0: success.
-//! - 1: the folder has a problem, or the operation was refused or failed.
+//! - 1: the folder has a problem, or the operation was rejected or failed.
 //! - 2: the arguments are wrong (for example, the path is not a data folder) or `--yes` is missing. Nothing was
 //!   changed.
 //!

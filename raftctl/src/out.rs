@@ -11,7 +11,7 @@ use crate::text::printable_json;
 pub(crate) enum Exit {
     /// The command succeeded and found no problem.
     Good = 0,
-    /// The folder has a problem, or the operation was refused or failed.
+    /// The folder has a problem, or the operation was rejected or failed.
     Bad = 1,
     /// The arguments are wrong or `--yes` is missing. Nothing was changed.
     NotDone = 2,

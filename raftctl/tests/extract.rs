@@ -33,7 +33,7 @@ struct Controls {
     snapshots: Semaphore,
     /// Writing a snapshot waits for this lock, and fails if the value is true.
     writing: tokio::sync::Mutex<bool>,
-    /// Applying a command takes a value from this channel, if there is one.
+    /// Applying a command takes a value from this channel, if the channel is set.
     applying: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
 }
 
@@ -271,7 +271,7 @@ async fn a_backup_has_a_snapshot_with_all_acknowledged_commands() {
         node.controls.snapshots.acquire().await.unwrap().forget();
         node.append("d").await;
         let release = async {
-            // By then, the request has reached the node.
+            // After this pause, the request has reached the node.
             tokio::time::sleep(std::time::Duration::from_millis(300)).await;
             drop(writing);
         };

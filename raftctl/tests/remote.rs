@@ -243,7 +243,7 @@ fn urls_of_different_clusters_are_shown_and_otherwise_refused() {
         &["snapshot"],
         &["upgrade"],
     ] {
-        // The token of the protected servers lacks the right to read.
+        // The token of the protected servers lacks the permission to read.
         for urls in [&open, &protected] {
             let args = [args, &["--json", "--token-file", &token]].concat();
             until(urls, &args, 1, refusal);
@@ -700,7 +700,8 @@ fn wrong_arguments_are_explained_and_completions_have_all_commands() {
     );
 }
 
-/// A state that is one byte, in a part whose name would clear a terminal. Without the byte, it has no fingerprint.
+/// A state that consists of one byte. The name of its fingerprint's part would clear a terminal. If the byte is `None`,
+/// the state has no fingerprint.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Byte {
     value: Option<u8>,

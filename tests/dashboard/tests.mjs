@@ -174,7 +174,7 @@ test("without a majority, the page names the missing nodes and a message waits",
 test("the timeline marks the start of an outage, and its axis has one unit", async (t) => {
   const { nodes } = await startCluster(t, { ids: ["1"] });
   const page = await open(t, nodes[0].url);
-  // A real outage of this length would take minutes, so a real report gets another history.
+  // A real outage of this length would take minutes, so the test replaces the history in a real report.
   const report = await call(`${nodes[0].url}/v1/cluster`);
   await page.route("**/v1/cluster", (route) => route.fulfill({ json: report }));
   for (const [seconds, unit] of /** @type {const} */ ([[100, "s"], [170, "s"], [280, "min"]])) {
@@ -397,7 +397,7 @@ test("the demo kills and restarts nodes, in light, dark and on a phone", async (
 test("the demo replaces a killed leader without waiting for the election timeout", async (t) => {
   const { url } = await startDemo(t);
   const durations = [];
-  // A busy machine can delay any one election, so the fastest counts.
+  // A busy machine can delay any one election, so only the fastest election counts.
   while (durations.length < 5 && Math.min(...durations) > MAX_DEMO_FAILOVER_MS) {
     // An election can take longer just after a node has started.
     await sleep(2000);

@@ -1,8 +1,8 @@
 //! The example programs of the released commits, compiled against the current library. `build.rs` takes them from the
 //! git history.
 //!
-//! The programs start copies of themselves with their own arguments, so an argument cannot select one. This binary
-//! selects by its file name instead, such as `kv-fcc1f02`, and the tests create a hard link for each name.
+//! The programs start copies of themselves with their own arguments, so an argument cannot select a program. This
+//! binary selects by its file name instead, such as `kv-fcc1f02`, and the tests create a hard link for each name.
 
 #![allow(
     clippy::all,

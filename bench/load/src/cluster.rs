@@ -33,7 +33,8 @@ pub(crate) const MIN_CLIENTS_FOR_LEADER_THREAD: usize = 1_024;
 /// Up to this many proposals in flight, syncing the log on the node's thread is faster than waking a storage thread.
 pub(crate) const MAX_CLIENTS_FOR_INLINE_SYNC: usize = 16;
 /// The number of bytes to write during the warm-up. After that, RocksDB reuses its log files, and the segment store's
-/// files have their full size. An unoptimized build would need minutes for this, and its results mean nothing anyway.
+/// files have their full size. An unoptimized build would need minutes for the full warm-up, and its results mean
+/// nothing anyway.
 const WARM_UP_BYTES: u64 = if cfg!(debug_assertions) {
     1 << 20
 } else {
@@ -201,7 +202,8 @@ impl Cluster {
         let _ = setrlimit(Resource::Nofile, files);
         let ports = free_ports(2 * (self.setup.nodes + 1))?.into_iter();
         let addresses: Vec<_> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
-        // With a round trip, a proxy listens at each public address, and the node at the address behind it.
+        // If the setup adds a round-trip time, a proxy listens at each node's public address, and forwards to the
+        // node's address in `behind`.
         let (addresses, behind) = addresses.split_at(self.setup.nodes + 1);
         let round_trip = self.setup.round_trip_ms;
         let proxy = |id: usize| {

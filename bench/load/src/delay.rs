@@ -24,7 +24,7 @@ pub(crate) fn start_proxy(listener: TcpListener, target: SocketAddr, round_trip:
     });
 }
 
-/// Uses threads, because the timers of the runtime are too coarse.
+/// Forwards data after `delay`. This uses threads, because the timers of the runtime are too coarse.
 fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, chunks) = mpsc::sync_channel(MAX_DELAYED_CHUNKS);

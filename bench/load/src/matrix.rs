@@ -38,7 +38,8 @@ pub(crate) struct Options {
     /// The number of rounds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     rounds: u64,
-    /// Seconds per measurement, after a warm-up [default: 2; 1 with --quick]. With a snapshot, five times as many.
+    /// Seconds per measurement, after a warm-up [default: 2; 1 with --quick]. With a snapshot, a measurement takes five
+    /// times as long.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=600))]
     secs: Option<u64>,
     /// Measure only the groups whose name contains one of these strings. These groups run only on request:
@@ -261,7 +262,7 @@ impl MatrixRunner {
             }
             all.rows.extend(trial.rows);
             all.numbers.extend(trial.numbers);
-            // In a list of rising rates, the remaining ones would not be sustained either.
+            // In a list of rising rates, the remaining rates would not be sustained either.
             let only_rates = workloads.iter().all(|spec| spec.rate.is_some());
             if only_rates && all.rows.iter().any(|row| !row.measured.held) {
                 break;

@@ -117,7 +117,7 @@ impl DiskStateMachine for MeteredSqlite {
         BEFORE_OPEN_NS.store(read_ns(ClockId::ProcessCPUTime), Relaxed);
         metered(|| {
             let machine = Sqlite::open(folder)?;
-            // `open` takes no options, and so no initial schema.
+            // `open` takes no options, so the initial schema is created here.
             Connection::open(folder.join("db"))?.execute_batch(SCHEMA)?;
             Ok(Self(machine))
         })

@@ -58,7 +58,7 @@ pub(crate) enum Request {
     FinishComparing,
     /// Adds this time to every sync of the log. The child responds with [`Response::Done`].
     SlowDisk { ms: u64 },
-    /// Asks what a node with a database has used. The child responds with [`Response::Usage`].
+    /// Asks which resources a node with a database has used. The child responds with [`Response::Usage`].
     Usage,
     /// Shuts the nodes down cleanly. The child responds with [`Response::Stopped`] and exits.
     Stop,

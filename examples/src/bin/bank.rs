@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// The logs of the first release of `bank` have no migrations, so this is an initial schema. Later changes are
-/// migrations.
+/// The logs of the first release of `bank` have no migrations, so these tables are created as an initial schema. Later
+/// changes of the schema are migrations.
 const SCHEMA: &str = "
         CREATE TABLE IF NOT EXISTS accounts (
             name TEXT PRIMARY KEY, balance INTEGER NOT NULL CHECK (balance BETWEEN 0 AND 1000000000000));
@@ -35,7 +35,7 @@ struct Args {
     node: ConfigArgs,
 }
 
-/// Moves money to an account, and opens it if necessary. Without `from`, this is a deposit.
+/// Moves money to an account, and opens the account if necessary. Without `from`, this is a deposit.
 #[derive(Debug, Serialize, Deserialize)]
 struct Transfer {
     from: Option<String>,
@@ -65,7 +65,7 @@ impl Application for Bank {
         1
     }
 
-    /// Version 0 had a state machine of its own. A new program needs neither of these two methods.
+    /// Version 0 of `bank` had a state machine of its own. A new program needs neither of these two methods.
     fn first_version() -> u32 {
         1
     }
@@ -121,7 +121,7 @@ async fn balance(db: &Db<Bank>, name: &str) -> Result<String> {
     )
 }
 
-/// All queries of a read see the same state, while commands are applied.
+/// All queries of a read see the same state, even while commands are applied.
 async fn report(db: Db<Bank>) -> Result<String> {
     let report = db.read(|db| {
         let number = |sql| db.query_row(sql, [], |row| row.get::<_, i64>(0));

@@ -62,7 +62,7 @@ async fn propose((id, node): &(NodeId, Raft), restaurant: &str) -> Result<String
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     Args::parse();
-    // It provides the settings of three nodes, with temporary data folders.
+    // `TestCluster` provides the settings of three nodes, with temporary data folders.
     let cluster = TestCluster::new(3)?;
 
     let mut nodes = start(&cluster).await?;

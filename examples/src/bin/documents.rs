@@ -16,7 +16,8 @@ const MAX_FOUND: usize = 100;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Command {
-    /// With `if_revision`, the command is refused unless the document has this revision. A missing document has 0.
+    /// With `if_revision`, the command is refused unless the document has this revision. A missing document has the
+    /// revision 0.
     Put {
         id: String,
         document: Value,
@@ -109,7 +110,7 @@ fn answer(pinned: Pinned, query: Query, now_ms: u64) -> Result<Value, Fatal> {
             equals,
             after,
         } => {
-            // No key lies between an id and the same id with a zero byte.
+            // The id followed by a zero byte is the lowest possible key after that id.
             let first = after.map(|id| id + "\0").unwrap_or_default();
             let start = IteratorMode::From(first.as_bytes(), Direction::Forward);
             let mut found = Vec::new();

@@ -57,7 +57,7 @@ impl SimpleStateMachine for Store {
 
 type Answer<T = Response> = Result<T, (StatusCode, String)>;
 
-/// Refuses all query parameters with the status 400, because one could be meant as a condition.
+/// Rejects every query parameter with the status 400, because the client may have meant it as a condition.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NoParameters {}

@@ -2,8 +2,8 @@
 //!
 //! A lock is released when its lease ends, so a crashed holder cannot keep it for longer than that. A holder that was
 //! paused may not know that it has lost the lock. So each holder receives a fencing token, which is higher than all
-//! earlier ones. The resource that the lock protects must refuse a lower token than the highest that it has seen.
-//! Tokens contain the term, which a restore from a backup raises. So they also stay above those of a lost cluster.
+//! earlier ones. The resource that the lock protects must reject a lower token than the highest that it has seen.
+//! Tokens contain the term, which a restore from a backup raises. So they also stay above the tokens of a lost cluster.
 //!
 //! Leases count in log time, which stands still while there is no leader. So a lease can end late, but never early.
 
@@ -182,7 +182,7 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(2);
 
     fn random_command(rng: &mut Rng) -> (String, Action) {
-        // With a low term and index, the token is sometimes the holder's.
+        // With a low term and index, the random token sometimes equals the holder's token.
         let token = (rng.u64(..3) << 32) + rng.u64(..10);
         let seconds = rng.u32(..10);
         let action = match rng.u8(..3) {
@@ -264,7 +264,7 @@ mod tests {
         Ok(())
     }
 
-    /// Waits until the timer has released a lock that was acquired after `start`, which must take a whole lease.
+    /// Waits until the timer has released a lock that was acquired after `start`. The wait must take a whole lease.
     async fn expect_release(cluster: &TestCluster, start: Instant) -> Result<()> {
         let raft = cluster.node(cluster.leader().await?);
         while run(&raft, "show door").await? != "door is free" {

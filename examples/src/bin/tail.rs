@@ -86,7 +86,7 @@ impl Worker {
 async fn main() -> Result<()> {
     Args::parse();
     let folder = tempfile::tempdir()?;
-    // It provides the settings of three nodes, with temporary data folders.
+    // `TestCluster` provides the settings of three nodes, with temporary data folders.
     let cluster = TestCluster::new(3)?;
     let outbox = folder.path().join("outbox");
     let one = Raft::start(cluster.config(NodeId(1))).await?;

@@ -247,7 +247,7 @@ impl Attempts {
             .map_err(|error| {
                 let message = self.endpoint().describe("cannot connect", &error);
                 match error.kind() {
-                    // TLS has refused the certificate, or the server does not use TLS.
+                    // TLS has rejected the certificate, or the server does not use TLS.
                     io::ErrorKind::InvalidData if is_last => ClientError::permanent(message),
                     _ => ClientError::temporary(message, Effect::None),
                 }

@@ -32,7 +32,7 @@ impl ClientError {
         self.is_temporary
     }
 
-    /// Returns the error that a node has sent, if one has. For a body above 6 MiB, the client creates the error.
+    /// Returns the error that a node has sent, if any. For a body above 6 MiB, the client creates the error itself.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         self.problem.as_deref()
@@ -62,8 +62,8 @@ impl ClientError {
         }
     }
 
-    /// Fails if every server would refuse a body of this size. A server closes the connection soon after its refusal,
-    /// so a client that is still sending could miss the refusal and try again.
+    /// Fails if every server would reject a body of this size. A server closes the connection soon after its error
+    /// response, so a client that is still sending could miss that response and try again.
     pub(super) fn check_body_size(bytes: usize) -> Result<(), Self> {
         if bytes <= MAX_BODY_BYTES {
             return Ok(());

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - One request is in flight, and it contains the oldest calls.
-//! - All that is known about a call is in the queue. So any caller can replace the task if its runtime has stopped.
-//! - A call leaves the queue, and its number is done, when it has an outcome, times out or is dropped.
+//! - All that is known about a call is in the queue. So any caller can replace the task if the task's runtime has
+//!   stopped.
+//! - A call leaves the queue when it has an outcome, times out or is dropped. Its sequence number then counts as done.
 
 use std::collections::BTreeMap;
 use std::mem::{replace, take};
@@ -19,13 +20,14 @@ use super::{Client, ClientError, Command, lock};
 use crate::wire::{Applied, Batch, Code, Effect};
 
 const MAX_COMMANDS: usize = 1024;
-/// A batch should have at most this many bytes of responses, because the cluster stores only twice as many.
+/// The intended limit for the total size of a batch's responses. The cluster stores only twice this many bytes of
+/// responses.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// The size that responses are assumed to have before the first one has arrived.
 const FIRST_RESPONSE_BYTES: usize = 1 << 20;
-/// Nodes accept 6 MiB, but many proxies only 1 MiB. A larger command is sent alone.
+/// The size limit for a batch. Nodes accept 6 MiB, but many proxies accept only 1 MiB. A larger command is sent alone.
 const MAX_BYTES: usize = 1_000_000;
-/// How often the task shows that it runs, and callers check this.
+/// How often the task records that it is running, and how often callers check that it is.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 type Outcome = Result<Applied, ClientError>;
@@ -34,9 +36,9 @@ type Outcome = Result<Applied, ClientError>;
 pub(super) struct Queue {
     calls: BTreeMap<u64, Call>,
     next_key: u64,
-    /// The current attempt serves the calls below this key.
+    /// The current attempt serves the calls whose keys are lower than this key.
     attempt_end: u64,
-    /// Wakes the task, which holds the only lasting reference.
+    /// Wakes the task. Only the task keeps a strong reference, so this field also shows whether the task still exists.
     task: Weak<Notify>,
     task_seen: Option<Instant>,
     /// The size of the largest response in the last batch.
@@ -48,9 +50,9 @@ struct Call {
     reserved: Option<Reserved>,
     is_in_flight: bool,
     may_renew: bool,
-    /// The limit for the commands of a batch that starts with this call.
+    /// The maximum number of commands in a batch that starts with this call.
     max_commands: usize,
-    /// The error that said that the command was applied, but its response did not fit into the batch.
+    /// The error from an attempt in which the command was applied, but its response did not fit into the batch.
     forgotten: Option<ClientError>,
     reply: oneshot::Sender<Outcome>,
 }
@@ -87,7 +89,8 @@ impl Queue {
         self.calls.range(..self.attempt_end).next().is_none()
     }
 
-    /// Starts a task, unless one is running. A runtime can end, or stop running its tasks.
+    /// Starts a task, unless one is running. The runtime of the previous task may have ended, or may have stopped
+    /// running its tasks.
     fn ensure_task(&mut self, client: &Client) {
         let patience = client.shared.attempt_timeout.max(5 * CHECK_INTERVAL);
         if self.task.strong_count() == 0 || self.task_seen.is_none_or(|at| at.elapsed() > patience)
@@ -135,7 +138,7 @@ impl Queue {
 
 pub(super) async fn propose(client: &Client, command: Command) -> Outcome {
     let proposal = Proposal::new(command);
-    // Merely encoding such a command would delay the other calls.
+    // Reject an oversized command here, because merely encoding it would delay the other calls.
     ClientError::check_body_size(proposal.size())?;
     let (mut attempts, (reply, mut outcome)) = (Attempts::new(client), oneshot::channel());
     let waiting = {
@@ -250,7 +253,7 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
     let (keys, batch) = Some(queue()?.next_batch(&session)).filter(|it| !it.0.is_empty())?;
     let started = Instant::now();
     let outcomes = send_batch(attempts, batch).await;
-    // One command can make a node or a proxy refuse the whole request. Halving it finds that command.
+    // One command can make a node or a proxy reject the whole request. Halving the batch finds that command.
     let is_refusal = |error: &ClientError| {
         matches!(error.code(), None | Some(Code::Invalid | Code::TooLarge))
             && !error.is_temporary()
@@ -282,7 +285,7 @@ async fn attempt(client: &Client, attempts: &mut Attempts, me: &Weak<Notify>) ->
             (proposal.may_be_applied, proposal.is_number_new) = (true, false);
             (call.forgotten, call.max_commands) = (outcome.err(), *fitting.get_or_insert(position));
         } else {
-            // Servers of earlier releases always refuse a batch beyond their limits of pending proposals.
+            // Servers of earlier releases always reject a batch beyond their limits of pending proposals.
             if code == Some(Code::Busy) {
                 call.max_commands = keys.len().div_ceil(2);
             }

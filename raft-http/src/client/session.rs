@@ -108,7 +108,7 @@ impl SessionState {
 pub(super) struct Proposal {
     command: BatchCommand,
     sequence: u64,
-    /// Whether the client has chosen the number, and has not sent it yet.
+    /// Whether the client has chosen the sequence number, and has not sent it yet.
     pub(super) is_number_new: bool,
     pub(super) may_be_applied: bool,
     /// The outcome of the latest attempt, or `None` before the first one.
@@ -139,7 +139,8 @@ impl Proposal {
         }
     }
 
-    /// Returns an upper bound of the bytes in a request, with the id and the names of the fields.
+    /// Returns an upper bound for the bytes that this proposal takes in a request, including its id and the field
+    /// names.
     pub(super) fn size(&self) -> usize {
         let (json, bytes) = (&self.command.command, &self.command.command_base64);
         let json = json.as_ref().map_or(0, |json| json.as_str().len());
@@ -151,7 +152,7 @@ impl Proposal {
             && matches!(&self.outcome, Some(Err(error)) if error.code() == Some(Code::SessionExpired))
     }
 
-    /// Checks the outcome of an attempt, and records it here and in the session.
+    /// Checks the outcome of an attempt, and records it in this proposal and in the session.
     pub(super) fn settle(
         &mut self,
         session: &Mutex<SessionState>,
@@ -326,17 +327,19 @@ impl Drop for Reserved {
 }
 
 impl Client {
-    /// Proposes a command, and waits until it is applied. The client opens a session for this, and another one if that
-    /// has expired.
+    /// Proposes a command, and waits until it is applied. The client opens a session for this, and a new session if the
+    /// old one has expired.
     ///
-    /// Concurrent calls, also of clones, are merged into batches. Each has its own outcome and timeout. They are applied
-    /// in the order in which they were first polled, except that later ones can pass a command that has to be repeated.
-    /// A call's timeout also runs while it waits for earlier batches, and for the slowest command of its own batch.
+    /// Concurrent calls, including calls on clones of the client, are merged into batches. Each call has its own
+    /// outcome and timeout. The commands are applied in the order in which their calls were first polled, except that
+    /// later commands can overtake a command that has to be repeated. A call's timeout also runs while it waits for
+    /// earlier batches, and for the slowest command of its own batch.
     ///
     /// # Errors
     /// The command is invalid or was refused, or the timeout has passed. If the [effect](ClientError::effect) is
     /// unknown or you drop the future, the command is applied once or not at all. Use a [`ClientSession`] if you must
-    /// find out which. It is also an error if the first attempt gets an earlier outcome, for example after a fork.
+    /// find out which. It is also an error if the first attempt gets the outcome of an earlier request with the same
+    /// proposal id, for example after a fork.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<Applied, ClientError> {
         super::queue::propose(self, command.into()).await
     }

@@ -1,7 +1,7 @@
-//! Authentication and rights of clients, and the checks of `Origin` and `Host`.
+//! Authentication and permissions of clients, and the checks of `Origin` and `Host`.
 //!
 //! Invariants:
-//! - A request from a foreign web page is refused, even if it has credentials, unless its origin is allowed.
+//! - A request from a foreign web page is rejected, even if it has credentials, unless its origin is allowed.
 //! - Without credentials, the `Host` must be one that an attacker cannot point at this server (DNS rebinding).
 //! - Tokens are compared in constant time, and never appear in text.
 
@@ -153,8 +153,8 @@ impl Access {
         self
     }
 
-    /// Lets the web application at `origin`, such as `https://app.example.com`, use the API from a browser (CORS). It
-    /// needs the same credentials as other clients.
+    /// Lets the web application at `origin`, such as `https://app.example.com`, use the API from a browser (CORS). The
+    /// application needs the same credentials as other clients.
     #[must_use]
     pub fn allow_origin(mut self, origin: impl Into<String>) -> Self {
         // Browsers send an origin in lower case, and without its default port.
@@ -218,8 +218,9 @@ impl Access {
         })
     }
 
-    /// Checks that the client of `request` has `right`. An open route needs no credentials unless there are any, and
-    /// accepts any host name from clients that are not browsers. Sets `name` if the credentials are valid.
+    /// Checks that the client of `request` has the permission `right`. Sets `name` if the credentials are valid. On a
+    /// server that requires no credentials, an open route accepts clients from any host. It then also accepts any host
+    /// name, unless the client is a browser.
     pub(super) fn authorize(
         &self,
         request: &Request,
@@ -309,7 +310,7 @@ impl Access {
             .iter()
             .chain(in_file.as_deref().unwrap_or_default());
         let tokens = tokens.filter(|token| token.matches(&given.token));
-        // Proxies log URLs, so a token that can change anything must not be sent in one.
+        // Proxies log URLs, so a token that can change anything must not be sent in a URL.
         let tokens = tokens.filter(|token| !given.is_token_in_url || token.rights == [Right::Read]);
         let certificate = given
             .certificate

@@ -1,8 +1,8 @@
 //! The routes that change the members and the leader, and take snapshots.
 //!
 //! Invariants:
-//! - Every change of the members begins with its dry run, so both have the same refusals and the same prediction.
-//! - A parameter or a body that a route does not know is refused, so a misplaced `dry_run` changes nothing.
+//! - Every change of the members begins with its dry run, so both have the same errors and the same prediction.
+//! - A parameter or a body that a route does not know is rejected, so a misplaced `dry_run` changes nothing.
 //! - Once a route has passed its request to the node, an error has the effect `none` only if that is certain.
 
 use std::collections::BTreeSet;
@@ -118,7 +118,8 @@ async fn add_member(
     let (mut after, mut added) = (before.invite(&invite)?, None);
     if !dry_run {
         added = Some(node.raft.invite(invite.clone()).await?);
-        // With TLS, the new node replaces the member with its certificate's name, which no dry run knows.
+        // With TLS, the new node replaces the member that has the same certificate name. A dry run does not know that
+        // name.
         if let Ok(NodeStatus {
             configuration: now, ..
         }) = node.raft.status().await
@@ -264,7 +265,7 @@ async fn change(
 
 /// Transfer the leadership
 ///
-/// A voter with a higher priority takes the leadership back. The response names it.
+/// A voter with a higher priority takes the leadership back. The response names that voter.
 #[utoipa::path(
     post,
     path = "/v1/leader",
@@ -291,8 +292,8 @@ async fn transfer_leadership(
             .any(|member| member.id == id && member.connected)
     };
     let leader = match before.transfer_leadership(to) {
-        // The leader gives a connected node some time to catch up. For any other, a refusal is better than an unknown
-        // outcome.
+        // The leader gives a connected node some time to catch up. For a node that is not connected, an immediate error
+        // is better than an unknown outcome.
         Err(MembershipError::NotTransferred { to }) if dry_run || !is_connected(to) => {
             let detail = format_args!("node {to} is not healthy, so it would not take over");
             return Err(Problem::new(Code::NoCandidate, detail));

@@ -24,8 +24,8 @@ use crate::wire::{Applied, Base64, Code, Json, Problem};
 /// Converts between JSON and the bytes of commands and responses. Implement it if your program has an encoding of its
 /// own, and pass it to [`Api::with_codec`].
 ///
-/// A panic affects no other command of a batch. In `encode`, it has the status 500. In `decode_response`, it counts as
-/// `None`.
+/// A panic affects no other command of a batch. A panic in `encode` results in the status 500. A panic in
+/// `decode_response` counts as `None`.
 pub trait Codec: Send + Sync + 'static {
     /// Converts the JSON of a request to a proposal.
     ///
@@ -104,11 +104,12 @@ fn message_pack_to_json<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Optio
 }
 
 type QueryFuture = BoxFuture<'static, Result<ReadValue<Json>, Problem>>;
-/// The last argument says whether unknown fields are refused.
+/// The last argument says whether unknown fields are rejected.
 type QueryFn =
     dyn Fn(&Raft, &Json, Consistency, bool) -> Result<QueryFuture, Problem> + Send + Sync;
 
-/// How many queries can have a pinned state, or an answer that does not count towards the limit of memory yet.
+/// The maximum number of running queries. A query counts as running while it has a pinned state, or while its answer
+/// does not yet count towards the memory limit.
 const MAX_RUNNING_QUERIES: usize = 16;
 
 async fn wait_for_permit(
@@ -187,7 +188,7 @@ impl Api {
     }
 
     /// Converts JSON to the commands of the state machine `M`, and its responses to JSON. JSON that is not a command is
-    /// refused before it reaches the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
+    /// rejected before it reaches the log. Unknown fields are ignored, unless you call [`strict`](Self::strict).
     #[must_use]
     pub fn of<M: StateMachine>() -> Self {
         Self::with_codec(TypedCodec::<M>(PhantomData))
@@ -205,8 +206,8 @@ impl Api {
         }
     }
 
-    /// Refuses a command or a query that has an unknown field, such as a misspelt condition. The response has the status
-    /// 400, and names the field. Commands in the log can still have the fields of a newer version.
+    /// Rejects a command or a query that has an unknown field, such as a misspelt condition. The response has the
+    /// status 400, and names the field. Commands in the log can still have the fields of a newer version.
     ///
     /// A query type with `#[serde(tag)]`, `#[serde(untagged)]` or `#[serde(flatten)]` also needs
     /// `#[serde(deny_unknown_fields)]`. Do not put that attribute on commands.
@@ -237,7 +238,8 @@ impl Api {
                 Arc::clone(&permits),
             );
             let (answer, free) = (Arc::clone(&answer), Arc::clone(&permits));
-            // Any number of reads can be confirmed together. Those that then find no permit wait for one.
+            // Any number of reads can be confirmed together. A confirmed read that finds no free permit waits for a
+            // permit.
             let read = Read::new(move |machine| match free.try_acquire_owned() {
                 Ok(permit) => Ok((answer(machine, query), permit)),
                 Err(_) => Err(move |machine: &S| answer(machine, query)),
@@ -261,13 +263,13 @@ impl Api {
         self
     }
 
-    /// Answers `POST /v1/queries` on other threads, so that long queries do not delay commands. It replaces
+    /// Answers `POST /v1/queries` on other threads, so that long queries do not delay commands. This method replaces
     /// [`queries`](Self::queries).
     ///
     /// `pin` receives the state machine between two commands, so it should be fast. It returns a handle that keeps
     /// seeing this state, such as a read transaction. `answer` may block. It receives the handle, the body of the
-    /// request, and the log time in milliseconds. If either function fails or panics, the client receives the message
-    /// with the status 500.
+    /// request, and the log time in milliseconds. If either function fails or panics, the client receives the error
+    /// message with the status 500.
     ///
     /// At most 16 handles exist at a time. A further query waits for up to `propose_timeout`, and then gets the status
     /// 503. A query runs to its end even if its client disconnects.

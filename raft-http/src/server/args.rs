@@ -45,7 +45,8 @@ pub struct HttpArgs {
     #[allow(rustdoc::bare_urls)]
     #[arg(long, value_name = "URL,...", value_delimiter = ',', requires = "http")]
     http_origin: Vec<String>,
-    /// How long a connection stays open between requests. Use more than your load balancer does. The default is 2m.
+    /// How long a connection stays open between requests. Use a longer time than your load balancer does. The default
+    /// is 2m.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "http")]
     http_keep_alive: Option<Duration>,
     /// Trusts the network: other hosts can connect without TLS, and have all rights if there are no tokens.

@@ -43,7 +43,8 @@ pub(super) fn admin_routes() -> Routes {
 
 /// The state of this node, for administrators
 ///
-/// The same as `/v1/node`, so that a client without the right `read` can check which cluster it changes or backs up.
+/// The same as `/v1/node`. With this route, a client without the permission `read` can check which cluster it changes
+/// or backs up.
 #[utoipa::path(get, path = "/v1/admin/node", responses((status = 200, description = "The report", body = wire::NodeReport)))]
 async fn node_for_admin(attached: Node) -> Result<Reply<wire::NodeReport>, Problem> {
     node(attached).await

@@ -22,8 +22,8 @@ use crate::wire::{
 };
 
 const MAX_BATCH_COMMANDS: usize = 1024;
-/// The limit for the responses of one batch together. A small batch can ask for the same large response many times.
-/// The first response is always sent, so a client can get any response by repeating its command.
+/// The limit for the total size of the responses of one batch. A small batch can ask for the same large response many
+/// times. The first response is always sent, so a client can get any response by repeating its command.
 const MAX_BATCH_RESPONSE_BYTES: usize = 8 << 20;
 /// Responses up to this size do not count towards [`MAX_BATCH_RESPONSE_BYTES`], so large ones cannot displace them.
 const SMALL_RESPONSE_BYTES: usize = 4 << 10;
@@ -102,7 +102,7 @@ fn to_wire(
 /// Propose a command
 ///
 /// The response comes when the command is committed and applied. A retry with the same proposal id, on any node, gets
-/// the same response, with `repeated`.
+/// the same response, with `repeated` set to `true`.
 #[utoipa::path(
     post,
     path = "/v1/commands",
@@ -205,9 +205,9 @@ async fn propose_batch(
     Ok((AppendHeaders(close), Reply(BatchResults { results })))
 }
 
-/// Proposes a batch, in consecutive parts if the node has no room for all of it: a batch beyond the limits of pending
-/// proposals would never be accepted. The remaining commands fail as busy if the node has no room for a single command,
-/// or after `propose_timeout`.
+/// Proposes a batch. If the node has no room for the whole batch, it is proposed in consecutive parts, because a batch
+/// beyond the limits of pending proposals would never be accepted. The remaining commands fail as busy if the node has
+/// no room for a single command, or after `propose_timeout`.
 async fn propose_in_parts(
     raft: &Raft,
     proposals: &[Propose],
@@ -217,7 +217,8 @@ async fn propose_in_parts(
     let started = Instant::now();
     while outcomes.len() < proposals.len() && started.elapsed() < raft.propose_timeout() {
         let part = match &proposals[outcomes.len()..][..size] {
-            // In a batch, a command beyond the limit of pending bytes would be busy instead of too large.
+            // In a batch, a command beyond the limit of pending bytes would fail as busy, although the correct error is
+            // "too large".
             [single] => vec![raft.propose(single.clone()).await],
             part => raft.propose_batch(part.to_vec()).await,
         };
@@ -254,7 +255,8 @@ fn parse_batch(body: &Body) -> Result<Batch, Problem> {
             "a batch has `proposal` and `done_below` in its body, not in headers",
         ));
     }
-    // The limit of nesting applies to each command. serde_json skips their text without recursion.
+    // The nesting limit applies to each command, not to the batch. serde_json skips the text of the commands without
+    // recursion.
     let text = body.text()?;
     // Millions of empty commands would take 30 times the memory of their body, so they are counted first. Each command
     // needs a comma, and counting commas is much faster than parsing twice.

@@ -19,8 +19,9 @@ pub(super) fn routes() -> Routes {
 
 /// Compare the replicas
 ///
-/// The response comes when each node has read its whole state, which can take minutes. If the client leaves, the work
-/// continues, and `/v1/cluster` has the result. With `trust`, the response describes the states before their rebuilds.
+/// The response comes when each node has read its whole state, which can take minutes. If the client disconnects, the
+/// comparison continues, and `/v1/cluster` has the result. With `trust`, the response describes the states before their
+/// rebuilds.
 #[utoipa::path(
     post,
     path = "/v1/compare",
@@ -46,7 +47,7 @@ async fn compare_replicas(
     };
     let code = |error: &CompareError| match error {
         CompareError::Busy => Code::Busy,
-        // Trust in an outvoted node takes effect before the comparison.
+        // Trusting an outvoted node takes effect before the comparison, so the request may have had an effect.
         _ if was_outvoted => Code::OutcomeUnknown,
         CompareError::NoLeader | CompareError::NodeEnded if trusted.is_some() => {
             Code::OutcomeUnknown

@@ -80,10 +80,11 @@ impl HttpConfig {
     }
 
     /// Sets the maximum number of connections. The default is 4,096. The server uses at most three quarters of the
-    /// process's limit of open files, so that the node can always open its own.
+    /// process's limit of open files, so that the node can always open its own files.
     ///
-    /// At the limit, a new connection replaces the one that has been idle longest. If none is idle, it can make one
-    /// request. Commands, queries and the log then answer `busy`, while health checks, metrics and administration work.
+    /// At the limit, a new connection replaces the one that has been idle longest. If no connection is idle, the new
+    /// connection can make one request. Commands, queries and the log then answer `busy`, while health checks, metrics
+    /// and administration work.
     #[must_use]
     pub fn max_connections(mut self, count: usize) -> Self {
         self.max_connections = count;
@@ -98,8 +99,9 @@ impl HttpConfig {
         self
     }
 
-    /// Sets how long a connection stays open between two requests, from a second to a day. The default is 120 s. Use more
-    /// than your clients and load balancers do, because a request that crosses the close has an unknown outcome.
+    /// Sets how long a connection stays open between two requests, from a second to a day. The default is 120 s. Use a
+    /// longer time than your clients and load balancers do. A request that is sent just as the server closes the
+    /// connection has an unknown outcome.
     #[must_use]
     pub fn keep_alive(mut self, time: Duration) -> Self {
         self.keep_alive = time.clamp(Duration::from_secs(1), Duration::from_secs(24 * 60 * 60));

@@ -27,7 +27,7 @@ use super::{platform, tls};
 
 /// The size of a connection's buffer, which is also the limit for the headers of a request.
 const BUFFER_BYTES: usize = 32 << 10;
-/// How long a closing connection discards the rest of a refused request. Closing at once would reset the connection,
+/// How long a closing connection discards the rest of a rejected request. Closing at once would reset the connection,
 /// and the client could lose the response.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -44,7 +44,8 @@ pub(super) struct Connections {
 enum Phase {
     /// No request has begun since this time, or the client has closed its half of the connection.
     Idle(Instant),
-    /// The connection has had no complete headers since this time, although it is new or has received bytes.
+    /// The connection has been waiting for complete headers since this time. The wait begins when the connection opens,
+    /// or when the first bytes of a request arrive.
     Headers(Instant),
     Handling,
     /// The response is complete, but a part of it is still in a buffer.
@@ -64,7 +65,7 @@ impl Activity {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns since when the connection has been waiting for a request, if it is.
+    /// Returns the time since which the connection has been waiting for a request, or `None` if it is not waiting.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         match *self.phase() {
             Phase::Idle(since) | Phase::Headers(since) => Some(since),
@@ -252,7 +253,8 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A client that has closed its half may still wait for the response, but has more likely left.
+        // A client that has closed its half of the connection may still wait for the response, but has more likely
+        // left.
         let has_left = || {
             let ready = self.stream.ready(Interest::READABLE).now_or_never();
             ready.is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()))

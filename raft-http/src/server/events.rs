@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The data of an event is one line of JSON, also for clients that split lines at every Unicode line break.
-//! - A temporary problem is a 200 with the event `end`, because `EventSource` does not reconnect after another status.
+//! - A temporary problem is reported as the status 200 with the event `end`, because `EventSource` does not reconnect
+//!   after another status.
 
 use std::convert::Infallible;
 use std::future::ready;

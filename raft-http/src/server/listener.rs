@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The connections never use up the files that the process may open.
-//! - At the limit, a new connection still gets an answer. It replaces an idle one, or the oldest one of a small reserve.
+//! - At the limit, a new connection still gets an answer. It replaces an idle connection, or the oldest connection in a
+//!   small reserve.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -195,7 +196,7 @@ async fn accept(
                 metrics.set("raft_http_certificate_expiry_timestamp_seconds", tls.expiry);
             }
         }
-        // A connection that was aborted keeps its file until its task has ended.
+        // A connection that was aborted keeps its file descriptor until its task has ended.
         let has_room = regular.len() <= limit && reserve.len() <= RESERVE_CONNECTIONS;
         let accepting = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
         let accepted = tokio::select! {

@@ -77,7 +77,8 @@ struct LogOptions {
     #[serde(rename = "lastEventId")]
     #[param(nullable = false)]
     last_event_id: Option<String>,
-    /// A token that has only the right `read`, for `EventSource`, which cannot send headers. Proxies may log it.
+    /// A token that has only the permission `read`, for `EventSource`, which cannot send headers. Proxies may log the
+    /// token.
     #[serde(rename = "access_token")]
     #[param(nullable = false)]
     _access_token: Option<String>,
@@ -143,7 +144,7 @@ async fn read_log(
     })
 }
 
-/// Waits until the node does not receive or apply new entries in time, so that its readers should use another one.
+/// Waits until the node fails to receive or apply new entries in time. The node's readers should then use another node.
 async fn interrupted(node: Node) -> Problem {
     let not_ready = async {
         let mut since = None;

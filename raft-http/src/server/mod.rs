@@ -1,8 +1,8 @@
 //! The server: a listener with threads of its own, or a router for an existing axum application.
 //!
-//! A request passes through `listener.rs` (the limit of connections), `connection.rs` (timeouts), `observe.rs`
-//! (metrics and the log), `routes.rs` (which right a route needs), `access.rs` (whether the client has it) and
-//! `request.rs` (limits on the body) to its handler.
+//! A request passes through `listener.rs` (the limit of connections), `connection.rs` (timeouts), `observe.rs` (metrics
+//! and the log), `routes.rs` (which permission a route needs), `access.rs` (whether the client has it) and `request.rs`
+//! (limits on the body) to its handler.
 //!
 //! Invariants:
 //! - The server uses only the public API of raft-actor, and sends the node nothing while it is idle.
@@ -88,8 +88,8 @@ pub async fn serve(
 /// A router does not see the connections, so your application must provide TLS, limit the number of connections, and
 /// close those that send their headers or read their responses too slowly. It also does not know where a request comes
 /// from, unless the application supplies `ConnectInfo<SocketAddr>`: **without tokens, anyone who reaches the
-/// application has all rights**. Event streams end when the node stops, so stop it before a graceful shutdown of the
-/// application.
+/// application has all permissions**. Event streams end when the node stops, so stop the node before a graceful
+/// shutdown of the application.
 ///
 /// # Errors
 /// [`ServeError`] if `access` is invalid, or the node has ended.
@@ -141,7 +141,7 @@ impl Server {
     /// Starts to serve `node`, which is a `Raft`, a `TypedRaft` or an `Addr<RaftActor>`.
     ///
     /// # Errors
-    /// [`ServeError::Node`] if the node has ended, or the server already has one.
+    /// [`ServeError::Node`] if the node has ended, or the server already has a node.
     pub async fn attach(&self, node: impl Into<NodeHandle>, api: Api) -> Result<(), ServeError> {
         let router = Node::attach(&self.shared, node.into(), api).await?;
         let _ = self.running.router.set(router);

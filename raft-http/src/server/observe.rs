@@ -17,7 +17,7 @@ use super::response::closes_connection;
 
 const METHODS: [&str; 7] = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 
-/// Marks the response to a request that needs the right `admin`.
+/// Marks the response to a request that needs the permission `admin`.
 #[derive(Clone)]
 pub(super) struct Administrative;
 

@@ -129,7 +129,8 @@ pub(super) fn describe_transfer(cluster: &DryRun, leader: NodeId, dry_run: bool)
     }
 }
 
-/// The configuration lacks the addresses from a list of peers, and the leader's list lacks a new node.
+/// Returns the address of the member `id`. Two sources are needed: the configuration lacks the addresses that come from
+/// a list of peers, and the leader's list of members lacks a new node.
 fn address(cluster: &DryRun, id: NodeId) -> String {
     let listed = cluster.members().iter().find(|member| member.id == id);
     let new = || Some(&cluster.configuration().about.get(&id)?.address);

@@ -225,7 +225,8 @@ fn to_json(mut description: OpenApi) -> Bytes {
         .get_or_insert_default()
         .add_security_scheme("token", token);
     let mut json = serde_json::to_value(description).unwrap_or_default();
-    // Later releases add values and fields. Generated clients fail on those unless the description allows them.
+    // Later releases add values and fields. Generated clients fail on unknown values and fields unless the description
+    // allows them.
     let schemas = json["components"]["schemas"].as_object_mut();
     for (name, schema) in schemas.into_iter().flatten() {
         let Value::Object(schema) = schema else {

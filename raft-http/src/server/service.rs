@@ -72,7 +72,7 @@ struct NoFlags;
 #[must_use = "a service does nothing until you call `run`"]
 pub struct Service {
     settings: Result<(Config, HttpConfig), Fatal>,
-    /// Tells which line of the file has a wrong value.
+    /// The parsed settings. They let an error name the flag or the line of the settings file that has a wrong value.
     sources: Option<(ConfigArgs, HttpArgs)>,
     startup: Vec<Task>,
     tasks: Vec<Task>,
@@ -106,7 +106,7 @@ impl Service {
         Self::from_settings(Ok((node, http.into())))
     }
 
-    /// For the example `kv`, whose earlier versions served its own routes to any host.
+    /// Opens the program's own routes to any host. This exists for the example `kv`, whose earlier versions did so.
     #[doc(hidden)]
     pub fn with_open_routes(config: Config, node: ConfigArgs, server: HttpArgs) -> Self {
         let mut service = Self::from_parsed(Ok(config), node, server);

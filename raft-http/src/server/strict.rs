@@ -17,7 +17,7 @@ use crate::wire::Json;
 /// The maximum number of field names for which a command is parsed again. It limits the work for one request.
 const MAX_TRIALS: usize = 32;
 
-/// Parses `json`, and refuses a field that `T` skips.
+/// Parses `json`, and rejects a field that `T` skips.
 pub(super) fn parse<T: DeserializeOwned>(json: &Json) -> Result<T, String> {
     let mut unknown = None;
     let mut text = serde_json::Deserializer::from_str(json.as_str());
@@ -34,7 +34,8 @@ pub(super) fn parse<T: DeserializeOwned>(json: &Json) -> Result<T, String> {
 }
 
 /// Like [`parse`], but also finds the fields that serde drops without notice: those in types with `#[serde(tag)]`,
-/// `#[serde(untagged)]` or `#[serde(flatten)]`. Such a field is unknown if another value in it gives the same command.
+/// `#[serde(untagged)]` or `#[serde(flatten)]`. Such a field is unknown if changing its value does not change the
+/// parsed command.
 pub(super) fn parse_command<T: Serialize + DeserializeOwned>(json: &Json) -> Result<T, String> {
     let command = parse(json)?;
     let understood = serde_json::to_vec(&command).unwrap_or_default();
@@ -81,7 +82,8 @@ fn find_missing<'a>(
     for (name, value) in sent.as_object().into_iter().flatten() {
         path.push(format!("/{}", name.replace('~', "~0").replace('/', "~1")));
         if kept.get(name).is_none() && missing.len() < MAX_TRIALS {
-            // An empty value is often left out on purpose, so it must not stand in for another value.
+            // Serialization often omits empty values on purpose. So a field with an empty value is tested separately
+            // from a field of the same name with another value.
             let is_empty =
                 [json!(null), json!(false), json!(0), json!(""), json!([])].contains(value);
             missing

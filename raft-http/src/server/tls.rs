@@ -56,7 +56,8 @@ impl Tls {
         self.acceptor.clone()
     }
 
-    /// Reads the files if they have changed, or were unusable. Until they are valid, the previous ones stay in use.
+    /// Reads the files if they have changed, or were unusable. Until the files are valid, the previous certificates and
+    /// key stay in use.
     pub(super) fn reload(&mut self) {
         let modified = self.files.modified();
         let has_changed = modified != self.modified;

@@ -19,7 +19,8 @@ use crate::wire::Problem;
 
 /// Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
-/// How often a stream without events checks its token, and for how long an empty file counts as being written.
+/// How often a stream without events checks its token. For the same time after a change, an empty token file is assumed
+/// to be in the middle of a write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -65,7 +66,7 @@ pub(super) struct TokenFile {
 struct Loaded {
     version: Version,
     tokens: Arc<[Token]>,
-    /// Why the tokens are those of an earlier version.
+    /// Why the file could not be reloaded. While this is set, the tokens come from an earlier version of the file.
     warning: Option<String>,
 }
 
@@ -75,7 +76,8 @@ impl TokenFile {
         Self { path, loaded }
     }
 
-    /// Reads the file at the start, when an error has no earlier tokens to keep.
+    /// Reads the file when the server starts. An error is returned, because there are no earlier tokens to fall back
+    /// on.
     pub(super) fn load(&self) -> Result<(), ServeError> {
         let (version, tokens) = (self.version(), self.read()?);
         if tokens.is_empty() {
@@ -168,7 +170,7 @@ fn parse(line: &str, number: usize) -> Option<Token> {
 }
 
 /// Sends a streamed response only as long as `authorize` succeeds. Between two events, the error becomes the event
-/// `end`. Anywhere else, it breaks the connection, so that the client sees that the response is incomplete.
+/// `end`. Anywhere else, the error breaks the connection, so that the client sees that the response is incomplete.
 pub(super) fn end_when_revoked(
     response: Response,
     authorize: impl Fn() -> Result<(), Problem> + Send + 'static,

@@ -146,7 +146,8 @@ wire_types! {
         pub state: MemberState,
         /// Why the member is not healthy.
         pub reason: Option<String>,
-        /// Whether the member's log or snapshot has damage that it has not repaired. Its `warnings` say what to do.
+        /// Whether the member's log or snapshot has damage that the member has not repaired. The member's `warnings`
+        /// say what to do.
         pub damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
         pub too_old: Option<bool>,

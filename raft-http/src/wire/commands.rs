@@ -22,8 +22,8 @@ wire_types! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub response_base64: Option<Base64>,
         /// Whether this is the outcome of an earlier request with the same proposal id. After a first attempt, `true`
-        /// means that the id was used before, and this command was dropped. It is absent without a proposal id, and in
-        /// earlier releases.
+        /// means that the id was used before, and this command was dropped. The field is absent without a proposal id,
+        /// and in earlier releases.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub repeated: Option<bool>,
     }

@@ -6,7 +6,7 @@ wire_types! {
     /// The body of `POST /v1/compare`.
     #[serde(deny_unknown_fields)]
     pub struct CompareReplicas {
-        /// The id of the voter whose state is right. All running members that differ from it rebuild their states.
+        /// The id of the voter whose state is correct. All running members that differ from it rebuild their states.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub trust: Option<String>,
     }
@@ -31,11 +31,13 @@ wire_types! {
         pub id: String,
         /// Why the member was not compared, or `null` if it was.
         pub missing: Option<String>,
-        /// Whether its state came from another node's snapshot, and was not confirmed since. A copy has no vote.
+        /// Whether the member's state came from another node's snapshot, and was not confirmed since. Such a copy has
+        /// no vote in a comparison.
         pub is_copy: bool,
-        /// Whether it differs from a majority of the voters.
+        /// Whether the member differs from a majority of the voters.
         pub is_in_minority: bool,
-        /// Its fingerprint of each part in which any members differ. The part `(responses)` covers all responses.
+        /// The member's fingerprint of each part in which any members differ. The part `(responses)` covers all
+        /// responses.
         pub parts: BTreeMap<String, PartHash>,
     }
 

@@ -613,7 +613,7 @@ struct Batches(
 );
 
 impl Batches {
-    /// Starts a proxy that leaves the batches to the test.
+    /// Starts a proxy that passes each batch to the test, which answers it.
     async fn start(cluster: &Served) -> (String, Self) {
         let (node, (hold, held)) = (cluster.http(1), mpsc::unbounded_channel());
         let url = proxy(async move |request| {
@@ -675,7 +675,7 @@ async fn merged_calls_keep_their_order_after_a_lost_request_and_a_lost_response(
 async fn a_bad_command_does_not_fail_the_calls_that_it_is_merged_with() {
     let cluster = Served::counters(1).await;
     let node = cluster.http(1);
-    // Proxies and older servers can refuse a whole request because of one command.
+    // Proxies and older servers can reject a whole request because of one command.
     let url = proxy(async move |request| {
         match String::from_utf8_lossy(&request.body).contains("unwanted") {
             true => raft_http::wire::Problem::new(Code::Invalid, "unwanted").into_response(),
@@ -750,7 +750,7 @@ async fn merged_calls_are_split_for_an_older_server_that_refuses_large_batches_a
 async fn a_body_that_no_server_accepts_is_not_sent() {
     let cluster = Served::counters(1).await;
     let node = cluster.http(1);
-    // The proxy breaks the connection, as a server does if the rest of a refused body takes too long.
+    // The proxy breaks the connection, as a server does if the rest of a rejected body takes too long.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = connect([listener.local_addr().unwrap()]);
     let router = Router::new().fallback(async move |method, uri: http::Uri, body: Body| {

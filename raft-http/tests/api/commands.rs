@@ -483,7 +483,7 @@ async fn a_number_of_a_nodes_own_session_drops_no_other_command() {
             .as_u64()
             .unwrap();
         let position = http.post("/v1/queries", json!("a")).await.ok()["position"].take();
-        // The node has opened its session with the entry before its first command.
+        // The entry that opened the node's session comes just before the node's first command.
         let id = |sequence| {
             format!(
                 "{}-{}.{sequence}",
@@ -508,7 +508,8 @@ async fn a_number_of_a_nodes_own_session_drops_no_other_command() {
             409
         );
 
-        // Other nodes cannot know which numbers were issued, so the node itself must notice the loss.
+        // Other nodes cannot know which sequence numbers this node has issued. So this node itself must notice that
+        // another request has used its next number.
         other
             .with("raft-proposal", &id(2))
             .post("/v1/commands", add(10))

@@ -23,7 +23,7 @@ pub struct Abilities {
     /// The highest version of the library's rules for replicated data that the node supports, or 0 if the node did not
     /// send a version.
     pub library_version: u32,
-    /// The CRC-32C of the name that the node is configured to give its cluster. 0 if it has none.
+    /// The CRC-32C of the cluster name in the node's settings, or 0 if no name is set.
     pub cluster_name_hash: u32,
 }
 
@@ -48,7 +48,7 @@ impl Abilities {
         self.features & features == features
     }
 
-    /// Sets [`cluster_name_hash`](Self::cluster_name_hash). An empty name means none.
+    /// Sets [`cluster_name_hash`](Self::cluster_name_hash). An empty name means that the cluster has no name.
     #[doc(hidden)]
     pub fn set_cluster_name(&mut self, name: &str) {
         self.cluster_name_hash = crc32c::crc32c(name.as_bytes());

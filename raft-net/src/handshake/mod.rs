@@ -104,7 +104,7 @@ pub(crate) async fn read_welcome(
 }
 
 /// Waits for the result of `check`, but fails if the other side gives up first. Otherwise, a process that has exited
-/// meanwhile could be recorded as the peer's newest one.
+/// meanwhile could be recorded as the peer's newest process.
 pub(crate) async fn while_connected<T>(
     stream: &mut (impl AsyncRead + Unpin),
     decoder: &mut FrameDecoder,

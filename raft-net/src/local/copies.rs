@@ -1,11 +1,13 @@
 //! Distinguishes a peer that has restarted from a copy of its data folder that runs next to the original.
 //!
-//! Both send the same handshake, but after a restart the previous process is gone. So the handshake of a new process
-//! waits while another process of the same node is connected, and is refused if that process still answers.
+//! A restarted peer and a copy send the same handshake, but after a restart the previous process is gone. So the
+//! handshake of a new process waits while another process of the same node is connected, and is refused if the other
+//! process still answers.
 //!
 //! Invariants:
 //! - A restart is never taken for a copy. Each ping is sent only after the previous pong has arrived, so the second
-//!   ping or pong on a connection proves that the peer was running after the first one. One alone may have been delayed.
+//!   ping or pong on a connection proves that the peer was running after the first one. A single ping or pong proves
+//!   nothing, because it may have been delayed.
 //! - A refused copy changes nothing that this node knows about the original.
 //! - A restart at a known address is not delayed if the previous connections are closed.
 
@@ -19,8 +21,8 @@ use crate::{Limits, Refusal};
 
 /// How often a waiting handshake checks the connections of the other process.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How many checks in a row must find no sign of the other process. Checks are counted instead of time, so that this
-/// node reads its sockets first if it was paused.
+/// How many checks in a row must find no sign of the other process. The limit counts checks instead of time, so that a
+/// node that was paused reads its sockets before it decides.
 const SILENT_POLLS: u32 = 20;
 
 /// When pings or pongs have arrived on a connection.
@@ -30,14 +32,15 @@ pub(super) struct PingTimes {
     previous: Option<Instant>,
 }
 
-/// What is known about another process of the node that has sent a handshake, from the weakest to the strongest sign.
+/// What is known about another process of the node that has sent a handshake. The variants go from the weakest to the
+/// strongest evidence that the other process is running.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum OtherProcess {
-    /// It is connected, but has missed two pings. Its host may have died.
+    /// The other process is connected, but has missed two pings. Its host may have died.
     Silent,
-    /// It was running shortly before the handshake.
+    /// The other process was running shortly before the handshake.
     RecentlyHeard,
-    /// It was running at the same time as the new process.
+    /// The other process was running at the same time as the new process.
     Running,
 }
 
@@ -76,8 +79,8 @@ impl LocalNode {
             && self.check_ids(&state, side, theirs).is_ok()
     }
 
-    /// Returns `None` if no process with the same data folder is connected. The handshake has arrived at `since`.
-    /// Remembers the new process if it is a copy.
+    /// Returns what is known about another process with the same data folder, or `None` if no such process is
+    /// connected. `since` is when the handshake arrived. If the new process is a copy, this node remembers it.
     fn other_process(
         &self,
         theirs: &HandshakeInfo,

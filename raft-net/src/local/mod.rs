@@ -99,7 +99,7 @@ struct Peer {
     incarnation: Incarnation,
     start_count: u64,
     process_nonce: u64,
-    /// The nonce of the last process that was refused as a copy. It stays refused when the original stops.
+    /// The nonce of the last process that was refused as a copy. That process stays refused when the original stops.
     copy_nonce: Option<u64>,
     /// Whether a newer process of the peer has connected, even if that process was refused.
     is_superseded: bool,

@@ -157,7 +157,7 @@ impl PeerSender {
         }
     }
 
-    /// Returns the number of pings sent on the connection that has sent fewer.
+    /// Returns the number of pings sent on the main or the urgent connection, whichever number is lower.
     #[cfg(test)]
     pub(crate) fn ping_count(&self) -> u64 {
         self.0.main.ping_count().min(self.0.urgent.ping_count())

@@ -204,7 +204,7 @@ async fn the_number_of_inquiries_is_limited_and_does_not_affect_peers() {
     ask_until_answered(&mut two).await;
 }
 
-/// Repeats an inquiry until the node has room for it, and answers it before its timeout.
+/// Repeats an inquiry until the node has room for it. Then answers the inquiry before its timeout.
 async fn ask_until_answered(node: &mut Node) {
     let since = Instant::now();
     loop {

@@ -106,7 +106,8 @@ async fn the_socket_stays_open_after_joining() {
     let mut one = Node::new(local_node(NODE_1));
     let to_three = one.dial(NODE_3, joiner.address);
     assert_eq!(wait_for_refusal(&mut one).await, Refusal::Joining);
-    // This connection is accepted before that of the inquiry, and is in its handshake when the listener stops.
+    // This connection is accepted before the inquiry's connection. It is still in its handshake when the listener
+    // stops.
     let mut other = TcpStream::connect(joiner.address).await.unwrap();
     joiner.answer_inquiry(None).await.unwrap();
     let bound = tokio::time::timeout(TEST_TIMEOUT, joiner.listener.stop()).await;

@@ -7,7 +7,7 @@ use raft_actor::DiskStateMachine as _;
 
 use super::replica::{Command, Replica};
 
-/// Returns a replica that has not read its table `a` yet, whose first page is overwritten.
+/// Returns a replica in which the first page of the table `a` is overwritten. The replica has not read that table yet.
 fn damaged_replica() -> Replica {
     let mut replica = Replica::new();
     replica.apply(1, &[Command::sql("CREATE TABLE a AS SELECT 1 AS x")]);

@@ -205,7 +205,7 @@ fn old_violations_of_foreign_keys_block_neither_migrations_nor_commits() {
     );
 }
 
-/// The manual recommends this. A plain `VACUUM` would renumber the rows.
+/// The manual recommends `VACUUM INTO`. A plain `VACUUM` would renumber the rows.
 #[test]
 fn vacuum_into_shrinks_the_file_and_keeps_the_rowids() {
     let mut replica = Replica::new();

@@ -1,4 +1,5 @@
-//! Tests what changes the fingerprint of a database. The scenarios test that correct replicas have the same one.
+//! Tests what changes the fingerprint of a database. The scenarios test that correct replicas have the same
+//! fingerprint.
 
 use raft_actor::{DiskStateMachine, Fingerprint};
 

@@ -1,4 +1,5 @@
-//! Tests of the promise, with replicas that have no cluster, and of the API, with real nodes.
+//! Tests that all replicas apply or refuse each command alike, using replicas without a cluster. Also tests the API,
+//! using real nodes.
 
 mod cluster;
 mod faults;

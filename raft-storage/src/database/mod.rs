@@ -148,7 +148,8 @@ pub(crate) trait Database: Send + Sync {
         &[]
     }
 
-    /// Returns the damage that was found when the database was opened, and that only affects data which is not needed.
+    /// Returns the harmless damage that was found when the database was opened. Damage is harmless if the node does not
+    /// need the damaged data.
     fn harmless_damage(&self) -> &[StorageError] {
         &[]
     }
@@ -157,10 +158,11 @@ pub(crate) trait Database: Send + Sync {
     /// newest file to the oldest, so that it ends even if the log grows faster than it is read.
     fn check(&self, first: LogIndex, position: &mut u64) -> CheckResult;
 
-    /// Stops using the file with the entry at `index`, and returns its last entry. The result can be beyond the log.
+    /// Stops using the file that contains the entry at `index`, and returns the index of the file's last entry. That
+    /// index can be beyond the end of the log.
     fn isolate_damage(&self, index: LogIndex) -> LogIndex;
 
-    /// Returns whether a write is needed, even an empty one, to copy the records out of a damaged file.
+    /// Returns whether the records must be copied out of a damaged file. Any write copies them, even an empty write.
     fn needs_write(&self) -> bool {
         false
     }

@@ -98,7 +98,8 @@ impl MarkRecord {
         }
     }
 
-    /// Returns whether only a recovery can enable the folder: it is the original of a conversion, or an incomplete repair.
+    /// Returns whether only a recovery can enable the folder. This is true for the original of a conversion, and for an
+    /// incomplete repair.
     pub(crate) fn is_retired(&self) -> bool {
         self.conversion_id.is_some_and(|id| id % 2 == 1)
     }

@@ -10,7 +10,8 @@ use crate::snapshot::files::{PARTIAL_SUFFIX, SNAPSHOT_FOLDER};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct FolderSpace {
-    /// If the state machine's database is on another disk, this is the lower of the two values.
+    /// The free space on the disk. If the state machine's database is on another disk, the disk with less free space
+    /// counts.
     pub free_bytes: u64,
     /// The size of the state machine's database.
     pub database_bytes: u64,
@@ -20,7 +21,7 @@ pub struct FolderSpace {
 }
 
 impl FolderSpace {
-    /// Returns `None` if the free space is not known.
+    /// Measures the space of `data_dir`. Returns `None` if the free space is not known.
     #[must_use]
     pub fn measure(data_dir: &Path) -> Option<Self> {
         let [state, snapshots] = [STATE_FOLDER, SNAPSHOT_FOLDER].map(|name| data_dir.join(name));

@@ -1,6 +1,7 @@
 //! The folders of a state machine's own database: `state/N` inside the data folder.
 //!
-//! Each new database gets the next number, and only the highest number counts. It is filled as `N.part`.
+//! Each new database gets the next number, and only the folder with the highest number is used. While a folder is being
+//! filled, its name is `N.part`.
 //!
 //! Invariants:
 //! - A folder without the suffix was complete and durable when it got its name.
@@ -94,8 +95,8 @@ impl StateFolders {
         sync_folder(&self.0).map(|()| complete)
     }
 
-    /// Syncs `folder` and the folders in it. A database that was just opened there may have created a folder of its
-    /// own without making the name durable, as RocksDB does.
+    /// Syncs `folder` and the folders in it. A database such as RocksDB can create a subfolder when it is opened,
+    /// without making the subfolder's name durable.
     ///
     /// # Errors
     /// A folder cannot be listed or synced.
@@ -115,7 +116,8 @@ impl StateFolders {
     }
 }
 
-/// Moves an outvoted database away. The node could otherwise prefer it to the new snapshot, which ends at `index`.
+/// Moves an outvoted database to the folder `set-aside`. The node could otherwise prefer that database to the new
+/// snapshot, which ends at `index`.
 pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), StorageError> {
     let [state, aside] = [STATE_FOLDER, SET_ASIDE_FOLDER].map(|name| data_dir.join(name));
     if !state.exists() {

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - Every version has this frame, so that a newer version can be distinguished from damage.
 //! - Version 2 has the same frame and bodies as version 1. It marks runs of entries that older releases would
-//!   misinterpret, so that those releases refuse them. Version 3 does the same for the mark files of segment stores and
+//!   misinterpret, so that those releases reject them. Version 3 does the same for the mark files of segment stores and
 //!   of converted folders, and version 4 for the headers of checkpoints. All other values have version 1.
 //! - A value that is found under another key does not match its checksum.
 

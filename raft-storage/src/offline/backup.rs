@@ -7,8 +7,8 @@
 //! Invariants:
 //! - The backup contains everything that was acknowledged before the call.
 //! - A backup is written under a temporary name, and is moved to its place once it is complete and durable. No node
-//!   starts on a part of it.
-//! - The number of starts is 0, because the backup was never started. So peers that remember the node refuse the backup
+//!   starts on an incomplete backup.
+//! - The number of starts is 0, because the backup was never started. So peers that remember the node reject the backup
 //!   if somebody starts it instead of the original folder. They only remember this while they are running, so never
 //!   rely on it.
 
@@ -107,7 +107,7 @@ pub fn backup(dir: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
 /// The summary has the id of that cluster.
 ///
 /// # Errors
-/// Those of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
+/// The errors of [`backup`] and [`Recovery::plan`]. After an error, there is nothing at `to`.
 pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     check_backup_target(from, to)?;
     // Until it is recovered, the folder would start as a member of the old cluster.
@@ -117,7 +117,7 @@ pub fn restore(from: &Path, to: &Path) -> Result<BackupSummary, OfflineError> {
     finish_restore(from, temporary, to, summary)
 }
 
-/// Makes the copy of `from` in `temporary` a new cluster, and moves it to `to`.
+/// Turns the copy of `from`, which is in `temporary`, into a new cluster. Then moves the copy to `to`.
 pub(super) fn finish_restore(
     from: &Path,
     temporary: TemporaryFolder,
@@ -152,7 +152,8 @@ pub(super) fn copy_folder(
             copy.write(change).map(|written| frame = written.frame)
         });
         copied.map_err(|error| OpenError::from(error).in_folder(source.view.folder.path()))?;
-        // Unlike a backup, which has no starts, a converted folder replaces the original.
+        // A converted folder replaces the original, so it keeps the states that were set aside. A backup, whose number
+        // of starts is 0, does not keep them.
         if starts > 0 {
             let aside = source.view.folder.path().join(SET_ASIDE_FOLDER);
             copy_state(&aside, &dir.join(SET_ASIDE_FOLDER))?;
@@ -201,7 +202,7 @@ pub(super) fn check_backup_target(dir: &Path, to: &Path) -> Result<(), OfflineEr
 
 /// Fails if the new file or folder `to` would be inside `dir` or another data folder, whose files it could replace.
 pub(super) fn check_outside_data_folders(dir: &Path, to: &Path) -> Result<(), OfflineError> {
-    // Missing folders are created later. A `..` after one of them could lead anywhere, so it is an error.
+    // Missing folders are created later. A `..` after a missing folder could lead anywhere, so such a path is an error.
     let above = std::iter::successors(parent(to), |folder| parent(folder))
         .find(|folder| folder.exists() || folder.file_name().is_none())
         .unwrap_or(Path::new("/"));
@@ -274,14 +275,14 @@ pub(super) fn create_snapshot_file(
     sync_folder(&folder)
 }
 
-/// Deletes what an operation has written so far for the file or folder `target`. The operation may still be running in
-/// this process, and then fails.
+/// Deletes what an operation has written so far for the file or folder `target`. If the operation is still running in
+/// this process, the operation fails.
 #[doc(hidden)]
 pub fn remove_unfinished(target: &Path) -> Result<(), StorageError> {
     remove_file(&temporary_path(target))?;
     match target.is_file() {
         true => Ok(()),
-        // No process has the id 0.
+        // No process has the id 0, so no running operation uses the temporary name with that id.
         false => TemporaryFolder::remove_all(target, 0),
     }
 }
@@ -299,7 +300,7 @@ pub(super) struct TemporaryFolder {
 }
 
 impl TemporaryFolder {
-    /// Returns how the name of a temporary folder next to `target` begins. It ends with a process id.
+    /// Returns the prefix of the name of a temporary folder next to `target`. A process id follows the prefix.
     fn sibling_prefix(target: &Path) -> String {
         let name = target.file_name().unwrap_or_default();
         format!("{}.{UNFINISHED_COPY}", name.to_string_lossy())
@@ -327,7 +328,8 @@ impl TemporaryFolder {
             let mut old: Vec<_> = files.into_iter().filter(is_leftover).collect();
             old.sort_by_key(|file| file.file_name() != *own_name);
             for old in old.iter().map(DirEntry::path) {
-                // If its process still runs, the new name keeps it from publishing a partly deleted folder.
+                // The process that created the folder may still be running. Rename the folder first, so that its
+                // creator cannot publish a partly deleted folder.
                 let claimed = old.with_file_name(&own_name);
                 let removed = fs::rename(&old, &claimed).and_then(|()| fs::remove_dir_all(claimed));
                 removed.map_err(StorageError::io("remove", &old))?;
@@ -363,7 +365,7 @@ impl TemporaryFolder {
             return rename(&self.dir, target);
         }
         Folder::unlocked(target).make_private()?;
-        // A node refuses a database without a mark file, so that file comes last.
+        // A node rejects a database without a mark file, so the mark file is moved last.
         for name in [
             DATABASE,
             SNAPSHOTS,

@@ -238,7 +238,7 @@ pub enum OfflineError {
         /// The entry at which the difference was found.
         index: LogIndex,
     },
-    /// The sources do not lead to the state before an entry, for example because the log has a gap.
+    /// The state before an entry cannot be rebuilt from the sources, for example because the log has a gap.
     #[error("cannot restore to just before entry {before}: {why}")]
     #[non_exhaustive]
     CannotRestore {

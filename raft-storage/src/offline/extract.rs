@@ -17,8 +17,8 @@ use crate::{
     SnapshotSource, folder::store::content::for_each_entry, snapshot::reader::SnapshotReader,
 };
 
-/// Creates the file `to`, which `fill` writes. `fill` receives the snapshot in `from`, or `None` if that is a file of an
-/// unknown kind. Before that, `later` receives each log entry after the snapshot.
+/// Creates the file `to`, which `fill` writes. `fill` receives the snapshot in `from`, or `None` if `from` is a file of
+/// an unknown kind. Before `fill` is called, `later` receives each log entry after the snapshot.
 ///
 /// # Errors
 /// See [`OfflineError`], and the errors of `fill`. An existing file is not replaced, and an incomplete one is deleted.

@@ -14,7 +14,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// Returns `None` for any other file, and for a file that cannot be read.
+    /// Returns the kind of the file at `path`, or `None` if the kind is unknown or the file cannot be read.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         // Opening a named pipe would block.
@@ -29,7 +29,7 @@ impl FileKind {
         }
     }
 
-    /// Says what the file is and which commands accept it, as the end of a sentence.
+    /// Says what the file is and which commands accept it. The text is meant to end a sentence.
     #[must_use]
     pub fn advice(self) -> &'static str {
         match self {

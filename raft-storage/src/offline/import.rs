@@ -123,7 +123,8 @@ impl Import {
     /// Carries out the import. The file is copied durably into the folder, and then a single write records the snapshot
     /// and updates the log. After a crash, the import has either happened completely or not at all.
     ///
-    /// In comparisons of the replicas, the node then counts as a copy. An outvoted database moves to `set-aside`.
+    /// In comparisons of the replicas, the node's state then counts as a copy of another node's state. An outvoted
+    /// database moves to `set-aside`.
     ///
     /// The folder is opened in the same way as by its node, which increments the number of starts. This is harmless,
     /// because that number only has to increase.
@@ -163,7 +164,8 @@ impl Import {
             cursors: [(name.to_owned(), index)].into(),
             ..MetadataUpdate::default()
         };
-        // In this order, a crash leaves neither a copy nor an outvoted state with a vote in comparisons.
+        // This order ensures that, after a crash, neither a copied state nor an outvoted state has a vote in
+        // comparisons.
         store.record(&note(COPY, Some(last.index)))?;
         store.write(&batch)?;
         if self.is_outvoted {

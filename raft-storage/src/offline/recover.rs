@@ -93,7 +93,8 @@ pub enum RecoveryResult {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     LostMajority,
-    /// Also drops the notes, which describe the old cluster, and moves later cursors back to the end of the log.
+    /// A restore also drops the notes, which describe the old cluster. Cursors beyond the end of the log are moved back
+    /// to the end.
     Restore,
 }
 
@@ -159,8 +160,8 @@ impl Recovery {
         let through = forced.map_or(LogIndex::ZERO, |forced| forced.through);
         let changes = found.configurations.iter().map(|(at, _)| *at);
         let in_force = forced.map(|forced| &forced.configuration);
-        // A disabled folder must leave its cluster even if it was recovered earlier. It has already left if an
-        // interrupted recovery has raised its term beyond the one in the mark file.
+        // A disabled folder must leave its cluster even if it was recovered earlier. The folder has already left if an
+        // interrupted recovery has raised the stored term beyond the term in the mark file.
         let is_disabled = view.mark.is_retired();
         let raised_term = view.mark.required.hard_state.term.0 + TERM_STEP;
         let is_in_force = in_force.is_some_and(|forced| forced.voters == *voters)

@@ -101,7 +101,7 @@ impl DatabaseStatus {
         (self.cursors.iter()).filter(|(name, _)| !name.starts_with(notes::PREFIX))
     }
 
-    /// Returns the entry at which the other replicas have outvoted the state, unless it was replaced since.
+    /// Returns the entry at which the other replicas have outvoted the state, unless the state was replaced since.
     #[must_use]
     pub fn outvoted_at(&self) -> Option<LogIndex> {
         self.cursors.get(notes::OUTVOTED).copied()

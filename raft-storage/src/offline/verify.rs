@@ -73,7 +73,8 @@ pub struct VerificationReport {
 const NOT_NEEDED: &str = "; the node no longer needs this data";
 
 impl VerificationReport {
-    /// Whether anything is damaged. RocksDB also fails on data that is not needed, if it has to rewrite that file.
+    /// Whether anything is damaged, including data that the node does not need. RocksDB fails on such data too, if it
+    /// has to rewrite the damaged file.
     pub(super) fn has_damage(&self) -> bool {
         !self.problems.is_empty() || self.notes.iter().any(|it| it.reason.ends_with(NOT_NEEDED))
     }
@@ -91,7 +92,8 @@ impl VerificationReport {
         self.problems.push(problem_from(file, item, error));
     }
 
-    /// Adds damage that the node does not need to read as a note, unless it is also a problem.
+    /// Adds a note about damaged data that the node does not need, unless the same damage is already listed as a
+    /// problem.
     fn add_harmless(&mut self, file: &Path, error: &StorageError) {
         let mut note = problem_from(file, "compacted entries", error);
         let is_same = |other: &Problem| other.file == note.file && other.reason == note.reason;
@@ -140,7 +142,7 @@ fn drop_caches(dir: &Path) {
         .iter()
         .flat_map(|dir| list_folder(dir).unwrap_or_default())
     {
-        // Skip the empty lock files: closing RocksDB's would release a lock that this process holds.
+        // Skip the empty lock files: closing RocksDB's lock file would release a lock that this process holds.
         let has_data = file
             .path()
             .metadata()

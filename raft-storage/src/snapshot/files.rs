@@ -166,7 +166,8 @@ impl SnapshotFiles {
         if !file.is_file() {
             return Err(StorageError::Refused(InvalidWrite::SnapshotAbsent { last }));
         }
-        // Leave damage in a new file to its readers, which start a repair. An error here would stop the node.
+        // Do not check a new file here, because an error would stop the node. The file's readers find any damage, and
+        // start a repair.
         if let Some(newest) = self.state().newest.filter(|newest| newest.last == last) {
             return Ok(newest);
         }
@@ -200,8 +201,9 @@ impl SnapshotFiles {
         self.remove_where(|last| last.is_none_or(|last| Some(last) != current))
     }
 
-    /// Deletes the snapshot files for which `should_remove` returns true. Its argument is the last entry of a complete
-    /// snapshot, or `None` for an incomplete one. Continues after an error, and returns the first one.
+    /// Deletes the snapshot files for which `should_remove` returns true. The argument of `should_remove` is the last
+    /// entry of a complete snapshot, or `None` for an incomplete one. Continues after an error, and returns the first
+    /// error.
     fn remove_where(
         &self,
         should_remove: impl Fn(Option<LogId>) -> bool,

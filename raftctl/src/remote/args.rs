@@ -175,10 +175,10 @@ pub(crate) struct ChangeArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CompareArgs {
-    /// The id or the address (HOST:PORT) of the voter whose state is right. All nodes that differ receive its state.
+    /// The id or the address (HOST:PORT) of the voter whose state is correct. All nodes that differ receive its state.
     #[arg(long, value_name = "NODE")]
     pub(super) trust: Option<MemberArg>,
-    /// Carry out --trust, wait for the rebuilds, and compare again. Without it, --trust only says what would happen.
+    /// Carry out --trust, wait for the rebuilds, and compare again. Without --yes, --trust only says what would happen.
     #[arg(long, requires = "trust")]
     pub(super) yes: bool,
     /// How long to wait for each comparison, and for the rebuilds. The nodes continue after this time.

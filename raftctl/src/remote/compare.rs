@@ -14,9 +14,10 @@ use super::{Failure, printable, resolve, send, status};
 use crate::out::{Exit, Out};
 
 const PATH: &str = "/v1/compare";
-/// Also leaves the nodes time to learn of a decision before their states are checked for the first time.
+/// The time between two checks of the rebuilds. The first check also waits this long, so that the nodes can learn of
+/// the decision.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a rebuild waits for a member that may be restarting.
+/// How long raftctl waits for the rebuild of an unreachable member, which may be restarting.
 const RESTART_MS: u64 = 30_000;
 
 pub(super) async fn run(
@@ -136,7 +137,7 @@ fn members_to_rebuild<'a>(
         .collect()
 }
 
-/// Waits until the members `ids` serve or are gone. Returns `false` after `timeout`.
+/// Waits until the members `ids` serve requests again or are gone. Returns `false` after `timeout`.
 async fn wait_for_rebuilds(nodes: &[Client], ids: &[&str], timeout: Duration) -> bool {
     let is_done = |it: &MemberReport| {
         let serves = it.state == MemberState::Healthy && it.outvoted != Some(true);

@@ -205,7 +205,7 @@ async fn run_command(
     Ok(Exit::Good)
 }
 
-/// Returns the id of `member`. An address is looked up on `node`, which requires the `read` right.
+/// Returns the id of `member`. An address is looked up on `node`, which requires the `read` permission.
 async fn resolve(node: &Client, member: &MemberArg) -> Result<String, Failure> {
     let mut members = Vec::new();
     if let MemberArg::Address(_) = member {

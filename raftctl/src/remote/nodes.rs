@@ -24,7 +24,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Nodes with their answers, in the order of the list.
 type Answers<'a, T> = Vec<(&'a Client, T)>;
 
-/// The reports of the listed nodes of one cluster. There is at least one.
+/// The reports of the listed nodes of one cluster. There is at least one report.
 pub(super) struct Cluster<'a>(pub(super) Answers<'a, ClusterReport>);
 
 impl Cluster<'_> {
@@ -41,7 +41,7 @@ impl Cluster<'_> {
     }
 }
 
-/// Returns the clusters of the nodes that answer. There is at least one.
+/// Returns the clusters of the nodes that answer. There is at least one cluster.
 pub(super) async fn clusters(nodes: &[Client]) -> Result<Vec<Cluster<'_>>, Failure> {
     let ask = async |node: Client| node.call(Method::GET, "/v1/cluster", None).await;
     let is_member = |report: &ClusterReport| report.node.cluster.is_some();
@@ -63,7 +63,7 @@ pub(super) struct Candidates<'a>(Answers<'a, State>);
 
 struct State {
     is_ready: bool,
-    /// `None` if the node is starting or refuses the request, or if only one node is listed.
+    /// `None` if the node is starting or rejects the request, or if only one node is listed.
     report: Option<NodeReport>,
 }
 
@@ -114,7 +114,8 @@ impl<'a> Candidates<'a> {
         Ok(Self(answers))
     }
 
-    /// Returns the first node that is ready. If none is, prefers a cluster member, whose error gives the reason.
+    /// Returns the first node that is ready. If no node is ready, prefers a cluster member, whose error gives the
+    /// reason.
     pub(super) fn ready(&self) -> &'a Client {
         self.best_by(|state| (state.is_ready, state.cluster().is_some()))
             .0
@@ -147,7 +148,8 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Fetches a node's report. This requires the `read` or `admin` right; nodes of earlier releases accept only `read`.
+/// Fetches a node's report. This requires the `read` or `admin` permission; nodes of earlier releases accept only
+/// `read`.
 pub(super) async fn node_report(node: &Client) -> Result<NodeReport, ClientError> {
     match node.call(Method::GET, "/v1/node", None).await {
         Err(error) if error.code() == Some(Code::Forbidden) => {
@@ -191,8 +193,8 @@ async fn ask_all<T>(
         .collect())
 }
 
-/// Groups the answers by their cluster. Those without one are dropped if there are several clusters, and otherwise come
-/// last in the only group.
+/// Groups the answers by their cluster. Answers without a cluster are dropped if there are several clusters. Otherwise,
+/// they come last in the only group.
 fn group_by_cluster<T>(
     answers: Answers<'_, T>,
     cluster: impl Fn(&T) -> Option<&str>,

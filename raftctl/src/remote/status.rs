@@ -37,7 +37,8 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
         .0
         .iter()
         .any(|(_, it)| it.node.replicas_differ == Some(true));
-    // With fingerprints, a further comparison follows the rebuild of a minority.
+    // With fingerprints, a new comparison follows the rebuild of a minority. So this verdict means that the rebuild is
+    // not confirmed yet.
     let has_minority = report
         .comparison
         .as_ref()
@@ -82,7 +83,7 @@ pub(super) async fn members(nodes: &[Client], out: &mut Out) -> anyhow::Result<E
     Ok(Exit::Good)
 }
 
-/// Shows the status repeatedly. Keeps trying while no node answers, but fails if the first request is refused.
+/// Shows the status repeatedly. Keeps trying while no node answers, but fails if the first request is rejected.
 pub(super) async fn watch(nodes: &[Client], out: &mut Out) -> anyhow::Result<Exit> {
     let is_terminal = stdout().is_terminal();
     let mut printed = None;
@@ -166,8 +167,8 @@ fn warnings<'a>(cluster: &'a Cluster<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
     warnings
 }
 
-/// Describes the versions, the labels, the size of each listed node's database, when its background check last
-/// finished, and the last comparison.
+/// Describes the versions, the labels and the last comparison. For each listed node, also describes the size of its
+/// database, and when its background check last finished.
 fn describe_details(cluster: &Cluster<'_>) -> String {
     let report = cluster.report();
     let nodes = cluster.0.iter().map(|(_, report)| &report.node);

@@ -1,5 +1,5 @@
 //! Tests nodes that start on copies of data folders. While the original runs, a copy must exit and leave the cluster
-//! undisturbed. Otherwise, it is a node that has moved.
+//! undisturbed. If the original does not run, the copy counts as a node that has moved.
 
 use harness::chat::cluster::Cluster;
 use harness::chat::node::{Node, NodeArgs};
@@ -239,7 +239,7 @@ fn a_node_can_move_after_its_host_has_died() {
     assert_node_commits(&cluster, leader);
 }
 
-/// Copies that have started while the originals were stopped take the originals for copies.
+/// If the copies have started while the originals were stopped, the copies treat the originals as copies.
 #[test]
 fn a_copy_cannot_stop_an_original() {
     let mut cluster = listed_cluster("copy-refuses-original");

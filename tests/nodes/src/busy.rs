@@ -19,11 +19,11 @@ use crate::trials::MAX_APPLY_LAG;
 
 /// The time that each command of a backlog takes, in milliseconds.
 const APPLY_MS: u64 = 300;
-/// How many commands the client keeps in flight. Every node admits this many, and each waits for 3.3 s.
+/// How many commands the client keeps in flight. Every node admits this many, and each command waits for 3.3 s.
 const IN_FLIGHT: usize = 11;
 /// How long a backlog lasts, in milliseconds.
 const BACKLOG_MS: u64 = 11_000;
-/// A node that is no further behind the best voter must be ready. The library's limit is 2 s.
+/// A node that is at most this far behind the best voter must be ready. The library's limit is 2 s.
 const TOLERATED_LAG: Duration = Duration::from_millis(1_800);
 
 /// What happens to one node during a backlog.
@@ -87,7 +87,8 @@ impl World {
     }
 
     /// Lets the node on host `at` propose a burst of slow commands, and then replaces the leader. The timeouts end
-    /// before the backlog does, so `outcome-known` requires that the callers get the outcomes of the first copies.
+    /// before the backlog does, so `outcome-known` requires that the callers get the outcome of the first copy of each
+    /// command in the log.
     pub(crate) fn change_leader_under_backlog(&mut self, at: usize) {
         for host in &self.hosts {
             host.apply_delay.set_per_command(APPLY_MS);

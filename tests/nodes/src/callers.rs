@@ -1,7 +1,7 @@
 //! Simulated applications that propose commands, read the state, and wait for every answer.
 //!
-//! Invariant that is checked (`outcome-known`): a running node does not call the outcome of a command with an id
-//! unknown if it has applied that command since the call began.
+//! Invariant that is checked (`outcome-known`): if a running node has applied a command with an id since the call
+//! began, the node does not report the outcome as unknown.
 
 use std::time::Duration;
 

@@ -2,7 +2,8 @@
 //!
 //! - `no-alarm`: no node reports a difference unless one was planted.
 //! - `right-survives`: a node that has never had a wrong state is not outvoted.
-//! - `repaired`: a planted difference is found and removed. An operator helps only if no majority is right.
+//! - `repaired`: a planted difference is found and removed. An operator helps only if no majority has the correct
+//!   state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -20,7 +21,8 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the operator acts while a difference exists.
 const OPERATOR_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The planted difference of one host. It is tied to a command, so it returns when the node replays its log.
+/// The planted difference of one host. The difference is tied to a command, so it reappears when the node replays its
+/// log.
 #[derive(Default)]
 pub(crate) struct Edit {
     at_count: AtomicU64,
@@ -56,7 +58,8 @@ pub(crate) struct Comparisons {
 
 impl Comparisons {
     pub(crate) fn new(random: &mut Random) -> Self {
-        // Markers would hide the faults that only an idle cluster has, so some runs compare only on demand.
+        // The log entries that start comparisons would hide the faults that only an idle cluster has, so some runs
+        // compare only on demand.
         let seconds = random.pick(&[None, None, Some(1), Some(1), Some(3)]);
         Self {
             every: seconds.map(Duration::from_secs),
@@ -135,7 +138,7 @@ impl World {
     /// Plants a difference in some runs, and then continues with the trial.
     pub(crate) fn maybe_plant_difference(&mut self) {
         match self.random.permille(150) {
-            // By then, no fault of the first phase is scheduled any more.
+            // After this delay, no fault of the first phase is scheduled any more.
             true => self.after(1_500, Self::plant_difference),
             false => self.run_persistent_fault(),
         }
@@ -175,7 +178,8 @@ impl World {
         self.await_repair(edited, count);
     }
 
-    /// Acts as the operator and disturbs the rebuilds, until all nodes have the right state with `count` commands or more.
+    /// Acts as the operator and disturbs the rebuilds, until all nodes have the correct state with `count` commands or
+    /// more.
     fn await_repair(&mut self, edited: usize, count: u64) {
         let (began, load) = (self.queue.now(), self.random.pick(&[0, 300]));
         let (mut faults, mut outcome) = (self.random.below(5), Event::RepairedAlone);
@@ -197,7 +201,8 @@ impl World {
                 world.heal_faults(Self::run_persistent_fault);
                 return false;
             };
-            // Nodes that were far behind have all received a wrong state, so the right one is at best set aside.
+            // The run ends if every node has had a wrong state, which nodes that were far behind can receive. The
+            // correct state then exists at best as a state that was set aside.
             world.is_finished = right.is_empty();
             if now > began + REPAIR_TIMEOUT {
                 let node = world.hosts[unrepaired].node.as_ref();
@@ -224,7 +229,7 @@ impl World {
         });
     }
 
-    /// Returns the request that ends a tie, if there is one that the `right` hosts cannot win with their votes.
+    /// Returns the request that ends a tie, if the hosts in `right` cannot win the tie with their votes.
     fn trust_request(&self, right: &[usize]) -> Option<Compare> {
         let nodes = right.iter().map(|at| self.hosts[*at].node.as_ref());
         let votes = nodes
@@ -246,7 +251,7 @@ impl World {
         })
     }
 
-    /// Injects a fault if a node is outvoted, and returns whether one is.
+    /// Injects a fault if a node is outvoted, and returns whether a node is outvoted.
     fn disturb_rebuild(&mut self) -> bool {
         let Some(outvoted) = self
             .used_hosts()

@@ -1,7 +1,7 @@
 //! A database in memory, in which a [`CountingMachine`] can keep its state as a `DiskStateMachine` does.
 //!
 //! It keeps only the promises that the library may rely on: a transaction is atomic, and a power failure loses only the
-//! newest transactions, and none up to the last synced one.
+//! newest transactions. A synced transaction and all earlier transactions survive.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -99,7 +99,7 @@ impl Database {
         }
     }
 
-    /// Returns the records as they follow the state in a snapshot.
+    /// Returns the records in the encoding of a snapshot, where they follow the state.
     pub(crate) fn snapshot(&mut self) -> io::Result<Vec<u8>> {
         // After a second failure, the library would wait for longer than a cluster may take to recover.
         if self.is_full || self.is_faulty && !self.has_failed_snapshot && self.random.permille(30) {
@@ -229,7 +229,7 @@ impl DiskHook for CountingMachine {
     }
 }
 
-/// Changes the machine's state in place, and loads the committed state again when it is dropped.
+/// Changes the machine's state in place. Dropping the transaction loads the committed state again.
 struct Transaction<'a> {
     machine: &'a mut CountingMachine,
     sync: bool,

@@ -17,7 +17,7 @@ use crate::simulation::{TIMEOUT, World, trace};
 const OFFLINE_MS: u64 = 3_000;
 /// How long the trial lasts, in milliseconds.
 const TRIAL_MS: u64 = 30_000;
-/// The same if no node can take a snapshot. This is longer than a node remembers a single failure.
+/// How long the trial lasts if no node can take a snapshot. This is longer than a node remembers a single failure.
 const LONG_TRIAL_MS: u64 = 110_000;
 
 impl World {
@@ -92,7 +92,8 @@ impl World {
                 .counts
                 .add_if(!has_caught_up, Event::NoSnapshotAnywhere);
             world.set_snapshots_failing(&failing, false);
-            // The next automatic attempt can be later than a cluster may take to recover.
+            // Request a snapshot, because the next automatic attempt can come after the time limit for the cluster's
+            // recovery.
             for at in failing {
                 world.send_request(
                     at,

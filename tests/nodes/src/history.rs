@@ -43,7 +43,7 @@ pub(crate) struct History {
     pub(crate) log_time: LogTimeChecker,
     pub(crate) order: OrderChecker,
     pub(crate) timers: TimerChecker,
-    /// Until this time, nodes with a database may cause empty entries, which look like those for the timer.
+    /// Until this time, nodes with a database may cause empty entries, which look like the entries for the timer.
     pub(crate) empty_entries_until: Duration,
     /// The events that the checks of the history have counted.
     pub(crate) counts: Counts,

@@ -48,7 +48,7 @@ pub(crate) struct State {
     active_version: u32,
     applied_count: u64,
     digest: u64,
-    /// It is 0 unless the state has a planted difference.
+    /// This value is 0 unless the state has a planted difference.
     pub(crate) edit: u64,
     pub(crate) deadlines: Deadlines,
 }

@@ -14,7 +14,7 @@ use crate::database::SharedDatabase;
 use crate::events::Event;
 use crate::simulation::{World, trace};
 
-/// For how long after a full snapshot was replaced an empty entry may still be on its way to the leader's log.
+/// How long an empty entry may take to reach the leader's log, counted from the replacement of a full snapshot.
 const MAX_EMPTY_ENTRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The part of a host that concerns its database.
@@ -28,7 +28,8 @@ pub(crate) struct DiskState {
 }
 
 impl World {
-    /// Prepares the database for a new process. A host without one may get one, and then migrates from memory.
+    /// Prepares the database for a new process. A host without a database may get one, and then migrates its state from
+    /// memory.
     pub(crate) fn prepare_database(&mut self, at: usize) {
         let (host, random) = (&mut self.hosts[at], &mut self.database_random);
         if host.on_disk.is_none() && random.permille(self.database_permille) {

@@ -92,7 +92,7 @@ pub(crate) struct World {
     pub(crate) expendable_hosts: Vec<usize>,
     /// How many of 1,000 random commands change a deadline.
     pub(crate) deadline_permille: u64,
-    /// In how many of 1,000 starts a node without a database gets one.
+    /// The chance, per 1,000 starts, that a node without a database gets a database.
     pub(crate) database_permille: u64,
     pub(crate) uses_lease_reads: bool,
     /// Selects how this run loses members. If `true`, operators demote and remove voters. If `false`, a member may lose
@@ -112,7 +112,7 @@ pub(crate) struct World {
     /// The highest term that has had a leader.
     pub(crate) highest_leader_term: u64,
     pub(crate) past_leaders: Vec<NodeId>,
-    /// Whether another voter that could serve requests could have won the last election.
+    /// Whether another ready voter could have won the last election.
     pub(crate) had_ready_rival: bool,
     /// The highest commit index of any node. The field `members` is the configuration at that index.
     pub(crate) commit: LogIndex,

@@ -15,8 +15,8 @@ use crate::simulation::World;
 /// A lagging subscriber resubscribes if it receives nothing for this long. A subscription uses timers to wait for a
 /// snapshot, and those timers never fire in the simulation.
 const RESUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same if a database has been copied since the subscription began. The subscriber may have asked for that
-/// snapshot, and must return before a checkpoint replaces it.
+/// The timeout for resubscribing if a database has been copied since the subscription began. The subscriber may have
+/// asked for that snapshot, and must resubscribe before a checkpoint replaces the snapshot.
 const RESUBSCRIBE_TIMEOUT_AFTER_COPY: Duration = Duration::from_millis(100);
 
 /// A subscriber on one host. It keeps its position when the node restarts.

@@ -3,7 +3,7 @@
 use super::{Bug, Options, run_seed};
 
 /// Checks that one of the first 200 seeds finds the bug, as a violation of `invariant`. In other seeds, another check
-/// may notice it first.
+/// may notice the bug first.
 fn assert_bug_is_detected(bug: Bug, invariant: &str) {
     let options = Options {
         bug: Some(bug),

@@ -191,8 +191,8 @@ impl World {
         });
     }
 
-    /// Checks repeatedly, up to time `until`, that the faulty node is not ready, healthy, preferred in an election
-    /// or the leader for long while it lags behind in applying entries.
+    /// Watches the faulty node up to time `until`. While the node lags behind in applying entries, it must not be
+    /// ready, healthy or preferred in an election, and must not lead for long.
     fn watch_faulty_node(&mut self, faulty: usize, id: NodeId, until: Duration) {
         let (mut commits, mut term) = (VecDeque::new(), self.highest_leader_term);
         let (mut was_stale, mut leads_since) = (false, None);

@@ -51,7 +51,8 @@ fn every_variable_is_read() {
     let without = refused(None);
     assert!(without.contains("/dev/null"), "{without}");
     for variable in lines().filter(|line| !line.contains(' ')) {
-        // These variables do not change the error: the folder itself, a valid name, and two that are checked later.
+        // These variables do not change the error: the data folder itself, the cluster name, whose value is valid, and
+        // two variables that are checked later.
         let unnoticed = [
             "RAFT_DATA",
             "RAFT_CLUSTER_NAME",

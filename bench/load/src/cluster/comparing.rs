@@ -37,7 +37,8 @@ pub(crate) async fn compare_during(raft: Addr<RaftActor>, workload: Workload) ->
 }
 
 impl Cluster {
-    /// Repeats the measurement `before` during comparisons, and prints it. Returns whether it is within the limits.
+    /// Repeats the measurement `before` during comparisons, and prints the result. Returns whether the result is within
+    /// the limits.
     pub(crate) fn measure_comparing(&mut self, workload: Workload, before: &Row) -> Result<bool> {
         let state = self
             .folder

@@ -1,7 +1,7 @@
 //! Measures whether the costs of a node depend on the size of its database. Each size has a new cluster.
 //!
-//! The log grows with the database until it has a million entries. The middle size has as long a log as the largest,
-//! so a difference between those two comes from the database.
+//! The log grows with the database until the log has a million entries. The middle size has as long a log as the
+//! largest, so a difference between those two comes from the database.
 
 use std::path::Path;
 use std::thread;
@@ -19,8 +19,8 @@ use crate::storage::folder_size;
 
 /// The number of commands between two measurements of the log's size.
 const STEP: u64 = 10_000;
-/// A restart replays the entries since the last checkpoint. To make restarts comparable, it waits for this many steps
-/// of them, which is less than the lowest threshold for a checkpoint.
+/// A restart replays the entries since the last checkpoint. To make restarts comparable, the benchmark waits until
+/// there are this many steps of entries to replay. That is less than the lowest threshold for a checkpoint.
 const REPLAYED_STEPS: u64 = 6;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const MIB: f64 = (1 << 20) as f64;
@@ -144,8 +144,9 @@ impl Cluster {
         }
     }
 
-    /// Adds rows until the node of `child` has [`REPLAYED_STEPS`] to replay, and then kills and restarts it. Returns its
-    /// state before that, the time until it was ready again, and what it had used by then.
+    /// Adds rows until the node of `child` has [`REPLAYED_STEPS`] to replay, and then kills and restarts it. Returns
+    /// the node's state before the kill, the time until the node was ready again, and the resources that it had used by
+    /// then.
     fn restart_with_replay(&mut self, child: usize) -> Result<(NodeState, Duration, Usage)> {
         for _ in 0..50 {
             let before = self.wait_until_applied()?[child][0];

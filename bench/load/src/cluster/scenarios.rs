@@ -19,7 +19,7 @@ const SLOW_SYNC_MS: u64 = 20;
 const HANDOVER_MS: u64 = 5_000;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-/// While a follower returns, the load is interrupted this often to ask the leader for its position.
+/// While a follower returns, the load is interrupted this often to read the leader's applied index.
 const STEP_MS: u64 = 500;
 
 /// The role that the node with the slow disk has at the start.
@@ -34,7 +34,7 @@ pub(crate) enum SlowDisk {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct CatchUp {
     pub(crate) snapshots: f64,
-    /// The time from its start until it had caught up, or until the benchmark gave up.
+    /// The time from the follower's start until it had caught up, or until the benchmark gave up.
     pub(crate) seconds: f64,
     pub(crate) caught_up: bool,
 }
@@ -82,7 +82,8 @@ impl Cluster {
     /// Makes every voter take a snapshot just after the warm-up of `workload`, which must start next.
     pub(super) fn schedule_snapshots(&mut self, workload: Workload) -> Result<()> {
         let voters = &mut self.children[..self.setup.nodes];
-        // A snapshot that is still being written would delay the scheduled one, so first let all of them finish.
+        // A snapshot that is still being written would delay the scheduled snapshot, so first let all running snapshots
+        // finish.
         voters
             .iter_mut()
             .try_for_each(|child| child.send(Request::Snapshot))?;
@@ -97,8 +98,8 @@ impl Cluster {
             .try_for_each(|child| child.call(request, TIMEOUT).map(drop))
     }
 
-    /// Kills a follower, and waits until the other voters have removed the entries that it lacks. Then starts it again
-    /// while `workload` runs at the leader.
+    /// Kills a follower, and waits until the other voters have removed the entries that the follower lacks. Then starts
+    /// the follower again while `workload` runs at the leader.
     pub(crate) fn measure_catch_up(&mut self, workload: Workload) -> Result<CatchUp> {
         let states = self.wait_until_applied()?;
         let (leader, _) = self.find_node(ClientLocation::Leader, &states)?;

@@ -20,7 +20,7 @@ pub(super) const STATES: [State; 4] = [
 ];
 /// The commands per second for the plot of latency against load.
 pub(super) const OFFERED_RATES: [u64; 7] = [1_000, 5_000, 10_000, 20_000, 40_000, 60_000, 80_000];
-/// The commands per second with a round trip.
+/// The commands per second for the clusters with an added round-trip time.
 pub(super) const ROUND_TRIP_RATES: [u64; 2] = [500, 2_000];
 
 /// An experiment with a unique name. It is measured once per round.
@@ -154,7 +154,8 @@ pub(super) fn small_group(state: State) -> String {
     format!("small {}", state.name())
 }
 
-/// The follower returns in one of these groups, because filling another large state would take long.
+/// Returns the name of the group with a large state. One of these groups also measures a returning follower, because
+/// filling another large state would take long.
 pub(super) fn large_group(state: State) -> String {
     match state {
         State::PersistentMap => "large persistent-map and returning follower".to_owned(),

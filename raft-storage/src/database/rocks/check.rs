@@ -18,7 +18,7 @@ use crate::{
 const END_OF_PASS: u64 = u64::MAX;
 
 impl RocksDb {
-    /// Implements [`Database::check`]. `position` is the next index.
+    /// Implements [`Database::check`]. `position` is the index of the next entry to check.
     pub(super) fn check_next(&self, first: LogIndex, position: &mut u64) -> CheckResult {
         let tables = self.log_tables().map_err(|error| (LogIndex::ZERO, error))?;
         let starts = || tables.iter().map(|table| table.run_starts().0.max(first));

@@ -50,7 +50,8 @@ pub(crate) struct RocksDb {
     write_options: Option<WriteOptions>,
     /// The MANIFEST, if a power failure has damaged its end.
     torn_manifest: Option<TornManifest>,
-    /// Table files that begin before this index are not merged. They can be damaged, which would fail the database.
+    /// Table files that begin before this index are not merged. These files can be damaged, and merging a damaged file
+    /// would make the database fail.
     merge_from: AtomicU64,
 }
 
@@ -232,7 +233,8 @@ impl Database for RocksDb {
         if errors == 0 {
             return Ok(());
         }
-        // Until RocksDB has recovered, a write fails with the cause. A full disk has no room for it in the file LOG.
+        // Until RocksDB has recovered, every write returns the cause of the background error. The file LOG may lack the
+        // cause, because RocksDB cannot write to that file on a full disk.
         let action = "flush or compact in the background";
         let written = self.db.write(WriteBatch::default());
         written.map_err(database_error(&self.path, action))?;

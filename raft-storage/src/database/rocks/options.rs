@@ -21,7 +21,8 @@ pub(super) const STATE: &str = "state";
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// RocksDB writes table files to the disk in pieces of this many bytes.
 const TABLE_WRITE_BYTES: u64 = 256 << 10;
-/// A lower limit shortens the slowest commits further, but delays a sudden burst of large commands.
+/// The highest rate at which RocksDB writes table files. A lower limit shortens the slowest commits further, but delays
+/// a sudden burst of large commands.
 const MAX_FLUSH_BYTES_PER_SECOND: i64 = 1920 << 20;
 /// The number of old write-ahead log files that are kept for reuse.
 const RECYCLED_WAL_FILES: usize = 2;
@@ -48,8 +49,9 @@ pub(super) fn database_options(fresh: bool) -> Options {
     // log wait behind it.
     options.set_bytes_per_sync(TABLE_WRITE_BYTES);
     options.set_writable_file_max_buffer_size(TABLE_WRITE_BYTES);
-    // Spread each flush over time, for the same reason. RocksDB adapts the rate to the writes, between this limit and a
-    // twentieth of it. It does so after 100 refills, which happen every 1,000 µs.
+    // Spread each flush over time, so that the syncs of the log do not wait behind it. RocksDB adapts the rate to the
+    // writes, between this limit and a twentieth of it. The rate limiter is refilled every 1,000 µs, and the rate is
+    // adapted after 100 refills.
     options.set_auto_tuned_ratelimiter(MAX_FLUSH_BYTES_PER_SECOND, 1_000, 10);
     // A power failure can damage the last record, and after that, the database must open. So recovery stops at the
     // first damaged record instead of failing. It does the same, without an error, if the damage is in the middle; the

@@ -70,7 +70,8 @@ fn seek_run(db: &RocksDb, runs: &mut DBRawIterator<'_>, from: LogIndex) {
     if current_run(db, runs).is_ok() {
         return;
     }
-    // Seeking backwards also reads the end of older files, whose damage may not affect `from`. So only seek forward.
+    // Seeking backwards also reads the end of older files, and can fail on damage there that does not affect `from`. So
+    // only seek forward.
     for start in (earliest_run_start(db, from).0..=from.0).rev() {
         runs.seek(run::key(LogIndex(start)));
         if runs.status().is_err() || runs.key().is_some_and(|found| *found <= key[..]) {

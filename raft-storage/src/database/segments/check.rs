@@ -1,7 +1,7 @@
 //! Rereads the segments of a running node from the disk.
 //!
 //! Invariants:
-//! - Damage is reported if a read would fail, or if the next [replay](super::replay) would refuse the folder.
+//! - Damage is reported if a read would fail, or if the next [replay](super::replay) would reject the folder.
 //! - No file stays open between two steps.
 
 use std::fs::File;
@@ -33,7 +33,7 @@ impl SegmentDatabase {
             return Ok(None);
         };
         drop(index);
-        // The offset is never 0 together with the segment, because that would start a new pass.
+        // The segment and the offset must not both be 0, because the position 0 starts a new pass.
         *position = ((segment - 1) << 32).max(1);
         match self.check_frames(first, Position { segment, offset }, end) {
             Ok(next) => {
@@ -99,8 +99,8 @@ impl SegmentDatabase {
         Ok(at.offset)
     }
 
-    /// Returns the position from which all frames are needed: that of the entry at `first`, or of the newest copy of all
-    /// records if that is earlier.
+    /// Returns the position from which all frames are needed. This is the position of the entry at `first` or the
+    /// position of the newest copy of all records, whichever is earlier.
     fn needed_from(&self, first: LogIndex) -> Position {
         let index = lock(&self.index);
         let records = Position::start_of(index.newest);
@@ -117,7 +117,8 @@ impl SegmentDatabase {
         extent.start().plus(skipped).min(records)
     }
 
-    /// Stops appending to a segment, and returns the index through which the log must be compacted to delete it.
+    /// Stops appending to a segment, and returns the index through which the log must be compacted to delete the
+    /// segment.
     pub(super) fn isolate_segment(&self, segment: u64) -> LogIndex {
         // Wait for a write in progress, which may add entries to the segment.
         let _writer = lock(&self.writer);

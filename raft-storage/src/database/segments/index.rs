@@ -76,7 +76,7 @@ pub(crate) struct SegmentIndex {
     extents: VecDeque<Extent>,
     /// Whether the last extent cannot grow, because it ends with deleted entries, or a missing frame follows it.
     pub(super) last_is_closed: bool,
-    /// The offset after the last frame of each segment that was not dropped, by the number of the segment.
+    /// Maps the number of each segment to the offset after its last frame. Dropped segments are left out.
     pub(super) ends: BTreeMap<u64, u64>,
     /// The number of times that the log was truncated.
     pub(crate) truncation_count: u64,

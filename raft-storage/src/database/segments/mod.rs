@@ -124,7 +124,8 @@ impl SegmentDatabase {
         let read_lock = is_read_only.then(|| files.lock_for_reading()).flatten();
         let (mut segments, mut open_segments) = (files.list_segments()?, BTreeMap::new());
         let mut replay = ReplayState::default();
-        // While a snapshot replaces the log, the mark file claims no entry, so it cannot show that none is missing.
+        // While a snapshot replaces the log, the mark file claims no entry. The mark file then cannot prove that no
+        // entry is missing.
         if mark.required.position.index > LogIndex::ZERO {
             replay.last_durable_frame = mark.frame.frame_number;
         }

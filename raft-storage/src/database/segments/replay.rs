@@ -48,8 +48,8 @@ pub(crate) struct ReplayState {
     /// If a running node is writing to the segments, the number of the last frame that is known to be complete. Later
     /// frames are used up to the first gap.
     pub(crate) last_complete_frame: Option<u64>,
-    /// The number of the last frame that is replayed even if one of its runs is damaged. In a later frame, such damage
-    /// can be an incomplete write.
+    /// The number of the last frame that is replayed even if one of its runs is damaged. In a later frame, a damaged
+    /// run can be the result of an incomplete write.
     pub(crate) last_durable_frame: u64,
     /// The damage that [`finish`](Self::finish) has found to be harmless.
     pub(crate) harmless_damage: Vec<(u64, Damage)>,
@@ -59,7 +59,7 @@ pub(crate) struct ReplayState {
     segment_numbers: Vec<u64>,
 }
 
-/// One or more missing or damaged frames, which a later frame follows.
+/// One or more missing or damaged frames that are followed by a later frame.
 #[derive(Debug)]
 struct Gap {
     /// The position of the gap's report in [`ReplayState::damage`].
@@ -167,7 +167,7 @@ impl ReplayState {
             .damaged_last_run
             .is_some_and(|run| run.max(entry) < first)
         {
-            // The run is compacted, although its number of entries may say otherwise.
+            // The damaged run is compacted, although its count of entries may wrongly say that it reaches into the log.
             self.index.truncate(first);
         }
         let found = self.index.iter_from(first).next();

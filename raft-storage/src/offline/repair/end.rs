@@ -1,7 +1,7 @@
-//! Finds the entry with which a damaged log has ended.
+//! Finds the entry that was the last one in a log before the log was damaged.
 //!
-//! The last intact run does not show this, because a lost write may have appended or truncated entries. The mark file
-//! records the end after each write, but a crash can leave it a few writes behind.
+//! The last intact run does not show the end of the log, because a lost write may have appended or truncated entries.
+//! The mark file records the end after each write, but a crash can leave the mark file a few writes behind.
 
 use std::{fs, path::Path};
 
@@ -22,7 +22,7 @@ use crate::{
     offline::consistent::files,
 };
 
-/// Returns the last entry of the undamaged log of `dir`, or `None` if that is not certain.
+/// Returns the last entry that the log of `dir` had before the damage, or `None` if that entry is not certain.
 pub(super) fn last_entry(
     dir: &Path,
     mark: MarkRecord,
@@ -38,7 +38,8 @@ pub(super) fn last_entry(
     Ok(last.filter(|last| *last != LogId::ZERO || found == LogId::ZERO))
 }
 
-/// Returns the end of the log after the frames that follow the one in the mark file, if all of them are intact.
+/// Reads the frames after the frame that the mark file names. Returns the resulting end of the log, if all these frames
+/// are intact.
 fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, StorageError> {
     let (mut last, mut next) = (Some(mark.required.position), mark.frame.frame_number + 1);
     let mut paths = files(dir, SEGMENT_EXTENSION);
@@ -54,7 +55,8 @@ fn follow_later_frames(dir: &Path, mark: MarkRecord) -> Result<Option<LogId>, St
             let Some(header) = Header::decode(rest, at).filter(|it| it.frame_number >= next) else {
                 continue;
             };
-            // The replay ignores such a frame even if only a run is damaged, so its records would be lost.
+            // The replay ignores a frame beyond the mark file even if only one of its runs is damaged. The frame's
+            // records would then be lost.
             let mut is_intact = header.frame_number == next;
             let frame = header.frame(rest, |_| is_intact = false);
             let Some(frame) = frame.filter(|_| is_intact) else {

@@ -53,22 +53,22 @@ use sources::{ProvenLog, Source};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RepairReport {
-    /// What the copy contains, or `None` if too little is left to write one.
+    /// What the copy contains, or `None` if too little is left to write a copy.
     pub copy: Option<BackupSummary>,
-    /// Descriptions of what could not be repaired. Only if this is empty does the copy start as the same node.
+    /// Descriptions of what could not be repaired. The copy starts as the same node only if this list is empty.
     pub missing: Vec<String>,
     /// Descriptions of what was taken from each source, why a source was ignored, and which old entries were dropped.
     pub notes: Vec<String>,
 }
 
 /// Writes a repaired copy of the damaged data folder `dir` to `to`, which must be missing or empty. `from` lists data
-/// folders and backup files of the same cluster. They can be damaged too, and their nodes can be running.
+/// folders and backup files of the same cluster. These sources can be damaged too, and their nodes can be running.
 ///
 /// If nothing is [missing](RepairReport::missing), the node continues with the copy, and `dir` must never be started
 /// again. Otherwise, the copy ends before the first missing entry, and only starts after a [`Recovery`](super::Recovery).
 ///
-/// With RocksDB, this repairs the snapshot and the blocks of table files, except those with the records or the last
-/// entry.
+/// With RocksDB, this repairs the snapshot and the blocks of table files, except the blocks with the records or the
+/// last entry.
 ///
 /// # Errors
 /// See [`OfflineError`]. Returns [`OfflineError::Intact`] if there is nothing to repair, and [`OpenError::Locked`] while
@@ -134,7 +134,8 @@ pub fn repair(dir: &Path, to: &Path, from: &[PathBuf]) -> Result<RepairReport, O
     Ok(report)
 }
 
-/// Writes what can be proven. The first source is the damaged folder `dir`, and `mark` is its mark file.
+/// Writes a copy with the entries that can be proven. The first source is the damaged folder `dir`, and `mark` is its
+/// mark file.
 fn write_copy(
     dir: &Path,
     mark: Option<MarkRecord>,
@@ -206,7 +207,8 @@ fn write_copy(
     let copy = create_folder(to, mark, |db, to| {
         log.copy_snapshot(to, &mut change)?;
         copy_state(&dir.join(SET_ASIDE_FOLDER), &to.join(SET_ASIDE_FOLDER))?;
-        // A node refuses a state that is ahead of its log, so an incomplete copy only gets one that it cannot rebuild.
+        // A node rejects a state that is ahead of its log. So an incomplete copy gets the state machine's database only
+        // if the node could not rebuild that database from the snapshot.
         if report.missing.is_empty() || log.snapshot.is_some_and(|it| it.1.is_checkpoint) {
             copy_state(&dir.join(STATE_FOLDER), &to.join(STATE_FOLDER))?;
         }
@@ -223,8 +225,8 @@ fn index(id: &LogId) -> u64 {
     id.index.0
 }
 
-/// Adds the records except the snapshot's to `change`, and returns them. If they do not match their checksum,
-/// so that they could not be `loaded`, only those that a recovery needs are kept, and the readable notes.
+/// Adds all records except the snapshot pointer to `change`, and returns them. `loaded` is `None` if the records do not
+/// match their checksum. In that case, only the readable notes and the records that a recovery needs are kept.
 fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) -> NodeRecords {
     if let Some(loaded) = loaded {
         let pointer = records::key("snapshot");

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! - No source is changed.
-//! - Neither the new log nor its snapshot contains the entry. Only its node can read a state machine's database, so a
-//!   copied database is reported, and the node refuses it if it is ahead of the log.
+//! - Neither the new log nor its snapshot contains the entry. A state machine's database cannot be checked here,
+//!   because only its node can read it. So the report says that the database was copied, and the node does not start if
+//!   the database is ahead of the log.
 //! - An outvoted source gives its log, but never its state.
 
 use std::path::{Path, PathBuf};
@@ -42,8 +43,8 @@ pub struct RestoreReport {
     pub left_out: Option<Entry>,
     /// The last entry of the newest source.
     pub newest: LogId,
-    /// Whether the state machine's database was copied unchecked. If it contains an entry that was left out, the node
-    /// does not start.
+    /// Whether the state machine's database was copied unchecked. If the database contains an entry that was left out,
+    /// the node does not start.
     pub has_copied_database: bool,
     /// Descriptions of what was taken from the other sources.
     pub notes: Vec<String>,
@@ -52,8 +53,8 @@ pub struct RestoreReport {
 /// Like [`restore`](crate::offline::restore), but the new cluster has exactly the entries before the index `before`.
 /// `from` and `logs` are intact backups or data folders of one cluster. The new folder belongs to the node of `from`.
 ///
-/// The state comes from a full snapshot before that index, or from a log that begins at entry 1. Without either, the
-/// database of `from` is [copied](RestoreReport::has_copied_database), and its node must be stopped.
+/// The state comes from a full snapshot before that index, or from a log that begins at entry 1. If the sources have
+/// neither, the database of `from` is [copied](RestoreReport::has_copied_database), and its node must be stopped.
 ///
 /// # Errors
 /// See [`OfflineError`], in particular [`OfflineError::CannotRestore`]. After an error, there is nothing at `to`.
@@ -74,7 +75,7 @@ pub fn restore_before(
             folder = unpacked.dir.join(sources.len().to_string());
             unpack(path, &folder)?;
         }
-        // This refuses a damaged log, whose last intact entry may have been overwritten by a lost write.
+        // This rejects a damaged log, because a lost write may have overwritten the last intact entry of such a log.
         marks.push(read_folder(&folder)?.mark);
         let source = Source::open(&folder, path)?;
         sources.push(source.map_err(|why| refuse(format!("{}: {why}", path.display())))?);
@@ -181,7 +182,8 @@ fn choose_log(
     sources: &[Source],
     before: LogIndex,
 ) -> Result<(ProvenLog<'_>, Option<LogId>), String> {
-    // The end of a log may be uncommitted, so the newest log that leads back to the entry decides which one it is.
+    // The end of a log may be uncommitted, so the sources can have different entries at this index. The newest log that
+    // reaches back to the index decides which entry is used.
     let mut ends: Vec<_> = sources.iter().map(Source::last).collect();
     ends.sort();
     let found = ends.iter().rev().find_map(|end| {

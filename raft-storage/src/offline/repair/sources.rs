@@ -1,8 +1,8 @@
 //! Assembles a log from the intact runs of several folders of one cluster.
 //!
 //! Two entries with the same index and term are equal, and so are all entries before them (§5.3). Each run records the
-//! term before it. So a run that contains a proven entry proves its earlier entries and the id of the entry before them,
-//! whichever folder it comes from, and even if that folder has truncated it.
+//! term before it. So a run that contains a proven entry proves its earlier entries and the id of the entry before
+//! them. This holds for a run from any folder, even if that folder has truncated the run.
 
 use std::{
     path::{Path, PathBuf},
@@ -46,13 +46,14 @@ pub(super) struct Source {
     /// The headers of the intact runs, in the order of their indexes.
     runs: Vec<Run>,
     pub(super) ends_with_damage: bool,
-    /// The snapshot to which the records refer, and then newer ones, because a lost write may have referred to those.
+    /// The snapshot to which the records refer, followed by any newer snapshots. A lost write may have referred to a
+    /// newer snapshot.
     pub(super) snapshots: Vec<Snapshot>,
     has_snapshot_files: bool,
 }
 
 impl Source {
-    /// Reads the folder `dir`. The inner error says why the folder is too damaged for that.
+    /// Reads the folder `dir`. The inner error says why the folder is too damaged to be read.
     pub(super) fn open(dir: &Path, name: &Path) -> Result<Result<Self, String>, OfflineError> {
         let once = || Self::read(dir, name).map_err(|error| error.in_folder(dir));
         match read_consistently(dir, once, Result::is_ok)? {
@@ -192,7 +193,8 @@ pub(super) struct ProvenLog<'s> {
 }
 
 impl<'s> ProvenLog<'s> {
-    /// Returns the log that ends at `last`. If it has gaps, they are reported, and the log ends before the first one.
+    /// Returns the log that ends at `last`. If the log has gaps, they are reported, and the log ends before the first
+    /// gap.
     pub(super) fn longest(
         sources: &'s [Source],
         mut last: LogId,
@@ -224,7 +226,7 @@ impl<'s> ProvenLog<'s> {
         None
     }
 
-    /// Proves the entries from `last` backwards, until no source has the next one.
+    /// Proves the entries from `last` backwards, until no source has the preceding entry.
     pub(super) fn prove(sources: &'s [Source], last: LogId) -> Self {
         let (mut start, mut pieces) = (last, Vec::new());
         let find =
@@ -249,7 +251,7 @@ impl<'s> ProvenLog<'s> {
         }
     }
 
-    /// Returns the id at `index`, from the start through the last entry.
+    /// Returns the id of the entry at `index`, or `None` if `index` is before the start or after the last entry.
     pub(super) fn id_at(&self, index: LogIndex) -> Option<LogId> {
         if index <= self.start.index {
             return (index == self.start.index && index <= self.last.index).then_some(self.start);
@@ -264,8 +266,8 @@ impl<'s> ProvenLog<'s> {
         self.pieces.retain(|piece| piece.through > start.index);
     }
 
-    /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if the log
-    /// needs one, and there is none.
+    /// Chooses an intact snapshot that ends at a proven entry, and the start of the log. Returns false if the log needs
+    /// a snapshot, and no snapshot is usable.
     fn choose_snapshot(&mut self, notes: &mut Vec<String>) -> bool {
         let (own, pointer) = (&self.sources[0], self.sources[0].pointer());
         if self.start == LogId::ZERO && pointer.meta.last == LogId::ZERO && !own.has_snapshot_files
@@ -284,7 +286,8 @@ impl<'s> ProvenLog<'s> {
                 let start = std::cmp::min_by_key(pointer.log_start, *last, index);
                 let drops_entries = self.start.index > start.index;
                 let has_last = |piece: &Piece| contains(piece.run.first, piece.through, *last);
-                // An older snapshot can be followed by configurations that only the source knows to be overridden.
+                // An older snapshot can be followed by configurations that a recovery has overridden. Only the source's
+                // own records say so.
                 let is_overridden = last.index < pointer.meta.last.index
                     && source.record::<ForcedConfiguration>("forced").is_some();
                 let is_usable = (*last == self.start || self.pieces.iter().any(has_last))
@@ -335,7 +338,7 @@ impl<'s> ProvenLog<'s> {
         Ok(())
     }
 
-    /// Adds the entries to `change`, which is written to `to` whenever it is large.
+    /// Adds the entries to `change`. Whenever `change` has become large, it is written to `to`.
     pub(super) fn copy_entries(
         &self,
         to: &dyn Database,
@@ -400,8 +403,8 @@ impl<'s> ProvenLog<'s> {
     }
 }
 
-/// Returns whether a snapshot replaces the commands that it covers. `raft-actor` records this in the second byte: 1 for
-/// the state of a state machine, and 2 for a checkpoint.
+/// Returns whether a snapshot replaces the commands that it covers. `raft-actor` records this in the second byte of the
+/// snapshot: 1 for the state of a state machine, and 2 for a checkpoint.
 fn has_state_machine(file: &SnapshotReader) -> bool {
     (file.read_chunk(0)).is_ok_and(|data| matches!(data.get(1), Some(1 | 2)))
 }

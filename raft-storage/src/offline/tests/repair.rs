@@ -16,7 +16,8 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     Append(u64),
-    /// Starts a new term, removes up to this many entries, and appends the second number of entries.
+    /// Starts a new term. The first number is how many entries are removed at most, and the second is how many are
+    /// appended.
     Overwrite(u64, u64),
     Vote,
     Cursor,
@@ -151,7 +152,7 @@ pub(super) fn repaired(dir: &TempDir, from: &[&TempDir]) -> (TempDir, RepairRepo
     (to, report)
 }
 
-/// Returns the records without the snapshot pointer and the note of a copy, the last entry, and the entries.
+/// Returns the records, the last entry and all entries. The records exclude the snapshot pointer and the note `COPY`.
 fn content(dir: &Path) -> (NodeRecords, LogId, Vec<Entry>) {
     let (_, found, _) = inspect(dir).unwrap().database.unwrap();
     let mut records = NodeRecords {
@@ -457,7 +458,8 @@ fn a_converted_original_can_be_copied_and_only_starts_in_another_cluster() {
     let error = test_stores::open(dir.path(), Some(NODE)).unwrap_err();
     assert!(matches!(error, OpenError::Converted { .. }), "{error}");
 
-    // A recovery that was interrupted before it has enabled the folder is completed with the same cluster id.
+    // If a recovery is interrupted before it enables the folder, the next recovery completes it with the same cluster
+    // id.
     let disabled = fs::read(dir.path().join("mark")).unwrap();
     let recovery = Recovery::plan(dir.path(), &node_ids([1, 2])).unwrap();
     recovery.carry_out().unwrap();
@@ -537,7 +539,8 @@ proptest! {
         other_damage in vec((any::<prop::sample::Index>(), 0..16u8), 2),
     ) {
         let (dir, foreign) = (folder_of(1, &history), folder_of(2, &history));
-        // These sources have entries that the folder has overwritten later, and have overwritten some of its entries.
+        // The source `behind` has entries that the folder has overwritten later. The source `ahead` has overwritten
+        // some of the folder's entries.
         let behind = folder_of(1, &history[..lengths[0].index(history.len() + 1)]);
         let ahead = [&history[..], &[Overwrite(lengths[1].index(4) as u64, 5), Snapshot]].concat();
         let ahead = folder_of(1, &ahead);

@@ -66,7 +66,7 @@ pub(crate) fn test_stalled_subscriber(report: &mut Report) -> Result<()> {
         let mut held_back = Vec::new();
         let backlog_mib = |commands: &[u64]| (commands.len() * COMMAND_BYTES) as u64 >> 20;
         let started = Instant::now();
-        // A busy machine needs several phases for the backlog.
+        // A busy machine needs several phases to build up the backlog.
         while backlog_mib(&held_back) < min_backlog_mib(phase) && started.elapsed() < TIMEOUT {
             alternate_clusters(phase, |which| {
                 let seen = drive(which);

@@ -34,7 +34,8 @@ pub enum OpenResult {
     Wrong(String),
     /// Opening the store returned this error.
     Refused(String),
-    /// Reading or closing the store returned this error. It needs no advice, because a node may repair the damage.
+    /// Reading or closing the store returned this error. The message needs no advice, because a node may repair the
+    /// damage.
     Unreadable(String),
     /// The checking process panicked, was killed or timed out.
     Died(String),

@@ -67,7 +67,7 @@ pub struct Attributes {
     pub size: u64,
     /// The Unix permission bits.
     pub mode: u16,
-    /// The number of names that lead to the inode. The kernel refuses a new hard link if it is 0.
+    /// The number of names that lead to the inode. The kernel refuses a new hard link if this number is 0.
     pub link_count: u32,
 }
 

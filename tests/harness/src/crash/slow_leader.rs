@@ -1,7 +1,7 @@
 //! Tests a leader whose disk is slower than those of its followers.
 //!
-//! The leader loses power with entries that are committed and applied by its followers, but that it has not synced.
-//! Frequent snapshots must not get ahead of its log, and its peers must accept it again.
+//! The leader loses power before it has synced some entries that its followers have already committed and applied.
+//! Frequent snapshots must not get ahead of the leader's log, and the peers must accept the node after its restart.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ fn cut_power_of_slow_leader<'a>(
     Ok((&mut nodes[position], commit))
 }
 
-/// Returns the node's commit index if its own disk is behind it.
+/// Returns the node's commit index if the node has not synced its log up to that index.
 fn unsynced_commit(slot: &Slot) -> Result<Option<u64>> {
     let metrics = slot.link.metrics()?;
     let [commit, durable, snapshot] =

@@ -1,6 +1,7 @@
-//! Compares the CPU time of two idle nodes with a large log: one checks it at the default rate, and one does not.
+//! Compares the CPU time of two idle nodes with a large log: one node checks its log for damage at the default rate,
+//! and the other node does not check.
 //!
-//! The measurement lies within one pass, so it leaves out the rest between passes. The log is then compacted in the
+//! The measurement lies within one pass, so it leaves out the pause between passes. The log is then compacted in the
 //! middle of the pass, and no deleted file may stay open.
 
 use std::fs;

@@ -14,7 +14,7 @@ use crate::crash::corruption::list_files;
 use crate::random::Random;
 
 const FRAME_HEADER_LEN: usize = 36;
-/// The kind of an item that contains entries. Its key ends with the index of the first one.
+/// The kind of an item that contains entries. Its key ends with the index of the first entry.
 const KIND_ENTRIES: u8 = 18;
 /// A snapshot's header and trailer are about this long.
 const SNAPSHOT_END_BYTES: usize = 100;
@@ -51,8 +51,8 @@ pub(super) struct Frame {
     pub(super) entries: Option<(u64, Range<usize>)>,
 }
 
-/// Lists the first frame of each segment, which has the node's records, and all frames from the first one whose entries
-/// follow `log_start`.
+/// Lists the first frame of each segment, which has the node's records. Also lists the first frame whose entries follow
+/// `log_start`, and all later frames.
 pub(super) fn needed_frames(data_dir: &Path, log_start: u64) -> Result<Vec<Frame>> {
     let (mut frames, mut is_needed) = (Vec::new(), false);
     for file in list_files(&data_dir.join("db"))? {

@@ -18,7 +18,7 @@ use crate::report::Report;
 
 /// A pass of the check begins every half second. Ordinary snapshots are rarer, so most flips need healing.
 const ARGS: &str = "--log --check-bytes-per-second 67108864 --every-entries 2000 --margin 100";
-/// The rounds cycle through these.
+/// The rounds cycle through these kinds.
 const ROUNDS: [Round; 5] = [
     Round::Flip,
     Round::Replace,
@@ -34,7 +34,7 @@ pub(super) struct Setup {
     name: &'static str,
     args: &'static str,
     damages_log: bool,
-    /// The number of flips in the long and the short form.
+    /// The number of flips in the long and the short form of the test.
     flips: (u64, u64),
 }
 
@@ -215,7 +215,7 @@ impl Flip {
 }
 
 /// Empties and starts a follower, and returns as soon as the leader has admitted it. The admission takes longer than a
-/// pass of the check, so the leader would have healed earlier damage before it reads anything for the new node.
+/// pass of the check. If the leader were damaged earlier, it would heal before it reads anything for the new node.
 fn replace_follower(replicas: &Replicas) -> Result<Arc<Slot>> {
     let before = replicas
         .wait_stable_membership("the members", |_| true)?

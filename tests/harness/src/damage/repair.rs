@@ -61,7 +61,7 @@ pub(super) fn run(report: &mut Report, mut random: Random) -> Result<()> {
     Ok(())
 }
 
-/// Flips a bit in the stored entries that include the one at `index`, and describes it.
+/// Flips a bit in the stored entries that include the entry at `index`, and describes the flip.
 fn damage_entry(slot: &Slot, index: u64, random: &mut Random) -> Result<String> {
     let frames = flip::needed_frames(&slot.data_dir, 0)?.into_iter();
     let mut runs = frames.filter_map(|frame| Some((frame.entries?, frame.region.file)));

@@ -1,7 +1,7 @@
-//! A row is edited with `sqlite3` on one of three or five nodes, under load. `raftctl compare` must find it.
+//! A row is edited with `sqlite3` on one of three or five nodes, under load. `raftctl compare` must find the edit.
 //!
 //! After each edit, all nodes must have the original row again. Exactly the nodes that had the edited row must have set
-//! one state aside, which `sqlite3` opens.
+//! one state aside, and `sqlite3` must be able to open that state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +179,8 @@ fn kill_during_rebuild(replicas: &Replicas, slot: &Slot, random: &mut Random) ->
     Ok(())
 }
 
-/// Checks the states after the rebuilds, and deletes those that were set aside, so that the nodes can rebuild again.
+/// Checks the states after the rebuilds, and deletes the states that were set aside, so that the nodes can rebuild
+/// again.
 fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
     edited
         .iter()

@@ -36,9 +36,9 @@ use crate::report::Report;
 const ARGS: &str = "--every-entries 20 --margin 0 --snapshot-pause-ms 1000 --compare-every-ms 1000";
 /// A power loss comes within this many calls that change or sync the disk.
 const MAX_CALLS_TO_POWER_LOSS: u64 = 30;
-/// How many times a fault is aimed at a restore or a migration again, if no fault of its kind has hit one yet.
+/// The maximum number of extra rounds for a kind of fault that has not hit a restore or a migration yet.
 const MAX_EXTRA_ROUNDS: u64 = 20;
-/// Faults interrupt most comparisons, so the test waits for a complete one after this many rounds.
+/// Faults interrupt most comparisons, so the test waits for a complete comparison after this many rounds.
 const ROUNDS_PER_AGREEMENT: u64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,7 +280,8 @@ impl FaultTest<'_> {
         random: &mut Random,
     ) -> Result<()> {
         let count = &mut self.counts[fault as usize];
-        // Until a fault has hit the middle of a migration, it is aimed there, and at all nodes.
+        // Each fault is aimed at the middle of the migration and at all nodes, until one fault has hit the middle of a
+        // migration.
         let is_first = count.in_migration == 0;
         let one = random.below(3) as usize;
         let victims = if is_first || random.below(2) == 0 {
@@ -323,8 +324,9 @@ impl FaultTest<'_> {
         migrations.finish()
     }
 
-    /// Keeps `node` offline until it needs a snapshot, and starts it. Returns as soon as the node restores one, with the
-    /// number of restores that it has completed before. Returns `None` if the restore ended before it was noticed.
+    /// Keeps `node` offline until it needs a snapshot, and starts it. Returns as soon as the node restores a snapshot.
+    /// The result is the number of restores that the node has completed before. Returns `None` if the restore ended
+    /// before it was noticed.
     fn start_restore(&self, node: &MountedReplica) -> Result<Option<u64>> {
         node.slot.kill()?;
         let needed = self.replicas.wait_leader()?.link.metrics()?;

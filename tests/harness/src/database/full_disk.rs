@@ -15,7 +15,7 @@ use crate::replicas::protocol::{Reply, Request};
 use crate::report::Report;
 
 const DISK_BYTES: u64 = 512 << 20;
-/// This is enough for the log, but not for [`INSERT`].
+/// This free space is enough for the log, but not for [`INSERT`].
 const FREE_BYTES: u64 = 3 << 20;
 const INSERT: &str =
     "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 60)

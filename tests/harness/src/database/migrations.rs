@@ -29,7 +29,7 @@ const FIRST_MIGRATION: &str = "
 pub(super) struct Migrations<'a> {
     replicas: &'a Replicas,
     scripts: Vec<String>,
-    /// The time before the first migration, since 1970.
+    /// The Unix time just before the first migration.
     started: Duration,
 }
 

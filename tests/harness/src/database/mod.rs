@@ -99,7 +99,8 @@ fn count_in_log(slot: &Slot, text: &str) -> u64 {
     slot.read_log().matches(text).count() as u64
 }
 
-/// Waits until the log of every running node has lost the entry at `index`. Only a full snapshot can then replace it.
+/// Waits until the log of every running node has compacted the entry at `index`. Only a full snapshot can then replace
+/// that entry.
 fn wait_compacted(replicas: &Replicas, index: u64) -> Result<()> {
     replicas.wait_until(&format!("the compaction of entry {index}"), || {
         let starts = replicas.running().into_iter().map(|slot| {

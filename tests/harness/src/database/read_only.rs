@@ -14,7 +14,8 @@ use crate::replicas::program::Database;
 use crate::replicas::protocol::{ProposalKey, Reply, Request};
 use crate::report::Report;
 
-/// Its arguments are an empty folder for the new root, the data folder, and the replica's command line.
+/// The script that starts a replica with a read-only root. Its arguments are an empty folder for the new root, the data
+/// folder, and the replica's command line.
 const LAUNCHER: &str = r#"
     set -eu
     root=$1 data=$2 program=$3

@@ -41,7 +41,7 @@ pub(super) enum Role {
     RustEvents,
     /// Polls `/v1/log` for pages of JSON instead of opening a stream.
     Pages,
-    /// The same with the Python client. After `compacted`, it continues at the position of a query.
+    /// Reads pages of the log with the Python client. After `compacted`, it continues at the position of a query.
     PythonPages,
 }
 

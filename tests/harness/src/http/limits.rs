@@ -332,7 +332,7 @@ fn query_large_value(report: &mut Report, name: &str, line: &str, body: &str) ->
         "MiB",
         192,
     );
-    // On a slow machine, the node refuses most queries as busy.
+    // On a slow machine, the node rejects most queries as busy.
     figures.add_at_least(&format!("large_{name}_answered"), answered, "count", 16);
     figures.add_without_limit(
         &format!("large_{name}_duration"),

@@ -28,7 +28,8 @@ type Check = (
 const PYTHON: &str = "clients/bin/python";
 /// The last package that `scripts/setup` installs beside [`PYTHON`].
 const GENERATOR: &str = "clients/bin/openapi-generator-cli";
-/// Stands for the browser, which is not in the folder of the tools.
+/// The name by which a check requires the browser. Unlike the other tools, the browser is not in the folder of the
+/// tools.
 const CHROMIUM: &str = "chromium";
 
 /// These checks mostly wait.
@@ -65,7 +66,8 @@ const OTHER_CHECKS: [Check; 6] = [
 ];
 
 pub(super) fn run(report: &mut Report, tools: &Path) -> Result<()> {
-    // Common load balancers keep a connection for 60 s. The short form only exceeds the timeout for headers.
+    // Common load balancers keep a connection for 60 s. The short form of the test only waits longer than the timeout
+    // for headers.
     let idle = Duration::from_secs(report.full_or_quick(65, 12));
     let mut installed = |checks: &[Check]| {
         let mut checks = checks.to_vec();

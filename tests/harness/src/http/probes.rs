@@ -289,7 +289,7 @@ fn search_for_tokens(report: &mut Report, tokens_flag: &str) -> Result<()> {
             }
         }
     }
-    // Only the log accepts a token in its URL, and only one that can do nothing but read.
+    // Only the route of the log accepts a token in its URL, and that token must have only the permission to read.
     for (path, status) in [("/v1/log", 200), ("/v1/node", 401)] {
         let line = format!("GET {path}?access_token={READ_TOKEN}");
         let response = send(node.port, &line, &[], "")?;

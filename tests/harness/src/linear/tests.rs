@@ -150,7 +150,7 @@ fn a_long_history_with_many_lost_answers_needs_little_work() {
     let result = search::search(&history, &mut limits);
     assert!(matches!(result, SearchResult::OrderFound), "{result:?}");
     let comparisons = Limits::default().max_comparisons - limits.max_comparisons;
-    // It needs about 3.2 million. The number varies slightly with the order of hash maps.
+    // The check needs about 3.2 million comparisons. The number varies slightly with the order of hash maps.
     assert!(comparisons < 4_000_000, "{comparisons}");
 }
 

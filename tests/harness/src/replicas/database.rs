@@ -46,7 +46,7 @@ pub(super) async fn start(arguments: &ReplicaArgs, database: Database) -> Result
         (Database::Sqlite, true) => {
             let open = |folder: &Path| {
                 let machine = NeverSyncs::<Sqlite<Items>>::open(folder)?;
-                // `open` takes no options, and so no initial schema.
+                // `open` takes no options, so the initial schema is created here.
                 Connection::open(folder.join("db"))?.execute_batch(SCHEMA)?;
                 Ok(machine)
             };

@@ -212,7 +212,7 @@ fn build_config(arguments: &ReplicaArgs) -> Result<Config> {
         margin_entries: arguments.margin,
     };
     let mut config = config
-        // In an upgrade, released nodes must ignore it.
+        // In an upgrade, released nodes must ignore this label.
         .label("program", "replica")
         .learner(arguments.learner)
         .accept_joins(!arguments.no_joins)

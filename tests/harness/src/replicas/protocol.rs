@@ -86,8 +86,8 @@ pub enum Request {
     BulkHash,
     /// Returns the node's metrics.
     Metrics,
-    /// Makes this node's state machine return a wrong response to the next command, to simulate divergence.
-    /// With a database, the response is right, but the command writes an additional row.
+    /// Makes this node's state machine return a wrong response to the next command, to simulate divergence. With a
+    /// database, the response is correct, but the command writes an additional row.
     Flip,
     /// Returns the numbers for which this node has applied [`Command::Mark`] never or more than once.
     Marks {

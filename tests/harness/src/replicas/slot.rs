@@ -18,7 +18,7 @@ use crate::programs;
 
 /// The Raft port and the control port of a replica that has its own network namespace, where ports cannot collide.
 const NAMESPACE_PORTS: [u16; 2] = [7001, 7002];
-/// The replicas use these time zones in turn. In this notation, they need no time zone database.
+/// The replicas use these time zones in turn. In this notation, the zones need no time zone database.
 const TIME_ZONES: [&str; 3] = ["UTC0", "WEST+8", "EAST-5:30"];
 
 /// The addresses and the folder of one replica, which stay the same when its process restarts.

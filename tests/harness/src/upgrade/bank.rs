@@ -93,7 +93,8 @@ impl Cluster<'_> {
         self.wait_for_customers()?;
         self.take(0)?.shut_down()?;
         self.start_with_snapshot(0, Version::Current)?;
-        // The sender of that snapshot does not compact its log for minutes, so it must receive the next one.
+        // The sender of that snapshot does not compact its log for minutes. So that node must be the receiver of the
+        // next snapshot.
         let sender = (1..3).find(|n| self.count_in_log(*n, TOOK_FULL_SNAPSHOT) > 0);
         let sender = sender.context("no released node has taken a snapshot")?;
         let third = 3 - sender;

@@ -1,5 +1,5 @@
-//! The third release does not know checkpoints. It must refuse a folder whose snapshot is one, without changing it.
-//! Otherwise a node would start without its state, and a backup would lack the state.
+//! The third release does not know checkpoints. It must reject a folder whose snapshot is a checkpoint, without
+//! changing the folder. Otherwise a node would start without its state, and a backup would lack the state.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Converts the folder of a stopped node to the other store. The first two releases support only RocksDB. They must
-//! refuse both a folder of the segment store and the folder that a conversion has left behind, without changing either.
+//! reject both a folder of the segment store and the folder that a conversion has left behind, without changing either.
 
 use std::fs;
 use std::path::Path;

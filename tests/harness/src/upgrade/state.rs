@@ -26,7 +26,8 @@ use crate::report::Report;
 
 /// Arguments for frequent snapshots and a short log, so that a node that was offline for a second needs a snapshot.
 const FREQUENT_SNAPSHOT_ARGS: [&str; 4] = ["--every-entries", "200", "--margin", "50"];
-/// The same for a database, whose log keeps 100 times the margin, and is not compacted soon after a full snapshot.
+/// The arguments for frequent checkpoints. With a database, the log keeps 100 times the margin, and compaction pauses
+/// after a full snapshot.
 const FREQUENT_CHECKPOINT_ARGS: [&str; 3] = [
     "--every-entries=200",
     "--margin=1",

@@ -36,7 +36,8 @@ fn data(index: u64) -> Vec<u8> {
     words.flat_map(u32::to_be_bytes).collect()
 }
 
-/// Returns a folder with the entries 1 to 30. Each has a RocksDB block of its own, and each table file has ten.
+/// Returns a folder with the entries 1 to 30. Each entry has a RocksDB block of its own, and each table file has ten
+/// entries.
 fn folder_with_large_entries() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     for first in [1, 11, 21, 31] {
@@ -56,7 +57,7 @@ fn folder_with_large_entries() -> TempDir {
     dir
 }
 
-/// Flips a bit in a large entry, and returns its file.
+/// Flips a bit in a large entry, and returns the file that contains the entry.
 fn damage_entry(dir: &Path, index: u64) -> PathBuf {
     let needle = &data(index)[1000..1016];
     let find = |path: PathBuf| {
@@ -353,7 +354,7 @@ fn a_file_that_cannot_be_deleted_does_not_keep_old_snapshots() {
     let segment = log_files(dir.path()).remove(0);
     fs::remove_file(&segment).unwrap();
     fs::create_dir(&segment).unwrap();
-    // A folder would be renamed if it had the size of a spare file.
+    // The store would rename the folder above if it had the size of a spare file. This second folder blocks the rename.
     fs::create_dir_all(segment.with_extension("spare").join("file")).unwrap();
     for index in 1..=20 {
         match index % 2 {
