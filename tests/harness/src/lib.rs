@@ -66,4 +66,6 @@ mod documents {
     struct SqliteDoctests;
     #[doc = include_str!("../../../docs/database.md")]
     struct DatabaseDoctests;
+    #[doc = include_str!("../../../docs/groups.md")]
+    struct GroupsDoctests;
 }
