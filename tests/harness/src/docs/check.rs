@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 
 use super::document::{Document, DocumentStep, Reference, TerminalAction};
 use super::ports::PortMap;
+use super::project::{self, PROJECT_ENV};
 use super::stubs::Repository;
 use super::terminal::{OUTPUT_TIMEOUT, Terminal};
 use crate::report::Report;
@@ -18,7 +19,7 @@ use crate::report::Report;
 const FAILURE_OUTPUT_LINES: usize = 12;
 /// The timeout for the commands of one code block.
 const CODE_BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout for running a make target that a document's text mentions. The target may have to compile code first.
+/// The timeout for commands that may compile code: make targets that a document mentions, and cargo in a project.
 const MAKE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// If all documents together have fewer commands than this, the parser is probably broken.
 const MIN_COMMANDS: u64 = 12;
@@ -55,6 +56,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             ports,
             stub_dir: &stand_ins,
             folder,
+            has_project: false,
             open_terminals: BTreeMap::new(),
         })
     };
@@ -76,6 +78,7 @@ pub(crate) fn run(report: &mut Report, repository: &Repository, only: &[String])
             continue;
         }
         let mut shells = shells(&name)?;
+        shells.has_project = document.has_project();
         let before = done;
         let ended = document
             .steps
@@ -192,7 +195,7 @@ fn count_commands(action: &TerminalAction) -> u64 {
     let lines = match action {
         TerminalAction::RunScript { script, .. } => script,
         TerminalAction::TypeInput { lines, .. } => lines,
-        TerminalAction::PressKey(_) => return 0,
+        TerminalAction::PressKey(_) | TerminalAction::WriteFile { .. } => return 0,
     };
     let mut keeps_running = false;
     let begins = |line: &&str| {
@@ -209,12 +212,13 @@ struct DocumentShells<'a> {
     ports: PortMap,
     stub_dir: &'a Path,
     folder: PathBuf,
+    has_project: bool,
     open_terminals: BTreeMap<u32, Terminal>,
 }
 
 impl DocumentShells<'_> {
     fn run_step(&mut self, step: &DocumentStep) -> Result<()> {
-        let ports = self.ports;
+        let (ports, has_project) = (self.ports, self.has_project);
         let all = |texts: &[String]| -> Vec<String> {
             texts.iter().map(|text| ports.replace_ports(text)).collect()
         };
@@ -223,23 +227,37 @@ impl DocumentShells<'_> {
             TerminalAction::RunScript {
                 script,
                 repeat_until_text: Some(text),
+                shown_output,
                 ..
-            } => terminal
-                .repeat_until_output(&ports.replace_ports(script), &ports.replace_ports(text)),
+            } => terminal.repeat_until_output(
+                &ports.replace_ports(script),
+                &ports.replace_ports(text),
+                shown_output,
+            ),
             TerminalAction::RunScript {
                 script,
                 expected_texts,
                 repeat_until_text: None,
                 expected_exit_code: exit,
                 keeps_running,
+                shown_output,
             } => {
                 let within = if *keeps_running {
                     OUTPUT_TIMEOUT
+                } else if has_project && script.contains("cargo ") {
+                    MAKE_TIMEOUT
                 } else {
                     CODE_BLOCK_TIMEOUT
                 };
                 let script = ports.replace_ports(script);
-                terminal.run_script(&script, &all(expected_texts), *exit, *keeps_running, within)
+                let from = terminal.output_end_offset();
+                terminal
+                    .run_script(&script, &all(expected_texts), *exit, *keeps_running, within)
+                    .and_then(|()| terminal.wait_for_shown(from, shown_output))
+            }
+            TerminalAction::WriteFile { path, below, text } => {
+                let file = terminal.current_folder().join(path);
+                project::write_file(&file, below.as_deref(), &ports.replace_ports(text))
             }
             TerminalAction::TypeInput {
                 lines,
@@ -283,9 +301,10 @@ impl DocumentShells<'_> {
 
     fn terminal(&mut self, number: u32) -> Result<&mut Terminal> {
         if !self.open_terminals.contains_key(&number) {
-            let command = self
+            let mut command = self
                 .repository
                 .shell_command(self.stub_dir, self.ports.first_node_port())?;
+            command.envs(self.has_project.then_some((PROJECT_ENV, "1")));
             let control = self.folder.join(format!("terminal{number}"));
             let terminal = Terminal::open(command, &self.folder.join("work"), &control)?;
             self.open_terminals.insert(number, terminal);

@@ -11,6 +11,9 @@
 //! | `<!-- expect: TEXT -->` | the terminal must show this text within a minute |
 //! | `<!-- until: TEXT -->` | run or type the block repeatedly until the terminal shows this text |
 //! | `<!-- exit: 3 -->` | the block must exit with this code instead of 0 |
+//! | `<!-- output -->` | the previous `sh` block must print this block: see [`output`](super::output) |
+//! | `<!-- file: PATH -->` | write the block to this file: see [`project`](super::project) |
+//! | `<!-- below: TEXT -->` | with `file`: insert the block after the line that contains this text |
 //!
 //! `<!-- ctrl-c in terminal 2 -->` and `<!-- ctrl-\ in terminal 2 -->` need no code block.
 //!
@@ -39,6 +42,14 @@ pub(crate) enum TerminalAction {
         expected_exit_code: i32,
         /// Whether the last command keeps running after all expected texts have appeared.
         keeps_running: bool,
+        /// The output that the document shows for the script. It is empty if the document shows no output.
+        shown_output: String,
+    },
+    /// Writes a file in the shell's current folder, or inserts lines into that file.
+    WriteFile {
+        path: String,
+        below: Option<String>,
+        text: String,
     },
     /// Types lines into the program that is running in the terminal.
     TypeInput {
@@ -91,6 +102,9 @@ struct BlockDirectives {
     expected_exit_code: Option<i32>,
     keeps_running: bool,
     is_typed_input: bool,
+    is_output: bool,
+    file: Option<String>,
+    below: Option<String>,
 }
 
 /// The languages of code blocks that are not run here. Rust is compiled by doctests.
@@ -115,7 +129,12 @@ impl Document {
                     body.push_str(text);
                     body.push('\n');
                 }
-                if language.starts_with("rust") {
+                if markers.is_output {
+                    document.set_shown_output(line, body)?;
+                    markers = BlockDirectives::default();
+                    continue;
+                }
+                if language.starts_with("rust") && markers.file.is_none() {
                     let target = Reference::RustBlock;
                     document.references.push(Mention {
                         line_number: line,
@@ -158,6 +177,22 @@ impl Document {
         markers.ensure_empty()?;
         Ok(document)
     }
+
+    /// Whether the document writes files, which its commands then compile.
+    pub(crate) fn has_project(&self) -> bool {
+        let mut actions = self.steps.iter().map(|step| &step.action);
+        actions.any(|action| matches!(action, TerminalAction::WriteFile { .. }))
+    }
+
+    fn set_shown_output(&mut self, line: usize, text: String) -> Result<()> {
+        match self.steps.last_mut().map(|step| &mut step.action) {
+            Some(TerminalAction::RunScript { shown_output, .. }) if shown_output.is_empty() => {
+                *shown_output = text
+            }
+            _ => bail!("line {line}: `output` must follow an `sh` code block"),
+        }
+        Ok(())
+    }
 }
 
 impl BlockDirectives {
@@ -172,6 +207,9 @@ impl BlockDirectives {
             "exit" => self.expected_exit_code = Some(rest.parse().context("invalid exit code")?),
             "goes" if rest == "on" => self.keeps_running = true,
             "typed" if rest.is_empty() => self.is_typed_input = true,
+            "output" if rest.is_empty() => self.is_output = true,
+            "file" if !rest.is_empty() => self.file = Some(rest.to_owned()),
+            "below" if self.file.is_some() => self.below = Some(rest.to_owned()),
             _ => bail!("unknown marker: <!-- {comment} -->"),
         }
         Ok(())
@@ -194,8 +232,16 @@ impl BlockDirectives {
             keeps_running,
             is_typed_input: typed,
             first_line_number: line,
+            is_output: _,
+            file,
+            below,
         } = self;
         let terminal_number = terminal_number.unwrap_or(1);
+        if let Some(path) = file {
+            let text = body;
+            let action = TerminalAction::WriteFile { path, below, text };
+            return Ok(Some((terminal_number, action)));
+        }
         let word = language.split(',').next().unwrap_or_default();
         if word == "sh" {
             ensure!(!typed, "`typed` needs a `text` code block");
@@ -215,6 +261,7 @@ impl BlockDirectives {
                     repeat_until_text: until,
                     expected_exit_code: exit.unwrap_or(0),
                     keeps_running,
+                    shown_output: String::new(),
                 },
             )));
         }
@@ -308,6 +355,7 @@ mod tests {
             repeat_until_text: None,
             expected_exit_code: exit,
             keeps_running: false,
+            shown_output: String::new(),
         }
     }
 
@@ -328,6 +376,7 @@ mod tests {
             repeat_until_text: None,
             expected_exit_code: 0,
             keeps_running: true,
+            shown_output: String::new(),
         };
         let typed = TerminalAction::TypeInput {
             lines: "/members\n".into(),
@@ -361,6 +410,7 @@ mod tests {
             ("<!-- exit: 1 -->\n```text\n```", "line 2: a comment before"),
             ("<!-- goes on -->\n```sh\n```", "line 2: a block marked"),
             ("<!-- typed -->\n```sh\n```", "line 2: `typed` needs"),
+            ("<!-- output -->\n```text\n```", "line 2: `output` must"),
         ] {
             let error = format!("{:#}", Document::parse(text).unwrap_err());
             assert!(error.starts_with(mistake), "{text:?}: {error}");

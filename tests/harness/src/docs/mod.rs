@@ -8,7 +8,9 @@
 mod archive;
 mod check;
 mod document;
+mod output;
 mod ports;
+mod project;
 mod stubs;
 mod terminal;
 

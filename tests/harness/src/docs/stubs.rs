@@ -6,6 +6,8 @@
 //! - `cargo run -p P --bin B` always runs the existing binary B from that profile, because `--release` would rebuild
 //!   the workspace. `cargo build` does nothing.
 //! - `cargo new` only creates the folder, and `cargo add` does nothing. `make api PART=first` tests the real commands.
+//! - `cargo install` does nothing, because the built programs are in PATH. `make package` tests the real command.
+//! - In a document that writes files, [`project`] handles the other cargo commands.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -18,6 +20,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::document::parse_make_target;
+use super::project::{self, PROJECT_ENV};
 use crate::programs;
 
 /// The environment variable that holds the original PATH, without the `make` and `cargo` stubs. The stubs run the real
@@ -179,6 +182,10 @@ impl Repository {
 
     fn translate_cargo_command(&self, arguments: &[String]) -> Result<Option<Command>> {
         match arguments {
+            [install, ..] if install == "install" => return Ok(None),
+            _ if env::var_os(PROJECT_ENV).is_some() => {
+                return project::translate_cargo_command(self, arguments);
+            }
             [new, name] if new == "new" => return Ok(fs::create_dir(name).map(|()| None)?),
             [add, ..] if add == "add" => return Ok(None),
             _ => {}

@@ -23,6 +23,7 @@ use processes::{CleanupProcess, Signal, lock};
 use rustix::process::{Pid, kill_process};
 
 use super::document::InterruptKey;
+use super::output::contains_shown;
 use crate::report::create_empty_folder;
 
 /// The timeout for each run of a repeated block, and for a program to exit after it was asked to.
@@ -146,8 +147,13 @@ impl Terminal {
         }
     }
 
-    /// Runs `script` repeatedly until the terminal shows `text`. Exit codes are ignored.
-    pub(crate) fn repeat_until_output(&mut self, script: &str, text: &str) -> Result<()> {
+    /// Runs `script` repeatedly until the terminal shows `text` and the lines of `shown`. Exit codes are ignored.
+    pub(crate) fn repeat_until_output(
+        &mut self,
+        script: &str,
+        text: &str,
+        shown: &str,
+    ) -> Result<()> {
         self.wait_for_exit()?;
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
         loop {
@@ -155,14 +161,29 @@ impl Terminal {
             let code = self.start_script(script, false)?;
             self.wait_for_exit_code(&code, EXIT_TIMEOUT)?;
             thread::sleep(REPEAT_PAUSE);
-            if self.output_contains(from, text) {
-                return Ok(());
-            }
+            let printed = self.lock_output().text_from(from);
+            let missing = match printed.contains(text) {
+                true if contains_shown(&printed, shown) => return Ok(()),
+                true => shown,
+                false => text,
+            };
             ensure!(
                 Instant::now() < deadline,
-                "{text:?} did not appear within {OUTPUT_TIMEOUT:?}"
+                "{missing:?} did not appear within {OUTPUT_TIMEOUT:?}"
             );
         }
+    }
+
+    /// Waits until the lines of `shown` appear in the output after offset `from`.
+    pub(crate) fn wait_for_shown(&self, from: usize, shown: &str) -> Result<()> {
+        let has_appeared = || contains_shown(&self.lock_output().text_from(from), shown);
+        processes::wait_for(OUTPUT_TIMEOUT, || has_appeared().then_some(()))
+            .with_context(|| format!("{shown:?} did not appear within {OUTPUT_TIMEOUT:?}"))
+    }
+
+    /// Returns a path to the shell's current folder.
+    pub(crate) fn current_folder(&self) -> PathBuf {
+        format!("/proc/{}/cwd", self.shell.id()).into()
     }
 
     /// Types lines into the running program, and waits for the expected output.
@@ -317,7 +338,7 @@ impl Terminal {
         self.lock_output().text_from(from).contains(text)
     }
 
-    fn output_end_offset(&self) -> usize {
+    pub(crate) fn output_end_offset(&self) -> usize {
         self.lock_output().end_offset()
     }
 

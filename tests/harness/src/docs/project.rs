@@ -1,0 +1,79 @@
+//! The cargo project of a document that writes files, such as the tutorial. The real cargo builds and tests it.
+//!
+//! The project uses the repository's working tree and locked versions; `make package` tests git dependencies. It is
+//! built with the target folder and the profile of `scripts/recipes`, so that both share their compiled dependencies.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::stubs::Repository;
+
+/// This environment variable is set in the shells of a document that has a project.
+pub(super) const PROJECT_ENV: &str = "DOCS_PROJECT";
+
+/// Writes `text` to `file`. With `below`, inserts the text after the only line that contains `below`.
+pub(super) fn write_file(file: &Path, below: Option<&str>, text: &str) -> Result<()> {
+    let Some(below) = below else {
+        return Ok(fs::write(file, text)?);
+    };
+    let old = fs::read_to_string(file)?;
+    let count = old.matches(below).count();
+    ensure!(count == 1, "the file contains {below:?} {count} times");
+    let extend = |line| {
+        [
+            line,
+            "\n",
+            if str::contains(line, below) { text } else { "" },
+        ]
+    };
+    Ok(fs::write(
+        file,
+        String::from_iter(old.lines().flat_map(extend)),
+    )?)
+}
+
+/// Returns the command to run for `cargo ARGUMENTS`, or `None` if nothing is left to do.
+pub(super) fn translate_cargo_command(
+    repository: &Repository,
+    arguments: &[String],
+) -> Result<Option<Command>> {
+    let target = repository.cargo_target_dir().join("manual");
+    let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+    let mut cargo = Command::new("cargo");
+    cargo
+        .env("CARGO_TARGET_DIR", &target)
+        .env("CARGO_PROFILE_DEV_DEBUG", "false");
+    match arguments.as_slice() {
+        ["new", name] => return create(name, &repository.root, &target).map(|()| None),
+        ["add", package, "--git", _, flags @ ..] => {
+            let folder = repository
+                .root
+                .join(package.replace("raft-actor-", "raft-"));
+            cargo
+                .args(["add", package, "--path"])
+                .arg(folder)
+                .args(flags)
+        }
+        // Without a version, cargo would require the newest release instead of the locked one.
+        ["add", package, flags @ ..] => cargo.args(["add", &format!("{package}@*")]).args(flags),
+        other => cargo.args(other),
+    };
+    // Otherwise, cargo could find the repository's manifest in a parent folder.
+    fs::metadata("Cargo.toml").context("this folder has no project")?;
+    Ok(Some(cargo))
+}
+
+/// Replaces `cargo new`, which would add the project to the repository's workspace.
+fn create(name: &str, root: &Path, target: &Path) -> Result<()> {
+    let folder = Path::new(name);
+    let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n\n[workspace]\n");
+    fs::create_dir_all(folder.join("src"))?;
+    fs::write(folder.join("src/main.rs"), "fn main() {}\n")?;
+    fs::write(folder.join("Cargo.toml"), manifest)?;
+    fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
+    Ok(symlink(target, folder.join("target"))?)
+}
