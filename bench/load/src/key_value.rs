@@ -60,9 +60,12 @@ impl State {
         }
     }
 
-    /// Returns the HTTP API. The commands and responses of all these state machines have the same encoding.
+    /// Returns the HTTP API. The maps respond with the previous value, and the databases with nothing.
     pub(crate) fn api(self) -> Api {
-        let api = Api::of::<Map>();
+        let api = match self {
+            Self::Sqlite | Self::Rocksdb => Api::of::<OnDisk<Rocks<Table>>>(),
+            _ => Api::of::<Map>(),
+        };
         match self {
             Self::None => Api::new(),
             Self::Map => api.queries(|map: &Map, key: String| map.0.get(&key).cloned()),
@@ -101,15 +104,14 @@ struct Map(BTreeMap<String, String>);
 
 impl SimpleStateMachine for Map {
     type Command = (String, String);
-    type Response = ();
+    type Response = Option<String>;
 
     fn apply(
         &mut self,
         _: EntryContext,
         (key, value): Self::Command,
     ) -> Result<Self::Response, ApplyError> {
-        self.0.insert(key, value);
-        Ok(())
+        Ok(self.0.insert(key, value))
     }
 }
 
@@ -118,15 +120,14 @@ struct PersistentMap(imbl::OrdMap<Arc<str>, Arc<str>>);
 
 impl SimpleStateMachine for PersistentMap {
     type Command = (Arc<str>, Arc<str>);
-    type Response = ();
+    type Response = Option<Arc<str>>;
 
     fn apply(
         &mut self,
         _: EntryContext,
         (key, value): Self::Command,
     ) -> Result<Self::Response, ApplyError> {
-        self.0.insert(key, value);
-        Ok(())
+        Ok(self.0.insert(key, value))
     }
 }
 
