@@ -156,7 +156,7 @@ class Client:
                 time.sleep(0.1)
 
     def close(self) -> None:
-        """Closes the sessions of this process. Call it after the last `propose`: a cluster has at most 10,000."""
+        """Closes this process's sessions. Call it after the last `propose`: a cluster allows 10,000 sessions."""
         with suppress(RaftError):  # A session that cannot be closed expires.
             while session := self._take_session():
                 self._call("DELETE", f"/v1/sessions/{session.id}")

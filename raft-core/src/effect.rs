@@ -90,8 +90,8 @@ pub enum Input {
 /// Why entries could not be read from the log on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ReadFailure {
-    /// The entries were compacted after they had been requested. The caller can also report this for damaged entries
-    /// that the snapshot covers. The follower then receives the snapshot.
+    /// The entries were compacted after they had been requested. The caller can also report this error for damaged
+    /// entries that the snapshot covers. The follower then receives the snapshot.
     #[error("these log entries have been compacted")]
     Compacted,
     /// The disk returned an error, or data that differs from what was written. This stops the node.

@@ -163,8 +163,9 @@ settings! {
     // Applications have flags of their own named `cluster`, `join` or `start`, and clap panics on a duplicate.
     start_mode as "cluster_start": StartMode = StartMode::Spawn => {
         flag: "HOST:PORT,…", text::parse_start_mode;
-        help: "The addresses of all nodes, the same list on every node: the node continues, joins or founds the \
-               cluster. Needs --at. Instead of a list, lead creates a cluster, and join=HOST:PORT,… joins one";
+        help: "The addresses of all nodes, the same list on every node. The node restarts if it has data, joins if a \
+               cluster exists, and otherwise creates a cluster with the listed nodes. Needs --at. Instead of a list, \
+               lead creates a cluster, and join=HOST:PORT,… only joins";
     }
 
     cluster_name: String = String::new() => {
@@ -361,7 +362,7 @@ settings! {
     snapshots.margin_entries as "snapshot_margin_entries" => {
         flag: "COUNT", text::parse_number, default "10000";
         help: "How many entries before the snapshot stay in the log, so that a node that was offline briefly does not \
-               need the snapshot";
+               need the snapshot. With a database, 100 times as many stay";
         range: Count(0, MAX_ENTRIES_SETTING), "with more, the log would never be compacted";
     }
 
@@ -396,9 +397,9 @@ settings! {
 
     lease_reads as "lease_clock_drift": Option<Duration> = None => {
         flag: "TIME|off", text::allow_off(text::parse_duration), default "off";
-        help: "Answer linearizable reads by lease. The value is how far two clocks can drift apart within an election \
-               timeout; use a fifth of --election-timeout-min, on all nodes or none. Unsafe on virtual machines that \
-               can be paused";
+        help: "Turns on lease reads. Set it to a fifth of --election-timeout-min, on all nodes or none. The value is \
+               how far two clocks can drift apart within an election timeout. Unsafe on virtual machines that can be \
+               paused";
         range: Time(Duration::from_millis(1), config.max_clock_drift()),
             "no two clocks run equally fast, and a lease lasts for the minimum election timeout minus this drift and \
              10 ms, which must leave some time";
@@ -481,7 +482,7 @@ settings! {
 
     tls_key: Option<PathBuf> = None => {
         flag: "FILE", text::parse_path;
-        help: "The private key of the certificate (PEM). The node refuses a key that every user of the host can read";
+        help: "The private key of the certificate (PEM). The node rejects a key that every user of the host can read";
     }
 
     tls_names: BTreeMap<NodeId, String> = BTreeMap::new() => {
@@ -560,7 +561,7 @@ settings! {
     automatic_upgrade: bool = true => {
         flag: ON_OFF_PLACEHOLDER, text::parse_on_off, default "on";
         help: "Switch the cluster to a newer version as soon as all members support it. With off, nodes can still \
-               return to the older program";
+               return to the older program, but a new cluster fires no timers until you run raftctl upgrade";
         /// Sets whether this node, as the leader, switches the cluster to a newer version as soon as all members
         /// support it. This applies to the version of the state machine
         /// ([`supported_version`](crate::StateMachine::supported_version)) and to the [library

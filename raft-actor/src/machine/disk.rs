@@ -180,7 +180,7 @@ pub trait DiskStateMachine: Sized + Send + 'static {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
-    /// The key of the new record. It is higher than all stored keys, and below 2⁶³.
+    /// The key of the new record. It is higher than all stored keys that are not obsolete, and below 2⁶³.
     pub key: u64,
     /// The value of the new record, which only the library reads. It contains the responses to the commands.
     pub value: Vec<u8>,

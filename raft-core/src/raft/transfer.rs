@@ -31,7 +31,7 @@ const DOUBLINGS_MAX: u32 = 5;
 
 impl Raft {
     /// Excludes `voters` from automatic, priority-based leadership transfers, until the next call. The caller decides
-    /// this, because only the caller knows the other reasons for and against a leader.
+    /// this, because only the caller knows what else makes a voter suitable as the leader.
     #[doc(hidden)]
     pub fn set_unreliable(&mut self, voters: BTreeSet<NodeId>) {
         self.unreliable = voters;

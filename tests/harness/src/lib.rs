@@ -50,6 +50,10 @@ mod documents {
     struct ReadmeDoctests;
     #[doc = include_str!("../../../raft-actor/README.md")]
     struct CrateReadmeDoctests;
+    #[doc = include_str!("../../../raft-http/README.md")]
+    struct HttpReadmeDoctests;
+    #[doc = include_str!("../../../raft-sqlite/README.md")]
+    struct SqliteReadmeDoctests;
     #[doc = include_str!("../../../docs/guide.md")]
     struct GuideDoctests;
     #[doc = include_str!("../../../docs/versions.md")]

@@ -3,8 +3,8 @@
 //! Invariants, by name:
 //! - `convergence`: within 20 election timeouts of the slowest clock, plus the time needed to catch up, all running
 //!   members follow one leader and have delivered a new entry.
-//! - `no-idle-election`: for 100 election timeouts, the leadership then stays unchanged. Only after a change of the
-//!   members may it move, and only to a higher priority.
+//! - `no-idle-election`: for 100 election timeouts, the leadership then stays unchanged. The leadership may move only
+//!   after a change of the members, and only to a voter with a higher priority.
 //! - `progress`: an entry is committed at least every 20 election timeouts, even if links from or to a minority of the
 //!   nodes stay disconnected.
 //! - `clients-are-answered`: no client is still waiting at the end.

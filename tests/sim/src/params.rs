@@ -99,7 +99,7 @@ pub(crate) struct RunParams {
 
     /// The range of sync durations, in units of virtual time.
     pub(crate) sync_duration_range: (u64, u64),
-    /// How many times as long a leader's syncs take.
+    /// The factor by which a node's syncs are slower while it leads.
     pub(crate) leader_sync_factor: u64,
     /// The range of log read durations, in units of virtual time.
     pub(crate) log_read_duration_range: (u64, u64),
