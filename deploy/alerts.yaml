@@ -6,7 +6,7 @@
 #       scrape_interval: 15s
 #       scheme: https                                           # these two lines only with --http-cert
 #       tls_config: { ca_file: ca.pem }
-#       authorization: { credentials_file: token }              # a token with the right `read`
+#       authorization: { credentials_file: token }              # a token with the permission `read`
 #       static_configs:
 #         - targets: [a.example:8001, b.example:8001, c.example:8001]
 #
