@@ -43,12 +43,13 @@ pub(super) fn translate_cargo_command(
 ) -> Result<Option<Command>> {
     let target = repository.cargo_target_dir().join("manual");
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+    let lock = fs::read_to_string(repository.root.join("Cargo.lock"))?;
     let mut cargo = Command::new("cargo");
     cargo
         .env("CARGO_TARGET_DIR", &target)
         .env("CARGO_PROFILE_DEV_DEBUG", "false");
     match arguments.as_slice() {
-        ["new", name] => return create(name, &repository.root, &target).map(|()| None),
+        ["new", name] => return create(name, &target).map(|()| None),
         ["add", package, "--git", _, flags @ ..] => {
             let folder = repository
                 .root
@@ -59,21 +60,33 @@ pub(super) fn translate_cargo_command(
                 .args(flags)
         }
         // Without a version, cargo would require the newest release instead of the locked one.
-        ["add", package, flags @ ..] => cargo.args(["add", &format!("{package}@*")]).args(flags),
+        ["add", package, flags @ ..] => {
+            let version =
+                locked_version(&lock, package).context("the repository does not use this crate")?;
+            cargo
+                .args(["add", &format!("{package}@{version}")])
+                .args(flags)
+        }
         other => cargo.args(other),
     };
     // Otherwise, cargo could find the repository's manifest in a parent folder.
     fs::metadata("Cargo.toml").context("this folder has no project")?;
+    // Each cargo command removes the packages that the project does not use yet from this file.
+    fs::write("Cargo.lock", lock)?;
     Ok(Some(cargo))
 }
 
+fn locked_version<'a>(lock: &'a str, package: &str) -> Option<&'a str> {
+    let (_, rest) = lock.rsplit_once(&format!("name = \"{package}\"\nversion = \""))?;
+    rest.split('"').next()
+}
+
 /// Replaces `cargo new`, which would add the project to the repository's workspace.
-fn create(name: &str, root: &Path, target: &Path) -> Result<()> {
+fn create(name: &str, target: &Path) -> Result<()> {
     let folder = Path::new(name);
     let manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n\n[workspace]\n");
     fs::create_dir_all(folder.join("src"))?;
     fs::write(folder.join("src/main.rs"), "fn main() {}\n")?;
     fs::write(folder.join("Cargo.toml"), manifest)?;
-    fs::copy(root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
     Ok(symlink(target, folder.join("target"))?)
 }
