@@ -136,12 +136,14 @@ fn prepare_sector_test_folder(
         let steps = ["--steps=8", "--batch=12", "--snapshot-every=0", &overwrite];
         let killed = run_and_kill_writer(store, dir, Expected::default(), random, &steps)?;
         let (start, end) = (killed.last_record.range.start, killed.last_record.range.end);
-        if start % SECTOR_BYTES < SECTOR_BYTES - 16 && end % SECTOR_BYTES > 16 {
+        // Each further sector doubles the time of the test, and a writer's record can be much longer than requested.
+        let is_short = end - start <= report.full_or_quick(12, 6) * SECTOR_BYTES;
+        if is_short && start % SECTOR_BYTES < SECTOR_BYTES - 16 && end % SECTOR_BYTES > 16 {
             return Ok(killed);
         }
         fs::remove_dir_all(&killed.dir)?;
     }
-    bail!("each writer's last record began or ended at the border of a sector")
+    bail!("each writer's last record was too long, or began or ended at the border of a sector")
 }
 
 fn prepare(
