@@ -236,6 +236,25 @@ fn new_nodes_are_promoted_when_an_overdue_voter_returns() {
     assert_eq!(voters, [1, 2, 3, 4, 5, 6, 7]);
 }
 
+/// Two voters would normally make the leader promote a spare. Here, that promotion would undo the requested change.
+#[test]
+fn a_leader_that_becomes_a_spare_does_not_promote_itself() {
+    let mut node = Node::leader(config(3), 1, &[1]);
+    commit_log(&mut node, &[2, 3]);
+    let steps = [MemberChange::AddLearner(NodeId(1)), join(1)];
+    node.step(Input::ChangeMembership(auto_change(&steps)));
+    // A joint change needs two entries.
+    for _ in 0..2 {
+        let last = node.raft.last().index.0;
+        node.confirm_writes();
+        node.acknowledge(2, last);
+        node.acknowledge(3, last);
+    }
+    let configuration = node.raft.configuration();
+    assert_eq!(configuration.voters, BTreeSet::from([NODE_2, NodeId(3)]));
+    assert_eq!(configuration.joining, BTreeSet::from([NodeId(1)]));
+}
+
 #[test]
 fn a_new_leader_promotes_a_learner_on_request() {
     let mut config = config(3);
