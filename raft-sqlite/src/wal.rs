@@ -131,6 +131,9 @@ impl WalCopier {
     }
 
     /// Waits if the thread has to catch up, and fails if the thread has failed.
+    ///
+    /// The wait has no timeout, because the thread waits only for the disk. If the disk hangs, the node reports that its
+    /// state machine is blocked.
     pub(crate) fn before_transaction(&self) -> Result<(), Fatal> {
         let has_room = |it: &State| it.max_bytes.is_none_or(|max| it.wal.bytes < max);
         let mut state = self.shared.wait_until(Duration::MAX, has_room);
@@ -235,6 +238,7 @@ impl Worker {
             self.limit_writer(Some(bytes + growth));
         } else {
             self.limit_writer(Some(0));
+            // No pass can be the last one before the running transaction ends, so a timeout would not help.
             bytes = self
                 .shared
                 .wait_until(Duration::MAX, |it| !it.is_writing)
@@ -263,7 +267,13 @@ fn checkpoint(db: &Connection, mode: &str) -> rusqlite::Result<bool> {
     match db.query_row(&sql, [], |row| <(bool, i64, i64)>::try_from(row)) {
         Ok((is_busy, pages, copied)) => Ok(!is_busy && copied == pages),
         Err(error) => match error.sqlite_error_code() {
-            Some(DatabaseBusy | DiskFull | OutOfMemory) => Ok(false),
+            Some(DatabaseBusy) => Ok(false),
+            Some(DiskFull | OutOfMemory) => {
+                tracing::warn!(
+                    "cannot copy the WAL into the database, so the WAL keeps growing: {error}"
+                );
+                Ok(false)
+            }
             _ => Err(error),
         },
     }
