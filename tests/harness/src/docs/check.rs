@@ -227,12 +227,12 @@ impl DocumentShells<'_> {
             TerminalAction::RunScript {
                 script,
                 repeat_until_text: Some(text),
-                shown_output,
+                expected_output,
                 ..
             } => terminal.repeat_until_output(
                 &ports.replace_ports(script),
                 &ports.replace_ports(text),
-                shown_output,
+                expected_output,
             ),
             TerminalAction::RunScript {
                 script,
@@ -240,7 +240,7 @@ impl DocumentShells<'_> {
                 repeat_until_text: None,
                 expected_exit_code: exit,
                 keeps_running,
-                shown_output,
+                expected_output,
             } => {
                 let within = if *keeps_running {
                     OUTPUT_TIMEOUT
@@ -253,7 +253,7 @@ impl DocumentShells<'_> {
                 let from = terminal.output_end_offset();
                 terminal
                     .run_script(&script, &all(expected_texts), *exit, *keeps_running, within)
-                    .and_then(|()| terminal.wait_for_shown(from, shown_output))
+                    .and_then(|()| terminal.wait_for_lines(from, expected_output))
             }
             TerminalAction::WriteFile { path, below, text } => {
                 let file = terminal.current_folder().join(path);

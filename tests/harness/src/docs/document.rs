@@ -43,7 +43,7 @@ pub(crate) enum TerminalAction {
         /// Whether the last command keeps running after all expected texts have appeared.
         keeps_running: bool,
         /// The output that the document shows for the script. It is empty if the document shows no output.
-        shown_output: String,
+        expected_output: String,
     },
     /// Writes a file in the shell's current folder, or inserts lines into that file.
     WriteFile {
@@ -130,7 +130,7 @@ impl Document {
                     body.push('\n');
                 }
                 if markers.is_output {
-                    document.set_shown_output(line, body)?;
+                    document.set_expected_output(line, body)?;
                     markers = BlockDirectives::default();
                     continue;
                 }
@@ -184,11 +184,11 @@ impl Document {
         actions.any(|action| matches!(action, TerminalAction::WriteFile { .. }))
     }
 
-    fn set_shown_output(&mut self, line: usize, text: String) -> Result<()> {
+    fn set_expected_output(&mut self, line: usize, text: String) -> Result<()> {
         match self.steps.last_mut().map(|step| &mut step.action) {
-            Some(TerminalAction::RunScript { shown_output, .. }) if shown_output.is_empty() => {
-                *shown_output = text
-            }
+            Some(TerminalAction::RunScript {
+                expected_output, ..
+            }) if expected_output.is_empty() => *expected_output = text,
             _ => bail!("line {line}: `output` must follow an `sh` code block"),
         }
         Ok(())
@@ -261,7 +261,7 @@ impl BlockDirectives {
                     repeat_until_text: until,
                     expected_exit_code: exit.unwrap_or(0),
                     keeps_running,
-                    shown_output: String::new(),
+                    expected_output: String::new(),
                 },
             )));
         }
@@ -355,7 +355,7 @@ mod tests {
             repeat_until_text: None,
             expected_exit_code: exit,
             keeps_running: false,
-            shown_output: String::new(),
+            expected_output: String::new(),
         }
     }
 
@@ -376,7 +376,7 @@ mod tests {
             repeat_until_text: None,
             expected_exit_code: 0,
             keeps_running: true,
-            shown_output: String::new(),
+            expected_output: String::new(),
         };
         let typed = TerminalAction::TypeInput {
             lines: "/members\n".into(),

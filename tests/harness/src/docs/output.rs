@@ -6,11 +6,11 @@
 /// The number of hexadecimal digits in the short form of a cluster id.
 const CLUSTER_ID_DIGITS: usize = 8;
 
-/// Whether `printed` contains the lines of `shown`.
-pub(super) fn contains_shown(printed: &str, shown: &str) -> bool {
-    let (printed, shown) = (normalize(printed), normalize(shown));
+/// Whether `printed` contains the lines of `expected`.
+pub(super) fn contains_lines(printed: &str, expected: &str) -> bool {
+    let (printed, expected) = (normalize(printed), normalize(expected));
     let mut rest = printed.as_slice();
-    let parts = shown.split(|line| line == "…");
+    let parts = expected.split(|line| line == "…");
     parts.filter(|part| !part.is_empty()).all(|part| {
         let found = rest.windows(part.len()).position(|lines| lines == part);
         found
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn only_numbers_ids_spacing_and_omitted_lines_may_differ() {
         let printed = "at fedcbaab-17 in 0.25s\nA1   ann\nA2   bob\nend\n";
-        for (shown, is_contained) in [
+        for (expected, is_contained) in [
             ("at 601a12b1-4 in 12.00s\nA1 ann\n", true),
             ("A1 ann\n…\nend\n", true),
             ("A1 ann\nend\n", false),
@@ -49,7 +49,11 @@ mod tests {
             ("A2 ann\n", false),
             ("A1\n", false),
         ] {
-            assert_eq!(contains_shown(printed, shown), is_contained, "{shown}");
+            assert_eq!(
+                contains_lines(printed, expected),
+                is_contained,
+                "{expected}"
+            );
         }
     }
 }

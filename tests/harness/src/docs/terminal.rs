@@ -23,7 +23,7 @@ use processes::{CleanupProcess, Signal, lock};
 use rustix::process::{Pid, kill_process};
 
 use super::document::InterruptKey;
-use super::output::contains_shown;
+use super::output::contains_lines;
 use crate::report::create_empty_folder;
 
 /// The timeout for each run of a repeated block, and for a program to exit after it was asked to.
@@ -147,12 +147,12 @@ impl Terminal {
         }
     }
 
-    /// Runs `script` repeatedly until the terminal shows `text` and the lines of `shown`. Exit codes are ignored.
+    /// Runs `script` repeatedly until the terminal shows `text` and the lines of `expected`. Exit codes are ignored.
     pub(crate) fn repeat_until_output(
         &mut self,
         script: &str,
         text: &str,
-        shown: &str,
+        expected: &str,
     ) -> Result<()> {
         self.wait_for_exit()?;
         let deadline = Instant::now() + OUTPUT_TIMEOUT;
@@ -163,8 +163,8 @@ impl Terminal {
             thread::sleep(REPEAT_PAUSE);
             let printed = self.lock_output().text_from(from);
             let missing = match printed.contains(text) {
-                true if contains_shown(&printed, shown) => return Ok(()),
-                true => shown,
+                true if contains_lines(&printed, expected) => return Ok(()),
+                true => expected,
                 false => text,
             };
             ensure!(
@@ -174,11 +174,11 @@ impl Terminal {
         }
     }
 
-    /// Waits until the lines of `shown` appear in the output after offset `from`.
-    pub(crate) fn wait_for_shown(&self, from: usize, shown: &str) -> Result<()> {
-        let has_appeared = || contains_shown(&self.lock_output().text_from(from), shown);
+    /// Waits until the lines of `expected` appear in the output after offset `from`.
+    pub(crate) fn wait_for_lines(&self, from: usize, expected: &str) -> Result<()> {
+        let has_appeared = || contains_lines(&self.lock_output().text_from(from), expected);
         processes::wait_for(OUTPUT_TIMEOUT, || has_appeared().then_some(()))
-            .with_context(|| format!("{shown:?} did not appear within {OUTPUT_TIMEOUT:?}"))
+            .with_context(|| format!("{expected:?} did not appear within {OUTPUT_TIMEOUT:?}"))
     }
 
     /// Returns a path to the shell's current folder.
