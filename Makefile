@@ -213,7 +213,8 @@ cluster: programs
 # The released programs are built once from the git history, in the dev profile. CI upgrades only from the newest.
 .PHONY: upgrade
 upgrade: programs
-	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758) b72b7981); do \
+	@scripts/setup database
+	for commit in $(or $(PART),$(if $(CHANGED),,6500476 fcc1f02 bd4b8758 b72b7981) e5aaa45f); do \
 		released=$$(scripts/released $$commit); $(HARNESS) upgrade --commit $$commit --released "$$released" $(FORM); \
 	done
 

@@ -58,7 +58,7 @@ groups:
         expr: max_over_time(raft_outvoted[1h]) == 1
         labels: { severity: critical }
         annotations:
-          summary: The state of node {{ $labels.node }} was found wrong. Keep its data folder, and follow docs/compare.md.
+          summary: Node {{ $labels.node }} was outvoted, but may be right. Keep its data folder, and follow docs/compare.md.
 
       # The metric is 0 after a start, which makes the expression true at once. So most of the waiting time is in `for`.
       # The metric is -1 if no comparison is scheduled.

@@ -23,6 +23,7 @@ releases=(
   fcc1f028b7bb5c42b72fb5dfac79c76cbc290816
   bd4b8758ffb8efaadae13c7d0365d9c38fa2671a
   b72b79817d3646bba2f369098261e4c403c61758
+  e5aaa45f2278225e0b2613e112c94bb29b3fab3f
 )
 
 say() { printf '%s: %s\n' "$name" "$*" >&2; }

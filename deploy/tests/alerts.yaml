@@ -327,7 +327,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: kv, node: "1", severity: critical }
             exp_annotations:
-              summary: The state of node 1 was found wrong. Keep its data folder, and follow docs/compare.md.
+              summary: Node 1 was outvoted, but may be right. Keep its data folder, and follow docs/compare.md.
       - { alertname: RaftOutvoted, eval_time: 80m, exp_alerts: [] }
 
   - name: two days without an agreement cause an alert, but restarts and disabled comparisons do not

@@ -302,7 +302,8 @@ impl Versions {
             | Abilities::PROGRESS_REPORTS
             | Abilities::ORDERED_FORWARDING
             | Abilities::REPORTS
-            | Abilities::COMPARISONS;
+            | Abilities::COMPARISONS
+            | Abilities::KEEPS_DISPUTED_STATE;
         (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
     }
 }

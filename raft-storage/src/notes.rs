@@ -8,9 +8,14 @@ pub const PREFIX: &str = "\0raft ";
 /// The state came from another node's snapshot, which ended at this index, and no comparison has confirmed the state
 /// since.
 pub const COPY: &str = "\0raft copy";
-/// The replicas differed at this index, and no majority agreed.
+/// The replicas differed at this index, which this node has applied.
 pub const TIE: &str = "\0raft tie";
-/// The state was found wrong at this index, and has not been replaced since.
+/// At this index, a majority agreed on another state than this node's. It counts only together with [`TIE`].
+pub const MINORITY: &str = "\0raft minority";
+/// The node does not serve, because its state differed at this index from a majority or from a trusted node.
 pub const OUTVOTED: &str = "\0raft outvoted";
+/// An operator has decided that a snapshot that ends after this index replaces the state. It counts only together with
+/// [`OUTVOTED`], and only if that note has no higher index.
+pub const REBUILD: &str = "\0raft rebuild";
 /// The commit of a transaction that ended at this index has failed.
 pub const FAILED_BATCH: &str = "\0raft failed batch";

@@ -788,14 +788,16 @@ fn a_tie_is_shown_until_a_node_is_trusted() {
 }
 
 #[test]
-fn a_node_that_may_not_rebuild_itself_is_shown_as_outvoted() {
+fn a_minority_is_shown_until_a_node_is_trusted() {
     let cluster = cluster_of([1, 1, 3].map(Some));
-    let folder = cluster.places.data_dir(NodeId(3)).join("set-aside");
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("entry-0"), "an earlier state").unwrap();
-    cluster.until(&["compare"], 3, "Node 3 was not compared: it is outvoted.");
-    cluster.until(&["status"], 3, "Node 3 is outvoted");
-    cluster.until(&["members"], 0, "  outvoted  ");
+    cluster.until(&["compare"], 3, "No state was changed");
+    cluster.until(
+        &["status"],
+        3,
+        "\nThe replicas differ. Node 3 is in the minority",
+    );
+    cluster.until(&["members"], 0, "  differs  ");
+    cluster.until(&["remove", "3", "--dry-run"], 1, "the only right state");
     cluster.until(&["compare", "--trust", "3"], 2, "from node 3: 1, 2.");
     cluster.until(
         &["compare", "--trust", "1", "--yes", "--timeout", "60s"],

@@ -346,6 +346,8 @@ test("the page shows a tie, an outvoted member, and the name, version, labels an
   await waitForText(page, "#members tr[data-node='1']", /zone=north/);
   await waitForText(page, "#disk", /Database\s+5 MiB/);
 
+  report.members[2].in_minority = true;
+  await waitForText(page, "#members tr[data-node='3'] .tag.warn", /^State differs$/);
   report.members[2].outvoted = true;
   await waitForText(page, "#members tr[data-node='3'] .tag.warn", /^Outvoted$/);
   await checkAppearance(page, "differ");

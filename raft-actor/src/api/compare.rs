@@ -10,8 +10,8 @@ impl Raft {
     /// does this [once a day](crate::Config::compare_every), and after a node has received a snapshot.
     ///
     /// Each node reads its whole state at the [rate of snapshots](crate::Config::max_snapshot_bytes_per_second), and
-    /// this call waits for that. Commands continue meanwhile. A minority that differs twice in a row is
-    /// [outvoted](crate::HealthWarning::Outvoted), and rebuilds its state.
+    /// this call waits for that. Commands continue meanwhile. A difference causes a
+    /// [warning](crate::HealthWarning::ReplicasDiffer), and changes no state.
     ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.
@@ -22,12 +22,12 @@ impl Raft {
             .unwrap_or(Err(CompareError::NodeEnded))
     }
 
-    /// Compares the replicas, and declares that the voter `node` has the correct state. Use it to end a
-    /// [tie](crate::Verdict::Tie).
+    /// Compares the replicas, and declares that the voter `node` has the correct state. That can be a node in the
+    /// minority, or one that is [outvoted](crate::HealthWarning::Outvoted), which then serves again.
     ///
-    /// All running members that differ from `node`, or are outvoted, stop serving at once. They set their states aside,
-    /// and receive the correct state in a snapshot. They keep voting meanwhile. If `node` itself is outvoted, it serves
-    /// again, and all other members rebuild. The call returns the comparison, and does not wait for the rebuilds.
+    /// All running members that differ from `node`, or whose databases are damaged, stop serving at once. They set their
+    /// states aside, and receive the correct state in a snapshot. They keep voting meanwhile. A member that cannot restore
+    /// the snapshot keeps its state, and logs why. The call returns the comparison, and does not wait for the rebuilds.
     ///
     /// # Errors
     /// [`CompareError`]. You can always repeat the call.

@@ -1,13 +1,12 @@
 //! Decides when a comparison begins, and for how long it waits for the members.
 //!
-//! Invariant: a node asks for a further marker only if that can change the verdict. So a lasting tie causes no work.
+//! Invariant: the pauses between the comparisons of a lasting difference double, so that difference causes little work.
 
 use std::time::Duration;
 
 use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId};
-use raft_storage::notes::{COPY, TIE};
 
-use super::{ReplicaStatus, STATUS_INTERVAL, Verdict};
+use super::{ReplicaStatus, STATUS_INTERVAL};
 use crate::SessionId;
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -20,6 +19,8 @@ const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
 /// How long a comparison waits for a fingerprint. Without a limit, a fingerprint that never finishes would prevent all
 /// further comparisons.
 const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_secs(24 * 60 * 60);
+/// The shortest pause before a difference is checked again.
+const MIN_RECHECK_PAUSE: Duration = Duration::from_secs(5);
 
 #[inline]
 pub(crate) fn is_marker(entry: &Entry) -> bool {
@@ -37,8 +38,8 @@ impl<P: Ports> Group<P> {
         let ((marker, since), view) = (self.comparer.marker, &self.view);
         let waited = view.now.instant - since;
         let is_awaited = |(id, status): (NodeId, &ReplicaStatus)| {
-            if status.is_outvoted || status.marker == marker {
-                return !status.is_outvoted && status.parts.is_none();
+            if status.is_paused() || status.marker == marker {
+                return !status.is_paused() && status.parts.is_none();
             }
             let report = view.peers.get(&id).and_then(|peer| peer.report());
             let is_behind = report.map_or(view.serving.progress.index, |it| it.applied) < marker;
@@ -53,25 +54,25 @@ impl<P: Ports> Group<P> {
     /// Returns the index after which this node needs a comparison.
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
         let (comparer, marker) = (&self.comparer, self.comparer.marker.0);
-        // A further comparison can change the verdict only if a member has missed the last comparison, or has been
-        // outvoted during a tie.
+        let (notes, view) = (comparer.notes(), &self.view);
+        let differs = notes.differs_at.is_some();
+        // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
         let has_changed =
             |(id, it): (NodeId, &ReplicaStatus)| match it.marker < marker.max(LogIndex(1)) {
-                true => self.view.can_serve(id),
-                false => it.is_outvoted && comparer.note(TIE).is_some(),
+                true => view.can_serve(id),
+                false => it.is_rebuilding && differs,
             };
-        // A node that restarts forgets that it was in the minority, so the other nodes also ask for the next marker.
-        let has_minority = comparer
-            .last
-            .as_ref()
-            .is_some_and(|it| it.verdict == Verdict::MinorityDiffers);
-        let has_doubt = (has_minority || comparer.note(COPY).or(comparer.note(TIE)).is_some())
-            && self.view.can_serve(self.view.id)
-            && !self.is_comparing()
+        let has_doubt = (notes.is_copy || differs)
+            && view.can_serve(view.id)
             && self.live_statuses().any(has_changed);
-        has_doubt
+        // A command or an edit can also end a difference.
+        let since = comparer.findings.differs_since;
+        let checked_at = comparer.busy_at.map_or(since, |at| at.max(since));
+        let is_recheck_due = differs
+            && !notes.is_rebuilding
+            && view.now.instant >= checked_at + MIN_RECHECK_PAUSE.max(checked_at - since);
+        ((has_doubt || is_recheck_due) && !self.is_comparing())
             .then_some(marker)
-            .max(comparer.in_minority_at)
             .max(comparer.requests.wanted_marker())
     }
 
@@ -81,7 +82,7 @@ impl<P: Ports> Group<P> {
         let is_current =
             self.view.leads() && self.view.raft().is_some_and(|it| it.term() == applied.term);
         if !is_current
-            || comparer.own.is_outvoted
+            || comparer.own.is_paused()
             || comparer
                 .busy_at
                 .is_some_and(|at| now < at + STATUS_INTERVAL)

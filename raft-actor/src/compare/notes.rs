@@ -4,29 +4,49 @@ use std::collections::BTreeMap;
 
 use raft_core::LogIndex;
 use raft_storage::MetadataUpdate;
-use raft_storage::notes::{COPY, FAILED_BATCH, OUTVOTED, TIE};
+use raft_storage::notes::{COPY, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
 
+use super::Comparer;
 use crate::group::Group;
 use crate::group::ports::{AfterMetadataWrite, Ports, Task, ToDelivery};
 
-/// What the applier needs to know of the [notes](raft_storage::notes).
+/// What the [notes](raft_storage::notes) mean together.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Notes {
     pub(crate) is_copy: bool,
-    pub(crate) is_tied: bool,
-    pub(crate) is_outvoted: bool,
+    /// The last entry at which this node has seen the replicas differ.
+    pub(crate) differs_at: Option<LogIndex>,
+    pub(crate) is_in_minority: bool,
+    pub(crate) outvoted_at: Option<LogIndex>,
+    /// Whether an operator has decided that this node's state is to be replaced.
+    pub(crate) is_rebuilding: bool,
     /// Up to this index, each entry has its own transaction, so that a failure names the entry that has caused it.
     pub(crate) failed_batch: LogIndex,
 }
 
 impl Notes {
     pub(crate) fn of(notes: &BTreeMap<String, LogIndex>) -> Self {
+        let note = |name| notes.get(name).copied();
+        let (differs_at, outvoted_at) = (note(TIE), note(OUTVOTED));
+        // Older releases and the offline tools change `TIE` and `OUTVOTED` without the notes that depend on them.
         Self {
-            is_copy: notes.contains_key(COPY),
-            is_tied: notes.contains_key(TIE),
-            is_outvoted: notes.contains_key(OUTVOTED),
-            failed_batch: notes.get(FAILED_BATCH).copied().unwrap_or_default(),
+            is_copy: note(COPY).is_some(),
+            differs_at,
+            is_in_minority: differs_at.and(note(MINORITY)).is_some(),
+            outvoted_at,
+            is_rebuilding: outvoted_at.is_some() && note(REBUILD) >= outvoted_at,
+            failed_batch: note(FAILED_BATCH).unwrap_or_default(),
         }
+    }
+}
+
+impl Comparer {
+    pub(crate) fn note(&self, name: &str) -> Option<LogIndex> {
+        self.notes.get(name).copied()
+    }
+
+    pub(crate) fn notes(&self) -> Notes {
+        Notes::of(&self.notes)
     }
 }
 
@@ -50,14 +70,24 @@ impl<P: Ports> Group<P> {
         }
     }
 
+    /// Publishes the notes with which this node has started.
+    pub(crate) fn adopt_notes(&mut self) {
+        let (notes, serving) = (self.comparer.notes(), &self.view.serving);
+        // A start treats the entries up to a difference as committed, but a repair may have shortened the log.
+        if notes.differs_at > Some(serving.last_at_start) {
+            self.set_note(TIE, Some(serving.progress.index));
+        } else if notes.outvoted_at.is_some() {
+            // An older release notes no difference when it is outvoted.
+            self.note_difference(serving.progress.index);
+        }
+        self.publish_notes();
+    }
+
     /// Tells the applier, the peers and the metrics what the notes say.
-    pub(crate) fn publish_notes(&mut self) {
-        let is_outvoted = self.comparer.note(OUTVOTED).is_some();
-        (self.view.serving.is_outvoted, self.comparer.own.is_outvoted) = (is_outvoted, is_outvoted);
-        self.comparer.outvoted_gauge.set_count(is_outvoted.into());
+    fn publish_notes(&mut self) {
+        self.update_own_status();
         if self.incoming_snapshots.has_machine {
-            self.ports
-                .deliver(ToDelivery::Notes(Notes::of(&self.comparer.notes)));
+            self.ports.deliver(ToDelivery::Notes(self.comparer.notes()));
         }
     }
 }

@@ -1,39 +1,41 @@
-//! Replaces the state of an outvoted node with a snapshot from the leader.
+//! Replaces a disputed state with a snapshot from the leader.
 //!
-//! The node keeps its id, its vote and its log. It [sets its state aside](super::set_aside), asks for a snapshot, records
-//! that snapshot as if it had taken it, and restores it.
+//! That happens in two cases: an operator has trusted another node, or a node that still serves is so far behind that it
+//! needs a snapshot. In a *rebuild*, the first case, the node keeps its id, its vote and its log. It asks for a snapshot,
+//! records that snapshot as if it had taken it, and restores it.
 //!
 //! Invariants:
-//! - A node whose state is disputed accepts a snapshot only after that state is durably set aside.
+//! - An outvoted node accepts no snapshot without an operator's decision.
+//! - Nothing is replaced before the state is durably [set aside](super::set_aside), and the state machine has shown that
+//!   it can restore the snapshot.
 //! - A leader whose own state is in doubt sends no snapshot for a rebuild.
-//! - After a crash at any step, the node is still outvoted, and begins again.
+//! - After a crash before the snapshot is recorded, the rebuild begins again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
-use raft_storage::notes::{COPY, OUTVOTED, TIE};
+use raft_net::SnapshotArrived;
+use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
 
 use super::set_aside::{SetAside, SetAsideError};
 use crate::delivery::Apply;
 use crate::group::Group;
 use crate::group::ports::{Ports, ToDelivery};
+use crate::message::reply::Reply;
 use crate::view::Lifecycle;
 
-/// How long a leader waits before it sends a snapshot again. An outvoted node waits equally long before it checks again
-/// whether it may rebuild its state.
+/// How long a leader waits before it sends a snapshot again.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// The pause after the state could not be set aside. It is long, because each attempt writes the whole state.
-const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+/// For how long a node refuses snapshots after one could not be used. Each attempt writes the whole state.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Default)]
 pub(super) struct Rebuild {
     stage: Stage,
-    /// Whether an operator has asked for this rebuild, or the log needs a snapshot anyway.
-    is_required: bool,
-    /// The index of the dispute for which the state was set aside.
-    saved_for: Option<LogIndex>,
-    /// The time of the next attempt, if the state could not be set aside.
+    /// The last entry that the applier has reported as applied.
+    applied: LogIndex,
+    /// Set after a failed attempt: when the node accepts a snapshot again.
     retry_at: Option<Instant>,
     /// When this leader may next send a snapshot to each outvoted peer.
     next_transfers: BTreeMap<NodeId, Instant>,
@@ -43,114 +45,100 @@ pub(super) struct Rebuild {
 enum Stage {
     #[default]
     Idle,
-    SettingAside(LogIndex),
-    AwaitingSnapshot,
+    /// The applier tries the snapshot, and sets the state aside. The sender waits for the reply.
+    Preparing(SnapshotArrived, Reply<bool>),
     Recording(SnapshotMeta),
-    Restoring(LogIndex),
 }
 
 impl Rebuild {
-    /// Whether an outvoted node makes progress without an operator.
+    /// Whether the last attempt, if there was one, has succeeded.
     pub(super) fn is_active(&self) -> bool {
         self.retry_at.is_none()
     }
 
-    pub(super) fn is_installing(&self) -> bool {
-        matches!(self.stage, Stage::Recording(_) | Stage::Restoring(_))
-    }
-
-    pub(super) fn allow(&mut self) {
-        (self.is_required, self.retry_at) = (true, None);
+    pub(super) fn retry_now(&mut self) {
+        self.retry_at = None;
     }
 }
 
 impl<P: Ports> Group<P> {
-    pub(super) fn continue_rebuild(&mut self) {
-        let Some(index) = self.comparer.note(OUTVOTED) else {
-            return;
-        };
-        let rebuild = &mut self.comparer.rebuild;
-        match &rebuild.stage {
-            Stage::Idle => self.set_state_aside(index),
-            // A database must never be ahead of the snapshot that the log records.
-            Stage::Recording(meta) if !self.snapshots.has_pending_write() => {
-                self.outbox.applies.push(Apply::Restore(meta.clone()));
-                rebuild.stage = Stage::Restoring(meta.last.index);
-            }
-            Stage::Restoring(last) if self.ports.applied().index >= *last => {
-                tracing::warn!("this node has rebuilt its state from the leader's snapshot");
-                *rebuild = Rebuild::default();
-                self.set_note(OUTVOTED, None);
-            }
-            _ => {}
+    /// Whether this node's state may be the only one of its kind, so that a snapshot must not simply replace it.
+    pub(crate) fn is_state_disputed(&self) -> bool {
+        self.comparer.note(TIE).is_some() || self.view.serving.is_outvoted
+    }
+
+    /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
+    pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
+        let (notes, rebuild) = (self.comparer.notes(), &self.comparer.rebuild);
+        if notes.outvoted_at.is_some() && !notes.is_rebuilding {
+            Some(
+                "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",
+            )
+        } else if !matches!(rebuild.stage, Stage::Idle) {
+            Some("the receiving node is busy with an earlier snapshot")
+        } else if self.is_state_disputed() && rebuild.retry_at > Some(self.view.now.instant) {
+            Some("the receiving node could not use the last snapshot, and its log says why")
+        } else {
+            None
         }
     }
 
-    /// Returns whether a snapshot may replace the state now. This also applies to a node that needs a snapshot because
-    /// it is far behind. A disputed state may be the correct state, so the node first sets it aside and returns
-    /// `false`. The leader then sends the snapshot again.
-    pub(crate) fn prepare_for_snapshot(&mut self) -> bool {
-        let comparer = &mut self.comparer;
-        let disputed_at = comparer.note(OUTVOTED).or(comparer.note(TIE));
-        let Some(index) = disputed_at.filter(|_| disputed_at != comparer.rebuild.saved_for) else {
-            return true;
-        };
-        comparer.rebuild.is_required |= comparer.own.is_outvoted;
-        self.set_state_aside(index);
-        false
+    /// Whether the applier works with the received snapshot that ends at `last`.
+    pub(crate) fn is_preparing_for(&self, last: LogId) -> bool {
+        matches!(&self.comparer.rebuild.stage, Stage::Preparing(it, _) if it.message.snapshot.last == last)
     }
 
-    fn set_state_aside(&mut self, index: LogIndex) {
-        let rebuild = &mut self.comparer.rebuild;
-        if !matches!(rebuild.stage, Stage::Idle) || rebuild.retry_at > Some(self.view.now.instant) {
-            return;
-        }
-        rebuild.stage = Stage::SettingAside(index);
-        let is_required = rebuild.is_required || !self.comparer.own.is_outvoted;
-        let data_dir = self.view.config.data_folder().map(Into::into);
-        self.ports.deliver(ToDelivery::SetAside(SetAside {
-            data_dir,
-            index,
-            is_required,
-        }));
-    }
-
-    /// Handles the applier's answer, which has the index of the last entry that the state includes.
-    pub(crate) fn on_state_set_aside(&mut self, result: Result<LogIndex, SetAsideError>) {
-        let outvoted_at = self.comparer.note(OUTVOTED);
-        let rebuild = &mut self.comparer.rebuild;
-        let is_new = rebuild.retry_at.is_none();
-        let delay = match &result {
-            Ok(_) => None,
-            Err(SetAsideError::Write(_)) => Some(WRITE_RETRY_DELAY),
-            Err(_) => Some(RETRY_DELAY),
-        };
-        if let Err(error) = &result
-            && (is_new || delay == Some(WRITE_RETRY_DELAY))
-        {
-            tracing::error!("cannot set this node's state aside: {error}");
-        }
-        let Stage::SettingAside(index) = rebuild.stage else {
-            return;
-        };
-        rebuild.retry_at = delay.map(|delay| self.view.now.instant + delay);
-        (rebuild.stage, rebuild.saved_for) = (Stage::Idle, result.is_ok().then_some(index));
-        if let Ok(applied) = result
-            && outvoted_at == Some(index)
-        {
-            tracing::warn!(
-                "waiting for the leader's snapshot. If none arrives, transfer the leadership to a node with this \
-                 release. If no node serves, run `raftctl compare --trust` with the node whose state is right"
-            );
-            rebuild.stage = Stage::AwaitingSnapshot;
-            self.comparer.own.wants_snapshot_after = Some(index.max(applied));
-        }
+    /// Whether this node has accepted the snapshot for its rebuild.
+    pub(super) fn has_rebuild_snapshot(&self) -> bool {
+        let copied_at = self.comparer.note(COPY);
+        self.comparer.notes().is_rebuilding
+            && copied_at > self.comparer.note(REBUILD)
+            && copied_at.is_some_and(|index| !self.snapshots.is_older_than(index))
     }
 
     /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
     /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
-        self.comparer.own.wants_snapshot_after
+        let is_wanted = self.view.serving.is_outvoted
+            && self.comparer.notes().is_rebuilding
+            && !self.has_rebuild_snapshot();
+        let decided = self.comparer.note(REBUILD).filter(|_| is_wanted)?;
+        Some(decided.max(self.comparer.rebuild.applied))
+    }
+
+    /// Has the applier prepare for a snapshot that would replace a disputed state.
+    pub(crate) fn prepare_for_snapshot(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
+        self.ports.deliver(ToDelivery::SetAside(SetAside {
+            data_dir: self.view.config.data_folder().map(Into::into),
+            snapshot: arrived.message.snapshot.last,
+            is_damaged: self.snapshots.is_database_damaged,
+        }));
+        self.comparer.rebuild.stage = Stage::Preparing(arrived, reply);
+    }
+
+    pub(crate) fn on_state_set_aside(&mut self, result: Result<(), SetAsideError>) {
+        let is_rebuilding = self.comparer.notes().is_rebuilding;
+        let rebuild = &mut self.comparer.rebuild;
+        let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
+            return;
+        };
+        rebuild.retry_at = None;
+        match result {
+            Ok(()) => return self.install_snapshot(arrived, reply),
+            Err(SetAsideError::Outdated(applied)) => rebuild.applied = applied,
+            Err(error @ SetAsideError::Restore(_)) if is_rebuilding => {
+                tracing::error!("gave up the rebuild: {error}. Then trust the node again");
+                self.set_note(REBUILD, None);
+            }
+            Err(error) => {
+                tracing::error!(
+                    "refusing snapshots for {FAILURE_PAUSE:?}, or until a restart: {error}"
+                );
+                rebuild.retry_at = Some(self.view.now.instant + FAILURE_PAUSE);
+            }
+        }
+        self.remove_if_unused(arrived.message.snapshot.last);
+        reply.send(false);
     }
 
     /// Records a received snapshot without replacing the log. Does so only if this node waits for a snapshot to rebuild
@@ -179,34 +167,54 @@ impl<P: Ports> Group<P> {
 
     /// Called when a peer's snapshot is about to replace this node's state.
     pub(crate) fn become_copy(&mut self, last: LogIndex) {
+        let is_copy = self.comparer.has_fingerprints || self.is_state_disputed();
         let comparer = &mut self.comparer;
-        if comparer.own.is_outvoted && !matches!(comparer.rebuild.stage, Stage::Recording(_)) {
-            comparer.rebuild.stage = Stage::Restoring(last);
+        (comparer.own.marker, comparer.own.parts) = Default::default();
+        (comparer.ignored_through, comparer.hashing) = (last, None);
+        if comparer.notes().is_rebuilding {
+            // A node that is far behind also accepts a snapshot from before the decision.
+            self.set_note(REBUILD, Some(last.prev()));
         }
-        (
-            comparer.own.marker,
-            comparer.own.parts,
-            comparer.own.wants_snapshot_after,
-        ) = Default::default();
-        (
-            comparer.ignored_through,
-            comparer.hashing,
-            comparer.in_minority_at,
-        ) = (last, None, None);
-        if comparer.has_fingerprints {
+        if is_copy {
             self.set_note(COPY, Some(last));
         }
     }
 
-    /// Sends a snapshot to each outvoted peer that has asked this leader for one.
+    pub(super) fn continue_rebuild(&mut self) {
+        // A database must never be ahead of the snapshot that the log records.
+        if let Stage::Recording(meta) = &self.comparer.rebuild.stage
+            && !self.snapshots.has_pending_write()
+        {
+            self.outbox.applies.push(Apply::Restore(meta.clone()));
+            self.comparer.rebuild.stage = Stage::Idle;
+        }
+        let applied = self.ports.applied().index;
+        if self.has_rebuild_snapshot() && self.comparer.note(COPY) <= Some(applied) {
+            tracing::warn!("this node has rebuilt its state from the leader's snapshot");
+            self.end_outvoting();
+        }
+        self.comparer.rebuild.applied = self.comparer.rebuild.applied.max(applied);
+        self.comparer.own.wants_snapshot_after = self.wanted_snapshot();
+    }
+
+    /// Returns this node to service with the state that it has now.
+    pub(super) fn end_outvoting(&mut self) {
+        self.set_note(OUTVOTED, None);
+        self.set_note(REBUILD, None);
+        self.clear_difference();
+    }
+
+    /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
-        let (comparer, now) = (&self.comparer, self.view.now.instant);
-        let is_in_doubt = comparer.note(TIE).or(comparer.in_minority_at).is_some();
+        let (is_in_doubt, now) = (self.comparer.note(TIE).is_some(), self.view.now.instant);
         if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
             return;
         }
+        // An older release also asks on its own judgement.
+        let decided = &self.comparer.requests.declared_wrong;
         let wanted = self
             .live_statuses()
+            .filter(|(id, _)| self.keeps_disputed_state(*id) || decided.contains(id))
             .filter_map(|(id, it)| Some((id, it.wants_snapshot_after?.next())));
         for (to, index) in Vec::from_iter(wanted) {
             let next_at = self

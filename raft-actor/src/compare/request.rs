@@ -5,11 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use raft_core::{LogIndex, NodeId};
-use raft_storage::notes::{COPY, OUTVOTED, TIE};
+use raft_core::{LogIndex, NodeId, Raft};
+use raft_storage::notes::{COPY, OUTVOTED, REBUILD};
 
 use super::Comparison;
-use super::rebuild::Rebuild;
 use super::status::Decision;
 use crate::group::Group;
 use crate::group::ports::Ports;
@@ -75,6 +74,8 @@ pub(super) struct Requests {
     callers: Vec<Caller>,
     /// The index of the last decision that this node has followed.
     pub(super) decided_at: LogIndex,
+    /// The nodes that this decision has declared wrong.
+    pub(super) declared_wrong: Vec<NodeId>,
     repeats_decision_until: Option<Instant>,
     ignores_digests_until: Option<Instant>,
 }
@@ -87,57 +88,58 @@ impl Requests {
 
 impl<P: Ports> Group<P> {
     pub(crate) fn start_comparison(&mut self, Compare { trusted }: Compare, reply: CompareReply) {
-        let Some(raft) = self.view.life.running() else {
-            let has_ended = self.view.life.has_ended();
-            return reply.send(Err(if has_ended {
-                CompareError::NodeEnded
-            } else {
-                CompareError::NoLeader
-            }));
+        let commit = self.view.life.running().map(Raft::commit);
+        let result = match commit {
+            None if self.view.life.has_ended() => Err(CompareError::NodeEnded),
+            None => Err(CompareError::NoLeader),
+            _ if !self.incoming_snapshots.has_machine => Err(CompareError::NoStateMachine),
+            _ if self.comparer.requests.callers.len() >= MAX_CALLERS => Err(CompareError::Busy),
+            _ => trusted.map_or(Ok(()), |id| self.begin_trust(id)),
         };
-        let is_running = |id| self.live_statuses().any(|(live, _)| live == id);
-        let error = match trusted {
-            _ if !self.incoming_snapshots.has_machine => CompareError::NoStateMachine,
-            _ if self.comparer.requests.callers.len() >= MAX_CALLERS => CompareError::Busy,
-            Some(id) if !raft.configuration().voters.contains(&id) => CompareError::CannotTrust(
-                id,
-                "it is not a voter. If it is a learner, promote it first".into(),
-            ),
-            Some(id) if !is_running(id) => {
-                CompareError::CannotTrust(id, "it is unreachable, or has an older release".into())
+        match result {
+            Err(error) => reply.send(Err(error)),
+            Ok(()) => self.comparer.requests.callers.push(Caller {
+                trusted,
+                after: commit.unwrap_or_default().max(self.comparer.marker.0),
+                since: self.view.now.instant,
+                reply,
+            }),
+        }
+    }
+
+    fn members(&self) -> impl Iterator<Item = NodeId> + use<P> {
+        let members = self.view.raft().map(|it| it.configuration().members());
+        members.into_iter().flatten()
+    }
+
+    fn begin_trust(&mut self, trusted: NodeId) -> Result<(), CompareError> {
+        let is_voter = |raft: &Raft| raft.configuration().voters.contains(&trusted);
+        let status = self
+            .live_statuses()
+            .find(|(id, _)| *id == trusted)
+            .map(|(_, it)| it.clone());
+        let why = match status {
+            _ if !self.view.raft().is_some_and(is_voter) => {
+                "it is not a voter. If it is a learner, promote it first"
             }
-            _ => {
-                let (after, since) = (
-                    raft.commit().max(self.comparer.marker.0),
-                    self.view.now.instant,
-                );
-                // An outvoted node cannot be compared until it applies entries again. So if the operator trusts an
-                // outvoted node, all other members are declared wrong without a comparison.
-                if let Some(trusted) = trusted.filter(|id| self.is_outvoted(*id)) {
-                    let wrong = raft
-                        .configuration()
-                        .members()
-                        .into_iter()
-                        .filter(|id| *id != trusted)
-                        .collect();
-                    let index = after
-                        .max(raft.last().index)
-                        .max(self.comparer.requests.decided_at.next());
-                    self.decide(Decision {
-                        index,
-                        trusted,
-                        wrong,
-                    });
-                }
-                return self.comparer.requests.callers.push(Caller {
-                    trusted,
-                    after,
-                    since,
-                    reply,
-                });
+            None => "it is unreachable, or has an older release",
+            Some(status) if status.is_halted => "it cannot apply its log",
+            // A node that waits for a rebuild cannot be compared, so all other members are declared wrong.
+            Some(status) if status.is_rebuilding => {
+                let wrong = self.members().filter(|id| *id != trusted).collect();
+                return self.decide(self.undecided_index(), trusted, wrong);
             }
+            Some(_) => return Ok(()),
         };
-        reply.send(Err(error));
+        Err(CompareError::CannotTrust(trusted, why.into()))
+    }
+
+    /// Returns the index for a decision that has no comparison.
+    fn undecided_index(&self) -> LogIndex {
+        let last = self.view.raft().map(|it| it.last().index);
+        last.unwrap_or_default()
+            .max(self.comparer.marker.0)
+            .max(self.comparer.requests.decided_at.next())
     }
 
     pub(super) fn answer_compare_requests(&mut self) {
@@ -145,54 +147,63 @@ impl<P: Ports> Group<P> {
         if self.comparer.requests.repeats_decision_until < Some(now) {
             self.comparer.own.decision = None;
         }
-        for caller in std::mem::take(&mut self.comparer.requests.callers) {
+        let timeout = super::STATUS_INTERVAL + self.view.config.propose_timeout;
+        for mut caller in std::mem::take(&mut self.comparer.requests.callers) {
             let active_at = self
                 .comparer
                 .busy_at
                 .map_or(caller.since, |at| at.max(caller.since));
-            match self
+            if let Some(found) = self
                 .comparer
                 .last
                 .clone()
                 .filter(|it| it.index > caller.after)
             {
-                Some(found) => {
-                    let trusted = caller.trusted.map_or(Ok(()), |id| self.trust(id, &found));
-                    caller.reply.send(trusted.map(|()| found));
-                }
-                None if now
-                    > active_at + super::STATUS_INTERVAL + self.view.config.propose_timeout =>
-                {
-                    caller.reply.send(Err(CompareError::NoLeader))
-                }
-                None => self.comparer.requests.callers.push(caller),
+                let trusted = caller.trusted.map_or(Ok(()), |id| self.trust(id, &found));
+                caller.reply.send(trusted.map(|()| found));
+            } else if now <= active_at + timeout {
+                self.comparer.requests.callers.push(caller);
+            } else if caller
+                .trusted
+                .take()
+                .is_some_and(|id| self.trust_leader_without_comparison(id))
+            {
+                caller.since = now;
+                self.comparer.requests.callers.push(caller);
+            } else {
+                caller.reply.send(Err(CompareError::NoLeader));
             }
         }
     }
 
+    /// An outvoted node that is far behind refuses the leader's snapshot. If the majority depends on that node, no marker
+    /// is committed until the node is rebuilt. Returns whether a rebuild has begun.
+    fn trust_leader_without_comparison(&mut self, trusted: NodeId) -> bool {
+        let wrong = Vec::from_iter(self.members().filter(|id| self.is_outvoted(*id)));
+        self.view.leader() == Some(trusted)
+            && !wrong.is_empty()
+            && !wrong.contains(&trusted)
+            && self.decide(self.undecided_index(), trusted, wrong).is_ok()
+    }
+
     fn trust(&mut self, trusted: NodeId, found: &Comparison) -> Result<(), CompareError> {
-        let Some(right) = found.compared().find(|it| it.id == trusted) else {
-            let why = found
-                .members
-                .iter()
-                .find(|it| it.id == trusted)
-                .and_then(|it| it.missing.clone());
+        let Some(right) = found.member(trusted) else {
+            let member = found.members.iter().find(|it| it.id == trusted);
+            let why = member.and_then(|it| it.missing.clone());
             return Err(CompareError::CannotTrust(
                 trusted,
                 why.unwrap_or("it was removed".into()),
             ));
         };
-        let wrong = found.members.iter().filter(|it| match it.missing {
-            None => it.parts != right.parts,
-            Some(_) => self.is_outvoted(it.id),
+        let wrong = found.members.iter().filter(|it| {
+            let status = self.replica_status(it.id);
+            match it.missing {
+                _ if status.is_some_and(|it| it.is_damaged) => true,
+                None => it.parts != right.parts,
+                Some(_) => self.is_outvoted(it.id),
+            }
         });
-        let wrong = wrong.map(|it| it.id).collect();
-        self.decide(Decision {
-            index: found.index,
-            trusted,
-            wrong,
-        });
-        Ok(())
+        self.decide(found.index, trusted, wrong.map(|it| it.id).collect())
     }
 
     /// Whether the digests of peers may come from states that an operator has just declared wrong.
@@ -207,38 +218,70 @@ impl<P: Ports> Group<P> {
         self.comparer.requests.ignores_digests_until = None;
     }
 
-    fn decide(&mut self, decision: Decision) {
+    fn decide(
+        &mut self,
+        index: LogIndex,
+        trusted: NodeId,
+        wrong: Vec<NodeId>,
+    ) -> Result<(), CompareError> {
+        if self.replica_status(trusted).is_some_and(|it| it.is_damaged) {
+            return Err(CompareError::CannotTrust(
+                trusted,
+                "its database is damaged".into(),
+            ));
+        }
+        // The format of a state in memory belongs to the program, and an older release ends if it cannot restore it.
+        if let Some(id) = wrong.iter().find(|id| !self.keeps_disputed_state(**id))
+            && self.keeps_disputed_state(trusted)
+            && !self.snapshots.is_on_disk
+        {
+            let why = format!(
+                "node {id} has an older release, which may be unable to restore that state. Upgrade it first"
+            );
+            return Err(CompareError::CannotTrust(trusted, why));
+        }
+        let decision = Decision {
+            index,
+            trusted,
+            wrong,
+        };
         self.follow_decision(&decision);
         self.comparer.own.decision = Some(decision);
         self.comparer.requests.repeats_decision_until = Some(self.view.now.instant + DECISION_TIME);
+        Ok(())
     }
 
     pub(super) fn follow_decision(&mut self, decision: &Decision) {
-        let (
-            comparer,
-            Decision {
-                index,
-                trusted,
-                wrong,
-            },
-        ) = (&mut self.comparer, decision);
-        let is_replaced = comparer.note(COPY) > Some(*index) || comparer.rebuild.is_installing();
-        if *index <= comparer.requests.decided_at || is_replaced {
+        let Decision {
+            index,
+            trusted,
+            ref wrong,
+        } = *decision;
+        let is_replaced = self.comparer.note(COPY) > Some(index) || self.has_rebuild_snapshot();
+        let requests = &mut self.comparer.requests;
+        if index <= requests.decided_at || is_replaced {
             return;
         }
-        (comparer.requests.decided_at, comparer.in_minority_at) = (*index, None);
-        comparer.requests.ignores_digests_until = Some(self.view.now.instant + DECISION_TIME);
-        if *trusted == self.view.id {
+        (requests.decided_at, requests.declared_wrong) = (index, wrong.clone());
+        requests.ignores_digests_until = Some(self.view.now.instant + DECISION_TIME);
+        if wrong.contains(&self.view.id) {
+            let applied = self.ports.applied().index;
+            let why = format!("an operator has decided that node {trusted} is right");
+            self.become_outvoted(index.min(applied), &why);
+            self.comparer.rebuild.retry_now();
+            self.set_note(REBUILD, self.comparer.note(OUTVOTED).max(Some(index)));
+        } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
             tracing::warn!(%index, "an operator has decided that this node's state is right");
-            (comparer.rebuild, comparer.own.wants_snapshot_after) = (Rebuild::default(), None);
-            self.set_note(OUTVOTED, None);
-        } else if wrong.contains(&self.view.id) {
-            comparer.rebuild.allow();
-            self.become_outvoted(
-                *index,
-                &format!("an operator has decided that node {trusted} is right"),
-            );
+            self.end_outvoting();
         }
-        self.set_note(TIE, None);
+    }
+
+    /// Whether this node and node `id` have reported the same fingerprint for the marker at `index`.
+    fn has_same_fingerprint(&self, id: NodeId, index: LogIndex) -> bool {
+        let parts = |id| {
+            let status = self.replica_status(id).filter(|it| it.marker == index)?;
+            status.parts.as_ref()?.as_ref().ok()
+        };
+        parts(id).is_some() && parts(id) == parts(self.view.id)
     }
 }

@@ -1,40 +1,44 @@
 //! Saves a disputed state before it is replaced: as `set-aside/entry-N` in the data folder, in the format of the state
-//! machine's snapshots. `N` is the entry at which the difference was found.
+//! machine's snapshots. `N` is the last entry that the state includes. A damaged database cannot write a snapshot, so
+//! its `entry-N` is a folder with the database's files.
 //!
-//! Invariants:
-//! - A complete file is never changed or deleted.
-//! - While `set-aside` holds the file of an earlier dispute, a node does not rebuild its state without an operator. So
-//!   a state machine that is not deterministic causes no endless rebuilds, and cannot fill the disk.
+//! Invariant: what was saved is never changed or deleted.
 
+use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use raft_core::LogIndex;
-use raft_storage::platform;
+use raft_core::{LogId, LogIndex};
+use raft_storage::{StateFolders, platform};
 
 const FOLDER: &str = "set-aside";
-const PARTIAL_FILE: &str = "unfinished";
+const PARTIAL_NAME: &str = "unfinished";
 
-/// Asks the applier to save the state.
+/// Asks the applier to check that it can restore a snapshot, and to save the state that the snapshot will replace.
 pub(crate) struct SetAside {
     pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) index: LogIndex,
-    /// Whether the state is replaced even if an earlier one was set aside, or if there is no data folder.
-    pub(crate) is_required: bool,
+    pub(crate) snapshot: LogId,
+    /// Whether the state is in a damaged database.
+    pub(crate) is_damaged: bool,
+}
+
+/// The state to be saved.
+pub(crate) enum SavedState<'a> {
+    Snapshot(&'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>),
+    /// The files of the database, which is closed.
+    Files,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetAsideError {
+    #[error("the snapshot must end after entry {0}")]
+    Outdated(LogIndex),
     #[error(
-        "this node has no data folder. To discard the state, run `raftctl compare --trust` with a correct node"
+        "this node keeps its state, because it cannot restore the leader's snapshot: {0}. Check its disk space, and \
+         that both nodes run the same program"
     )]
-    NoFolder,
-    #[error(
-        "`{FOLDER}` in its data folder has an earlier state, so this node has differed before. Correct the cause, and \
-         then move that folder away"
-    )]
-    Occupied,
-    #[error("{0}. Correct that and restart this node, or replace it")]
+    Restore(String),
+    #[error("this node cannot set its state aside: {0}")]
     Write(#[from] io::Error),
 }
 
@@ -46,47 +50,45 @@ pub(crate) fn exists(data_dir: &Path) -> bool {
         .into_iter()
         .flatten()
         .flatten();
-    files.any(|file| file.file_name() != PARTIAL_FILE)
+    files.any(|file| file.file_name() != PARTIAL_NAME)
 }
 
-impl SetAside {
-    /// Saves the output of `write`, unless the file already exists from before a restart. Blocks until the file is
-    /// durable.
-    pub(crate) fn run(
-        &self,
-        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), SetAsideError> {
-        let Some(data_dir) = &self.data_dir else {
-            return self
-                .is_required
-                .then_some(())
-                .ok_or(SetAsideError::NoFolder);
-        };
-        let folder = data_dir.join(FOLDER);
-        let (partial, path) = (
-            folder.join(PARTIAL_FILE),
-            folder.join(format!("entry-{}", self.index)),
-        );
+/// Saves the state after the entry at `index`. Blocks until it is durable.
+pub(crate) fn save(data_dir: &Path, index: LogIndex, state: SavedState<'_>) -> io::Result<()> {
+    let folder = data_dir.join(FOLDER);
+    let partial = folder.join(PARTIAL_NAME);
+    let remove_partial =
+        || drop(fs::remove_file(&partial).or_else(|_| fs::remove_dir_all(&partial)));
+    fs::create_dir_all(&folder)?;
+    remove_partial();
+    let written = match state {
+        SavedState::Snapshot(write) => write_file(&partial, write),
+        SavedState::Files => StateFolders::new(data_dir)
+            .copy_current(&partial)
+            .map_err(io::Error::other),
+    };
+    written.inspect_err(|_| remove_partial())?;
+    // An earlier attempt or an older release may have saved another state under the same index.
+    let mut path = folder.join(format!("entry-{index}"));
+    for number in 2.. {
         if !path.try_exists()? {
-            if !self.is_required && exists(data_dir) {
-                return Err(SetAsideError::Occupied);
-            }
-            std::fs::create_dir_all(&folder)?;
-            let written = platform::file_options(0o600)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(&partial)
-                .and_then(|file| {
-                    let mut file = BufWriter::new(file);
-                    write(&mut file)?;
-                    file.into_inner()?.sync_all()
-                });
-            written.inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
-            std::fs::rename(partial, &path)?;
-            tracing::warn!("saved this node's state as {}", path.display());
+            break;
         }
-        platform::sync_folder(&folder)?;
-        Ok(platform::sync_folder(data_dir)?)
+        path.set_extension(u32::to_string(&number));
     }
+    fs::rename(&partial, &path)?;
+    platform::sync_folder(&folder)?;
+    platform::sync_folder(data_dir)?;
+    tracing::warn!("saved this node's state as {}", path.display());
+    Ok(())
+}
+
+fn write_file(
+    path: &Path,
+    write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut options = platform::file_options(0o600);
+    let mut file = BufWriter::new(options.write(true).create_new(true).open(path)?);
+    write(&mut file)?;
+    file.into_inner()?.sync_all()
 }

@@ -6,12 +6,14 @@
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_net::Abilities;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::STATUS_INTERVAL;
 use crate::CodecError;
+use crate::delivery::digests::Report;
 use crate::group::Group;
-use crate::group::manage::COMPARISON_TAG;
+use crate::group::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
 use crate::group::ports::Ports;
 use crate::machine::fingerprint::Parts;
 
@@ -37,6 +39,18 @@ pub(crate) struct ReplicaStatus {
     pub(super) wants_snapshot_after: Option<LogIndex>,
     /// What an operator has just decided at the sender.
     pub(super) decision: Option<Decision>,
+    /// Whether the sender waits for the state that an operator has trusted.
+    #[serde(default)]
+    pub(super) is_rebuilding: bool,
+    /// Whether applying has failed on the sender.
+    #[serde(default)]
+    pub(super) is_halted: bool,
+    /// Whether the sender's database is known to be damaged.
+    #[serde(default)]
+    pub(super) is_damaged: bool,
+    /// Whether a majority of the voters has another state than the sender.
+    #[serde(default)]
+    pub(crate) is_in_minority: bool,
 }
 
 /// An operator's decision about which replica is correct.
@@ -50,19 +64,32 @@ pub(super) struct Decision {
 }
 
 impl ReplicaStatus {
-    pub(super) fn encode(&self) -> Result<Bytes, CodecError> {
-        let mut bytes = COMPARISON_TAG.to_vec();
-        rmp_serde::encode::write_named(&mut bytes, self)
-            .map_err(|error| CodecError::Encode(error.to_string()))?;
-        Ok(bytes.into())
-    }
-
-    pub(super) fn decode(data: &[u8]) -> Option<Self> {
-        rmp_serde::from_slice(data.strip_prefix(&COMPARISON_TAG)?).ok()
+    /// Whether the sender applies nothing, and therefore reaches no further marker.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_rebuilding || self.is_halted
     }
 }
 
 impl<P: Ports> Group<P> {
+    pub(super) fn update_own_status(&mut self) {
+        let (notes, own) = (self.comparer.notes(), &mut self.comparer.own);
+        own.is_halted = self.ports.applied().is_halted;
+        own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
+        (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
+        own.is_damaged = self.snapshots.is_database_damaged;
+        self.view.serving.is_outvoted = own.is_outvoted;
+        self.comparer
+            .outvoted_gauge
+            .set_count(own.is_outvoted.into());
+    }
+
+    /// Whether a node leaves the decision about a disputed state to an operator. An older release discards its state as
+    /// soon as a majority differs from it.
+    pub(super) fn keeps_disputed_state(&self, id: NodeId) -> bool {
+        let peer = self.view.peers.get(&id);
+        peer.is_none_or(|it| it.abilities.has(Abilities::KEEPS_DISPUTED_STATE))
+    }
+
     pub(super) fn replica_status(&self, id: NodeId) -> Option<&ReplicaStatus> {
         match self.view.peers.get(&id) {
             Some(peer) => peer
@@ -89,6 +116,10 @@ impl<P: Ports> Group<P> {
         self.replica_status(id).is_some_and(|it| it.is_outvoted)
     }
 
+    pub(crate) fn is_in_minority(&self, id: NodeId) -> bool {
+        self.replica_status(id).is_some_and(|it| it.is_in_minority)
+    }
+
     pub(crate) fn receive_replica_status(&mut self, from: NodeId, data: &[u8]) {
         if let Some(peer) = self
             .view
@@ -96,8 +127,11 @@ impl<P: Ports> Group<P> {
             .get_mut(&from)
             .filter(|peer| !peer.is_provisional)
             && self.view.life.running().is_some()
-            && let Some(status) = ReplicaStatus::decode(data)
+            && let Some(mut status) = decode::<ReplicaStatus>(COMPARISON_TAG, data)
         {
+            // An older release begins a rebuild as soon as it is outvoted.
+            status.is_rebuilding |=
+                status.is_outvoted && !peer.abilities.has(Abilities::KEEPS_DISPUTED_STATE);
             self.comparer
                 .record_marker(status.newest_marker, self.view.now.instant);
             if let Some(decision) = peer.record.replica.insert(status).decision.clone() {
@@ -125,7 +159,43 @@ impl<P: Ports> Group<P> {
                 .get(&id)
                 .is_some_and(|peer| peer.abilities.has(Abilities::COMPARISONS))
         {
-            self.send_without_answer(id, self.comparer.own.encode());
+            // An older release gives a copy no vote, so this node never becomes part of a majority against it.
+            let mut status = self.comparer.own.clone();
+            status.is_copy |= !self.keeps_disputed_state(id);
+            self.send_without_answer(id, encode(COMPARISON_TAG, &status));
         }
     }
+
+    /// Sends the digest of a copy or an outvoted node. An older release would count every digest as a vote.
+    pub(crate) fn send_digest_without_vote(
+        &mut self,
+        index: LogIndex,
+        digest: u128,
+        announced: bool,
+    ) {
+        let data = encode(DIGEST_WITHOUT_VOTE_TAG, &(index, digest, announced));
+        for id in Vec::from_iter(self.view.peers.keys().copied()) {
+            if self.keeps_disputed_state(id) {
+                self.send_without_answer(id, data.clone());
+            }
+        }
+    }
+
+    pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {
+        if let Some((index, digest, announced)) = decode(DIGEST_WITHOUT_VOTE_TAG, data) {
+            let is_vote = false;
+            self.forward_digest(from, index, Report { digest, is_vote }, announced);
+        }
+    }
+}
+
+fn encode(tag: [u8; 2], value: &impl Serialize) -> Result<Bytes, CodecError> {
+    let mut bytes = tag.to_vec();
+    rmp_serde::encode::write_named(&mut bytes, value)
+        .map_err(|error| CodecError::Encode(error.to_string()))?;
+    Ok(bytes.into())
+}
+
+fn decode<T: DeserializeOwned>(tag: [u8; 2], data: &[u8]) -> Option<T> {
+    rmp_serde::from_slice(data.strip_prefix(&tag)?).ok()
 }

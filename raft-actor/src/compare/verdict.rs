@@ -1,8 +1,8 @@
-//! Decides from the fingerprints of one comparison which replicas are correct.
+//! Decides from the fingerprints of one comparison which replicas agree.
 //!
 //! Invariants:
 //! - Copies, learners and members without a fingerprint have no vote in a comparison.
-//! - A majority needs at least two votes, so one edited database never outvotes another node.
+//! - A majority needs at least two votes, so one edited database never puts another node in the minority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +37,8 @@ pub enum Verdict {
     Equal,
     /// No difference was found, but not all voters were compared.
     Incomplete,
-    /// A majority of the voters agrees, and other members differ from it. If the next comparison confirms this, these
-    /// members are outvoted.
+    /// A majority of the voters agrees, and other members differ from it. The majority can be wrong, so all nodes keep
+    /// serving until you [trust](crate::Raft::trust) one.
     MinorityDiffers,
     /// The replicas differ, and no majority agrees. All nodes keep serving until you [trust](crate::Raft::trust) one.
     Tie,
@@ -84,7 +84,12 @@ impl Comparison {
                 Some((_, Err(why))) => Err(why.as_str()),
                 Some((own, Ok(parts))) if own == version => Ok(parts),
                 Some(_) => Err("its program has another version"),
-                None if status_of(*id).is_some_and(|it| it.is_outvoted) => Err("it is outvoted"),
+                None if status_of(*id).is_some_and(|it| it.is_damaged) => {
+                    Err("its database is damaged")
+                }
+                None if status_of(*id).is_some_and(ReplicaStatus::is_paused) => {
+                    Err("it is outvoted, and applies nothing")
+                }
                 None => {
                     Err("it is unreachable, is behind, has just restarted, or has an older release")
                 }
@@ -146,6 +151,11 @@ impl Comparison {
         self.members.iter().filter(|it| it.missing.is_none())
     }
 
+    /// Returns a member if it was compared.
+    pub(super) fn member(&self, id: NodeId) -> Option<&ComparedMember> {
+        self.compared().find(|it| it.id == id)
+    }
+
     /// Lists the first few parts that differ, for a log line.
     pub(super) fn describe_parts(&self) -> String {
         let names = self.compared().take(1).flat_map(|it| it.parts.keys());
@@ -190,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn only_independent_votes_of_a_majority_outvote_a_member() {
+    fn only_independent_votes_form_a_majority() {
         use Verdict::*;
         for (states, verdict, minority) in [
             ("a", Equal, &[][..]),

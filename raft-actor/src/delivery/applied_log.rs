@@ -70,7 +70,9 @@ impl AppliedLog {
     /// [`NodeEnded`] if the node ends first.
     pub async fn wait_for_entry_after(&self, index: LogIndex) -> Result<(), NodeEnded> {
         let mut progress = self.progress.clone();
-        let applied = progress.wait_for(|applied| applied.index > index).await;
+        let applied = progress
+            .wait_for(|applied| applied.deliverable() > index)
+            .await;
         applied.map(drop).map_err(|_| NodeEnded)
     }
 
@@ -120,7 +122,7 @@ impl Handler<ReadAfter> for Delivery {
         ReadAfter(after, bytes): ReadAfter,
         _: &mut Self::Context,
     ) -> Self::Result {
-        let applied = self.applier.ports.progress.borrow().index;
+        let applied = self.applier.ports.progress.borrow().deliverable();
         let read = read_after(Rc::clone(self.log()), after, applied, bytes).into_actor(self);
         Box::pin(read.map(|read, delivery, _| {
             read.map_err(|error| match error {

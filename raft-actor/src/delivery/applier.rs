@@ -17,6 +17,7 @@
 //! sends the applier only the commit index.
 
 mod applying;
+mod comparing;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ use super::message::{Apply, FromDelivery, ToDelivery};
 use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
+use crate::compare::set_aside::{self, SavedState, SetAside};
 use crate::delivery::lag::BacklogCounters;
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::metrics::{DeliveryMetrics, Registry};
@@ -43,10 +45,6 @@ use crate::snapshots::file::SnapshotKind;
 use crate::view::SendFailure;
 use crate::{NodeFailure, UnknownCause};
 
-/// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
-const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a node that applies nothing repeats its digest.
-const IDLE_DIGEST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the applier applies entries before it yields to other messages.
 pub(super) const MAX_TIME_SLICE: Duration = Duration::from_millis(5);
 /// The time slice if the state is in a database. It is longer, because each commit writes every changed page once, so
@@ -83,6 +81,17 @@ pub(crate) trait ApplierPorts {
     fn log(&self) -> &SubscriptionLog;
     /// Publishes how far the log has been applied.
     fn publish(&mut self, progress: ApplyProgress);
+    /// Saves the state after the entry at `index`. Unlike the other methods, this one blocks. A node without a data
+    /// folder keeps nothing across a restart, so it saves nothing here either.
+    fn set_aside(
+        &mut self,
+        request: &SetAside,
+        index: LogIndex,
+        state: SavedState<'_>,
+    ) -> std::io::Result<()> {
+        let data_dir = request.data_dir.as_deref();
+        data_dir.map_or(Ok(()), |dir| set_aside::save(dir, index, state))
+    }
 }
 
 /// Drops the waiting proposals, so their callers learn that the node has ended even if the applier's thread has died.
@@ -122,6 +131,8 @@ pub(crate) struct Applier<P: ApplierPorts> {
     idle_since: (LogIndex, Instant),
     /// Whether the current batch has reached a [marker](crate::compare), and therefore ends.
     is_at_marker: bool,
+    /// The last entry of the state that this process has set aside most recently.
+    set_aside_at: Option<LogIndex>,
     pub(super) metrics: DeliveryMetrics,
     /// The most recently published progress.
     published_progress: ApplyProgress,
@@ -147,6 +158,7 @@ impl<P: ApplierPorts> Applier<P> {
             digest_announced_at: ports.now(),
             idle_since: (published_progress.index, ports.now()),
             is_at_marker: false,
+            set_aside_at: None,
             expects_slow_commands_until: ports.now(),
             ports,
             replica,
@@ -198,23 +210,15 @@ impl<P: ApplierPorts> Applier<P> {
             // Once the applier has stopped, all other messages are dropped. The caller of a dropped read receives
             // `ReadError::NodeEnded`.
             _ if self.has_ended => {}
-            ToDelivery::Notes(notes) => {
-                let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
-                self.digests.set_tied(notes.is_tied);
-                if before.is_outvoted != notes.is_outvoted {
-                    self.digests.forget_reports();
-                    self.resume_later();
-                }
-            }
+            ToDelivery::Notes(notes) => self.set_notes(notes),
             ToDelivery::Agreed(index) => self.digests.record_agreement(index, self.ports.now()),
             ToDelivery::SetAside(request) => {
-                let saved = request.run(|to| self.replica.borrow_mut().write_state(to));
-                let result = saved.map(|()| self.applied_index());
+                let result = self.set_state_aside(&request);
                 self.ports.send_to_node(FromDelivery::SetAside(result));
             }
             ToDelivery::Digest(peer) => {
                 self.digests
-                    .record_peer_digest(peer.from, peer.index, peer.digest, peer.announced);
+                    .record_peer_digest(peer.from, peer.index, peer.report, peer.announced);
                 self.compare_digests(self.ports.now());
             }
             ToDelivery::CaptureState(SnapshotKind::Full) => self.capture_state(),
@@ -345,10 +349,14 @@ impl<P: ApplierPorts> Applier<P> {
             return;
         }
         let mut answers = self.new_answers();
+        let is_outvoted = self.replica.borrow().is_outvoted();
         let mut waiting = self.backlog.proposals.lock();
         for (at, outcome) in settled {
             let proposal = waiting.take_committed(at, |other| answers.handle_superseded(other));
             match (proposal, outcome) {
+                (Some(proposal), _) if is_outvoted => {
+                    answers.on_unknown(proposal, UnknownCause::LeaderUnsure(self.digests.own_id));
+                }
                 (Some(proposal), Some(outcome)) => {
                     answers.on_applied(proposal, Settled { at, outcome });
                 }
@@ -362,16 +370,15 @@ impl<P: ApplierPorts> Applier<P> {
 
     /// Finds the outcomes of the proposals that the node [watches](crate::proposals::watch).
     fn look_up_watched(&self, now: Instant) {
-        // After a failure, the ledger may list a command that was not applied.
-        if !self.has_ended {
+        // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
+        if !self.has_ended && !self.replica.borrow().is_outvoted() {
             self.backlog
                 .watches
                 .look_up(&self.replica.borrow().ledger, now);
         }
     }
 
-    /// Announces this node's digest (a hash of all applied entries), and compares it with the peers' digests. It is
-    /// called every 50 ms.
+    /// Does what does not depend on a message. It is called every 50 ms.
     pub(crate) fn run_periodic_tasks(&mut self) {
         self.backlog.record_activity();
         // Sending an empty batch of answers still notifies the peers whose earlier answers were dropped.
@@ -384,61 +391,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
         let now = self.ports.now();
         self.look_up_watched(now);
-        if self.is_leader
-            && now.saturating_duration_since(self.digest_announced_at) >= MIN_ANNOUNCE_INTERVAL
-            && let Some((index, digest)) = self.digests.next_announcement()
-        {
-            self.digest_announced_at = now;
-            self.send_digest(index, digest, true);
-        }
-        self.repeat_digest_if_idle(now);
-        self.compare_digests(now);
-    }
-
-    /// Repeats this node's digest while the cluster is idle. The leader then announces no digests, but all nodes are at
-    /// the same entry. The repeated digests let a node notice that it has diverged before a restart.
-    fn repeat_digest_if_idle(&mut self, now: Instant) {
-        let (index, (before, since)) = (self.applied_index(), self.idle_since);
-        if index != before {
-            self.idle_since = (index, now);
-        } else if now >= since + IDLE_DIGEST_INTERVAL && self.replica.borrow().has_machine() {
-            let digest = self.replica.borrow().ledger.digest();
-            self.idle_since.1 = now;
-            self.digests.record_own_digest(index, digest);
-            self.send_digest(index, digest, false);
-        }
-    }
-
-    fn compare_digests(&mut self, now: Instant) {
-        if self.replica.borrow().notes.is_outvoted {
-            return;
-        }
-        for (index, digest) in self.digests.take_due_digests() {
-            self.send_digest(index, digest, false);
-        }
-        if let Err(failure) = self.digests.check_divergence(&self.voters, now) {
-            if let NodeFailure::Diverged { index, .. } = failure {
-                self.ports.send_to_node(FromDelivery::Diverged(index));
-            }
-            self.fail(failure);
-        }
-    }
-
-    fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
-        // Peers count every digest as a vote, and a copy or an outvoted node must have no vote in a comparison.
-        let notes = self.replica.borrow().notes;
-        if notes.is_copy || notes.is_outvoted {
-            return;
-        }
-        let frame = Frame::Digest {
-            index,
-            digest,
-            announced,
-        };
-        for link in self.peer_links.values() {
-            // A send error is ignored, because the next digest replaces a lost one.
-            let _ = self.ports.send(link, frame.clone());
-        }
+        self.exchange_digests(now);
     }
 
     /// Sends peers the outcomes of their forwarded proposals, and returns unfinished proposals to the node.

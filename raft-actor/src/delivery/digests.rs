@@ -4,6 +4,8 @@
 //! that entry. A node that differs from a majority has diverged: either its state machine is not deterministic, or its
 //! memory is corrupted. If no majority agrees, every node reports the disagreement.
 //!
+//! A copy or an outvoted node takes part, but its digest is no vote: it never stops a node with a state of its own.
+//!
 //! Limits: a node keeps its own digests for the last [`MAX_OWN_DIGESTS`] entries, and its peers' digests for the last
 //! [`MAX_COMPARED_ENTRIES`] announced entries. The digests with the highest indexes are dropped first, so a node cannot
 //! prevent the comparison by sending digests for entries that will never exist.
@@ -25,14 +27,21 @@ const MAX_OWN_DIGESTS: usize = 65_536;
 /// The number of entries for which the digests of peers are kept.
 const MAX_COMPARED_ENTRIES: usize = 64;
 
+/// A node's digest at one entry.
+#[derive(Clone, Copy)]
+pub(crate) struct Report {
+    pub(crate) digest: u128,
+    pub(crate) is_vote: bool,
+}
+
 /// Compares this node's digests with those of its peers, to detect replicas that have diverged. See the [module](self).
 pub(crate) struct Digests {
-    own_id: NodeId,
+    pub(super) own_id: NodeId,
     /// This node's digests for the most recent entries, up to and including `last_index`.
     own_digests: VecDeque<u128>,
     last_index: LogIndex,
     /// The digests that each node has reported, by log index.
-    reported: BTreeMap<LogIndex, BTreeMap<NodeId, u128>>,
+    reported: BTreeMap<LogIndex, BTreeMap<NodeId, Report>>,
     /// The indexes for which the leader has requested this node's digest, and which this node has not applied yet.
     unanswered: Vec<LogIndex>,
     /// The highest index for which this node has sent its digest. Digests go to all nodes, so each is sent only once.
@@ -79,7 +88,7 @@ impl Digests {
             .digest_at(self.last_index)
             .filter(|_| self.last_index > self.last_announced_index)?;
         self.last_announced_index = self.last_index;
-        self.record(self.own_id, self.last_index, digest);
+        self.record_own(self.last_index, digest);
         Some((self.last_index, digest))
     }
 
@@ -88,7 +97,7 @@ impl Digests {
         &mut self,
         from: NodeId,
         index: LogIndex,
-        digest: u128,
+        report: Report,
         announced: bool,
     ) {
         let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last_index.0;
@@ -96,7 +105,7 @@ impl Digests {
         if too_old || (!announced && !known && self.reported.len() >= MAX_COMPARED_ENTRIES) {
             return;
         }
-        self.record(from, index, digest);
+        self.record(from, index, report);
         if announced && index > self.last_answered_index && !self.unanswered.contains(&index) {
             self.unanswered.push(index);
             if self.unanswered.len() > MAX_COMPARED_ENTRIES {
@@ -111,7 +120,7 @@ impl Digests {
         if index != self.last_index {
             self.push(index, digest);
         }
-        self.record(self.own_id, index, digest);
+        self.record_own(index, digest);
     }
 
     /// Forgets the digests that were compared so far, because this node's state is replaced, or an operator trusts it.
@@ -126,14 +135,19 @@ impl Digests {
         self.disagreement.record_comparison(now, Some(index), None);
     }
 
-    /// Records whether a comparison of fingerprints has found a tie. That tie has the same metric and the same warning
-    /// as a tie of digests.
+    /// Records whether the node has noted a difference. That difference has the same metric and the same warning as a
+    /// tie of digests.
     pub(crate) fn set_tied(&mut self, is_tied: bool) {
         self.disagreement.set_tied(is_tied);
     }
 
-    fn record(&mut self, from: NodeId, index: LogIndex, digest: u128) {
-        self.reported.entry(index).or_default().insert(from, digest);
+    fn record_own(&mut self, index: LogIndex, digest: u128) {
+        let is_vote = true;
+        self.record(self.own_id, index, Report { digest, is_vote });
+    }
+
+    fn record(&mut self, from: NodeId, index: LogIndex, report: Report) {
+        self.reported.entry(index).or_default().insert(from, report);
         while self.reported.len() > MAX_COMPARED_ENTRIES {
             let ahead = self
                 .reported
@@ -160,25 +174,40 @@ impl Digests {
             }
             self.last_answered_index = self.last_answered_index.max(index);
             if let Some(digest) = self.digest_at(index) {
-                self.record(self.own_id, index, digest);
+                self.record_own(index, digest);
                 answers.push((index, digest));
             }
         }
         answers
     }
 
-    /// Compares the digests of `voters`. If no majority agrees, the node reports the disagreement but keeps running.
+    /// Returns the last entry at which a majority of `voters` has the same digest as this node.
+    pub(crate) fn last_confirmed(&self, voters: &BTreeSet<NodeId>) -> Option<LogIndex> {
+        let confirms = |reported| {
+            let found = compare_digests(reported, self.own_id, voters, true);
+            matches!(found, Comparison::Majority { own_digest, majority_digest } if own_digest == majority_digest)
+        };
+        let last = self
+            .reported
+            .iter()
+            .rfind(|(_, reported)| confirms(reported));
+        last.map(|(index, _)| *index)
+    }
+
+    /// Compares the digests of `voters`. If no majority agrees, the node reports the disagreement but keeps running. For
+    /// a new disagreement, returns the last entry at which a majority agreed, and the entry at which the digests differ.
     ///
     /// # Errors
     /// Fails if this node's digest differs from the majority's.
     pub(crate) fn check_divergence(
         &mut self,
         voters: &BTreeSet<NodeId>,
+        is_copy: bool,
         now: Instant,
-    ) -> Result<(), NodeFailure> {
+    ) -> Result<Option<(LogIndex, LogIndex)>, NodeFailure> {
         // Once all nodes agree on an entry, earlier entries no longer matter, because each digest covers them.
-        let agree = |reported: &BTreeMap<NodeId, u128>| {
-            let mut digests = reported.values();
+        let agree = |reported: &BTreeMap<NodeId, Report>| {
+            let mut digests = reported.values().map(|it| it.digest);
             let first = digests.next();
             let all_reported = voters.iter().all(|voter| reported.contains_key(voter));
             all_reported && digests.all(|digest| Some(digest) == first)
@@ -191,7 +220,7 @@ impl Digests {
         let (mut last_agreed, mut differ) = (None, None);
         for (index, reported) in &self.reported {
             let index = *index;
-            match compare_digests(reported, self.own_id, voters) {
+            match compare_digests(reported, self.own_id, voters, is_copy) {
                 Comparison::Majority {
                     own_digest: own,
                     majority_digest: majority,
@@ -210,9 +239,9 @@ impl Digests {
                 Comparison::Inconclusive => {}
             }
         }
-        self.disagreement
-            .record_comparison(now, last_agreed, differ);
-        Ok(())
+        Ok(self
+            .disagreement
+            .record_comparison(now, last_agreed, differ))
     }
 
     /// Returns a warning if the replicas differ and no majority agrees.
@@ -234,23 +263,26 @@ enum Comparison {
     NoMajority { is_final: bool },
 }
 
+/// Compares the digests for one entry. With `counts_all`, digests that are no votes also count towards a majority.
 fn compare_digests(
-    reported: &BTreeMap<NodeId, u128>,
-    own_digest: NodeId,
+    reported: &BTreeMap<NodeId, Report>,
+    own_id: NodeId,
     voters: &BTreeSet<NodeId>,
+    counts_all: bool,
 ) -> Comparison {
-    let Some(own_digest) = reported.get(&own_digest).copied() else {
+    let Some(own_digest) = reported.get(&own_id).map(|it| it.digest) else {
         return Comparison::Inconclusive;
     };
-    let voted: Vec<u128> = voters
-        .iter()
-        .filter_map(|voter| reported.get(voter).copied())
-        .collect();
-    let count = |digest: u128| voted.iter().filter(|reported| **reported == digest).count();
-    let Some(majority) = voted.iter().copied().max_by_key(|digest| count(*digest)) else {
+    let reports = voters.iter().filter_map(|voter| reported.get(voter));
+    let count = |digest: u128| {
+        let counts = |it: &&Report| it.digest == digest && (it.is_vote || counts_all);
+        reports.clone().filter(counts).count()
+    };
+    let digests = reports.clone().map(|it| it.digest);
+    let Some(majority) = digests.clone().max_by_key(|digest| count(*digest)) else {
         return Comparison::Inconclusive;
     };
-    let missing = voters.len() - voted.len();
+    let missing = voters.len() - digests.clone().count();
     let needed = raft_core::quorum::majority(voters.len());
     // A sole voter may be the one that is wrong, so it cannot outvote a learner.
     if count(majority) >= needed && (count(majority) > 1 || majority == own_digest) {
@@ -258,7 +290,7 @@ fn compare_digests(
             own_digest,
             majority_digest: majority,
         }
-    } else if voted.iter().any(|digest| *digest != own_digest) {
+    } else if digests.clone().any(|digest| digest != own_digest) {
         let is_final = count(majority) + missing < needed;
         Comparison::NoMajority { is_final }
     } else {
@@ -277,6 +309,11 @@ mod tests {
         majority: 9,
     });
 
+    fn vote(digest: u128) -> Report {
+        let is_vote = true;
+        Report { digest, is_vote }
+    }
+
     fn node_digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
         let mut digests = Digests::new(NodeId(own), &Registry::new(NodeId(own)));
         for index in 1..=through {
@@ -292,13 +329,16 @@ mod tests {
         sent.push((nodes[0].own_id, index, digest, true));
         while let Some((from, index, digest, announced)) = sent.pop() {
             for node in nodes.iter_mut().filter(|node| node.own_id != from) {
-                node.record_peer_digest(from, index, digest, announced);
+                node.record_peer_digest(from, index, vote(digest), announced);
                 let answers = node.take_due_digests();
                 sent.extend(answers.into_iter().map(|(i, d)| (node.own_id, i, d, false)));
             }
         }
         let voters = nodes.iter().map(|node| node.own_id).collect();
-        let check = |node: &mut Digests| node.check_divergence(&voters, Instant::now());
+        let check = |node: &mut Digests| {
+            node.check_divergence(&voters, false, Instant::now())
+                .map(drop)
+        };
         nodes.iter_mut().map(check).collect()
     }
 
@@ -334,7 +374,7 @@ mod tests {
         for node in &mut nodes {
             for index in 0..1000 {
                 let far = LogIndex(1 << 62).0 + index;
-                node.record_peer_digest(NodeId(2), LogIndex(far), 0, index % 2 == 0);
+                node.record_peer_digest(NodeId(2), LogIndex(far), vote(0), index % 2 == 0);
             }
         }
         assert_eq!(
@@ -344,23 +384,51 @@ mod tests {
     }
 
     #[test]
+    fn digests_without_a_vote_stop_only_a_copy_and_confirm_an_outvoted_node() {
+        let voters = [1, 2, 3].map(NodeId).into();
+        let after = |theirs: [u128; 2]| {
+            let mut digests = node_digests(1, 9, |index| u128::from(index) + 1);
+            digests.next_announcement();
+            for (id, digest) in (2..).zip(theirs) {
+                let is_vote = id == 2;
+                digests.record_peer_digest(
+                    NodeId(id),
+                    LogIndex(9),
+                    Report { digest, is_vote },
+                    false,
+                );
+            }
+            digests
+        };
+        let check = |is_copy| after([9, 9]).check_divergence(&voters, is_copy, Instant::now());
+        assert_eq!(check(false), Ok(Some((LogIndex::ZERO, LogIndex(9)))));
+        assert_eq!(check(true).map(drop), DIVERGED_FAILURE);
+        assert_eq!(after([9, 9]).last_confirmed(&voters), None);
+        assert_eq!(after([9, 10]).last_confirmed(&voters), Some(LogIndex(9)));
+    }
+
+    #[test]
     fn repeated_announcements_are_answered_once() {
         let mut digests = node_digests(1, 9, u128::from);
         for _ in 0..3 {
-            digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
-            digests.record_peer_digest(NodeId(2), LogIndex(8), 8, true);
+            digests.record_peer_digest(NodeId(2), LogIndex(9), vote(9), true);
+            digests.record_peer_digest(NodeId(2), LogIndex(8), vote(8), true);
         }
         let mut answers = digests.take_due_digests();
         answers.sort_unstable();
         assert_eq!(answers, [(LogIndex(8), 8), (LogIndex(9), 9)]);
-        digests.record_peer_digest(NodeId(2), LogIndex(9), 9, true);
-        digests.record_peer_digest(NodeId(2), LogIndex(7), 7, true);
+        digests.record_peer_digest(NodeId(2), LogIndex(9), vote(9), true);
+        digests.record_peer_digest(NodeId(2), LogIndex(7), vote(7), true);
         assert_eq!(digests.take_due_digests(), []);
     }
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
         let (agreed, index) = (LogIndex(agreed), LogIndex(index));
-        Some(HealthWarning::ReplicasDiffer { agreed, index })
+        Some(HealthWarning::ReplicasDiffer {
+            agreed,
+            index,
+            is_in_minority: false,
+        })
     }
 
     #[test]
@@ -395,13 +463,23 @@ mod tests {
     fn divergence_is_detected_at_a_later_entry_if_digests_are_missing() {
         let mut digests = node_digests(1, 9, u128::from);
         let voters = [1, 2, 3].map(NodeId).into();
-        digests.record_peer_digest(NodeId(2), LogIndex(8), 1000, true);
+        digests.record_peer_digest(NodeId(2), LogIndex(8), vote(1000), true);
         digests.take_due_digests();
-        assert_eq!(digests.check_divergence(&voters, Instant::now()), Ok(()));
+        assert_eq!(
+            digests
+                .check_divergence(&voters, false, Instant::now())
+                .map(drop),
+            Ok(())
+        );
         assert!(digests.disagreement.differ_since.is_some());
         digests.next_announcement();
-        digests.record_peer_digest(NodeId(3), LogIndex(9), 9, false);
-        assert_eq!(digests.check_divergence(&voters, Instant::now()), Ok(()));
+        digests.record_peer_digest(NodeId(3), LogIndex(9), vote(9), false);
+        assert_eq!(
+            digests
+                .check_divergence(&voters, false, Instant::now())
+                .map(drop),
+            Ok(())
+        );
         assert!(digests.disagreement.differ_since.is_none());
     }
 
@@ -414,7 +492,8 @@ mod tests {
         for (node, id) in nodes.iter_mut().zip(1..) {
             let expected = if id > 3 { DIVERGED_FAILURE } else { Ok(()) };
             assert_eq!(
-                node.check_divergence(&voters, Instant::now()),
+                node.check_divergence(&voters, false, Instant::now())
+                    .map(drop),
                 expected,
                 "node {id}"
             );
@@ -424,7 +503,7 @@ mod tests {
     #[test]
     fn a_node_that_is_behind_answers_when_it_has_caught_up() {
         let mut late = node_digests(2, 5, u128::from);
-        late.record_peer_digest(NodeId(1), LogIndex(7), 7, true);
+        late.record_peer_digest(NodeId(1), LogIndex(7), vote(7), true);
         assert_eq!(late.take_due_digests(), []);
         late.push(LogIndex(6), 6);
         late.push(LogIndex(7), 7);
@@ -432,11 +511,11 @@ mod tests {
         assert_eq!(late.take_due_digests(), []);
         // A restored snapshot leaves a gap, and the digests before the gap are no longer known.
         late.push(LogIndex(70_000), 1);
-        late.record_peer_digest(NodeId(1), LogIndex(69_000), 7, true);
+        late.record_peer_digest(NodeId(1), LogIndex(69_000), vote(7), true);
         assert_eq!(late.take_due_digests(), []);
         let own_digests = late.reported.len();
         for index in 0..1000 {
-            late.record_peer_digest(NodeId(3), LogIndex(80_000 + index), 0, index % 2 == 0);
+            late.record_peer_digest(NodeId(3), LogIndex(80_000 + index), vote(0), index % 2 == 0);
         }
         assert!(
             late.reported.len() <= MAX_COMPARED_ENTRIES

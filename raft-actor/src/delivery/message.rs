@@ -6,6 +6,7 @@ use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::digests::Report;
 use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
 use crate::compare::set_aside::{SetAside, SetAsideError};
@@ -66,7 +67,7 @@ pub(crate) enum Apply {
 pub(crate) struct PeerDigest {
     pub(crate) from: NodeId,
     pub(crate) index: LogIndex,
-    pub(crate) digest: u128,
+    pub(crate) report: Report,
     pub(crate) announced: bool,
     /// Limits how many digests of this peer can wait in the mailbox.
     pub(crate) _permit: OwnedSemaphorePermit,
@@ -94,8 +95,16 @@ pub(crate) enum FromDelivery {
     },
     /// The applier has reached a marker.
     Pinned(Box<PinnedState>),
-    /// The state was set aside, and includes the entries up to this index.
-    SetAside(Result<LogIndex, SetAsideError>),
+    /// The applier has passed a marker from before this start, which has this log time.
+    OldMarker(u64),
+    /// The answer to [`ToDelivery::SetAside`].
+    SetAside(Result<(), SetAsideError>),
+    /// The digest of a copy or an outvoted node at this index, and whether it is announced.
+    DigestWithoutVote(LogIndex, u128, bool),
+    /// A majority has the same digest at this index as this node, which is outvoted.
+    ResponsesAgree(LogIndex),
+    /// The digests differ at `index`, and no majority has agreed since the entry `agreed`.
+    ResponsesTied { agreed: LogIndex, index: LogIndex },
     /// The digest at this index differs from the majority's. The node's failure follows.
     Diverged(LogIndex),
     /// A transaction with several entries up to this index has failed. The node's failure follows.

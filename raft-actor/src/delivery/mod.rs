@@ -8,7 +8,7 @@ pub(crate) mod applied_log;
 mod applier;
 mod batches;
 mod cursors;
-mod digests;
+pub(crate) mod digests;
 mod handlers;
 pub(crate) mod lag;
 mod message;

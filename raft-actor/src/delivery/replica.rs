@@ -41,6 +41,10 @@ pub(crate) struct Replica {
     supported: Versions,
     upgrade_stall: Stall,
     pub(crate) notes: crate::compare::Notes,
+    /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
+    pub(super) is_halted: bool,
+    /// The last entry of the log when this process started.
+    pub(crate) last_at_start: LogId,
     /// The state machine's next deadline, as of the last call to the state machine.
     deadline_ms: Option<u64>,
     /// The log time on this node's clock when the latest read was confirmed.
@@ -74,6 +78,8 @@ impl Replica {
             ledger: Ledger::new(),
             upgrade_stall: Stall::NotStalled,
             notes: Default::default(),
+            is_halted: false,
+            last_at_start: LogId::ZERO,
             deadline_ms: None,
             clock_ms: 0,
         }
@@ -150,13 +156,28 @@ impl Replica {
     /// # Errors
     /// Returns the reason why the snapshot cannot be restored. In that case, the state may be incomplete.
     pub(crate) fn restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
+        self.retrying_restore(|replica| replica.try_restore(snapshots, last))
+    }
+
+    /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots.
+    fn retrying_restore(
+        &mut self,
+        restore: impl Fn(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
         let kept_snapshots = codec::retains_whole_snapshots();
-        stack::with_large_stack(|| match self.try_restore(snapshots, last) {
-            Err(_) if codec::retains_whole_snapshots() != kept_snapshots => {
-                self.try_restore(snapshots, last)
-            }
+        stack::with_large_stack(|| match restore(self) {
+            Err(_) if codec::retains_whole_snapshots() != kept_snapshots => restore(self),
             restored => restored,
         })
+    }
+
+    fn restore_machine(&mut self, from: &mut dyn std::io::Read) -> Result<(), String> {
+        // Set the state machine's version both before and after restoring: it may be needed to decode the state, and
+        // restoring may overwrite it.
+        self.notify_version()?;
+        let restored = self.call_machine(|machine| machine.restore(from))?;
+        restored.transpose().map_err(|error| error.to_string())?;
+        self.notify_version()
     }
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
@@ -190,12 +211,7 @@ impl Replica {
             return Ok(());
         }
         if let Some(mut reading) = opened.machine_reader {
-            // Set the state machine's version both before and after restoring: it may be needed to decode the state,
-            // and restoring may overwrite it.
-            self.notify_version()?;
-            let restored = self.call_machine(|machine| machine.restore(&mut reading))?;
-            restored.transpose().map_err(|error| error.to_string())?;
-            self.notify_version()?;
+            self.restore_machine(&mut reading)?;
         }
         if self.journal.is_some() {
             return self.adopt_restored_database();
@@ -218,6 +234,8 @@ impl Replica {
             timer_due_ms: self.timer_due_ms(),
             supported: self.supported,
             is_waiting_for_upgrade: self.is_waiting_for_upgrade(),
+            is_outvoted: self.is_outvoted(),
+            is_halted: self.is_halted,
         }
     }
 
@@ -245,7 +263,7 @@ impl Replica {
     /// Whether the state machine reflects all applied entries, which is not the case if its state could not be
     /// restored or is outvoted. Reads are allowed only if it does.
     pub(crate) fn has_current_state(&self) -> bool {
-        self.upgrade_stall != Stall::StateNotRestored && !self.notes.is_outvoted
+        self.upgrade_stall != Stall::StateNotRestored && !self.is_outvoted()
     }
 
     /// Whether applying has stopped until the application is upgraded.

@@ -275,7 +275,7 @@ impl Subscription {
                 // In each case, the code below waits until the subscriber has handled the last batch.
                 tokio::select! {
                     biased;
-                    _ = self.progress.wait_for(|progress| progress.index >= next) => {}
+                    _ = self.progress.wait_for(|progress| progress.deliverable() >= next) => {}
                     () = &mut idle_check => {}
                     () = self.end_signal.new_waiter.notified() => {}
                 }
@@ -286,7 +286,9 @@ impl Subscription {
             }
             self.mark_handled(last);
         }
-        let more = self.progress.wait_for(|progress| progress.index >= next);
+        let more = self
+            .progress
+            .wait_for(|progress| progress.deliverable() >= next);
         more.await.map_err(|_| SubscriptionEnd::NodeEnded)?;
         if let Some(request) = self.first_request_signal.take()
             && self.log.has_many_subscriptions()
@@ -301,7 +303,10 @@ impl Subscription {
             () = yield_now() => {}
             _ = self.progress.changed() => {}
         }
-        let through = self.progress.borrow().index;
+        let through = self.progress.borrow().deliverable();
+        if through < next {
+            return Ok(()); // The node was outvoted in the meantime.
+        }
         match self.read_batch(through).await? {
             NextBatch::Entries(batch) => {
                 let batch = batch.ok_or(SubscriptionEnd::NodeEnded)?;

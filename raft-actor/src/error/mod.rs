@@ -519,12 +519,12 @@ pub enum NodeFailure {
         message: String,
     },
     /// The state of this node differs from that of a majority. Either its state machine depends on something other than
-    /// the log, or its memory or disk is faulty. After a restart, the node is
-    /// [outvoted](crate::HealthWarning::Outvoted), and rebuilds its state.
+    /// the log, or its memory or disk is faulty, or the nodes run different programs. The majority can be
+    /// wrong. After a restart, the node keeps its state, and is [outvoted](crate::HealthWarning::Outvoted).
     #[error(
         "diverged: at entry {index}, the state of this node has digest {own:032x}, but that of a majority has \
-         {majority:032x}. Keep its data folder, and start it again: it then sets its state aside, and receives the \
-         leader's state"
+         {majority:032x}. The majority can be wrong, so keep this node's data folder, start it again, and run \
+         `raftctl compare`"
     )]
     Diverged {
         /// The log index at which the states were compared.

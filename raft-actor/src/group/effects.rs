@@ -16,6 +16,7 @@ use raft_net::Frame;
 use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
+use crate::delivery::digests::Report;
 use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, WakeReason};
@@ -159,7 +160,15 @@ impl<P: Ports> Group<P> {
                 index,
                 digest,
                 announced,
-            } => self.forward_digest(from, index, digest, announced),
+            } => self.forward_digest(
+                from,
+                index,
+                Report {
+                    digest,
+                    is_vote: true,
+                },
+                announced,
+            ),
             Frame::Manage { request, data } => self.handle_manage(from, request, &data),
             Frame::Managed { request, data } => self.handle_managed(from, request, &data),
         }
@@ -168,7 +177,13 @@ impl<P: Ports> Group<P> {
     /// Passes the digest of a peer's state to the applier. An announced digest asks all nodes for their own digests, so
     /// only the leader may send one. If too many digests are queued, this one is dropped, and a later one takes its
     /// place.
-    fn forward_digest(&mut self, from: NodeId, index: LogIndex, digest: u128, announced: bool) {
+    pub(crate) fn forward_digest(
+        &mut self,
+        from: NodeId,
+        index: LogIndex,
+        report: Report,
+        announced: bool,
+    ) {
         if (!announced || self.view.leader() == Some(from))
             && !self.ignores_digests()
             && let Some(peer) = self.view.peers.get(&from)
@@ -177,7 +192,7 @@ impl<P: Ports> Group<P> {
             self.ports.deliver(ToDelivery::Digest(PeerDigest {
                 from,
                 index,
-                digest,
+                report,
                 announced,
                 _permit: permit,
             }));

@@ -119,14 +119,7 @@ impl<P: Ports> Group<P> {
                 self.handle_peer_event(event);
                 self.disconnect_old_peers();
             }
-            Event::SnapshotArrived(arrived, reply) => {
-                let from = arrived.from;
-                let is_used = self.on_snapshot_arrived(arrived);
-                if is_used {
-                    self.record_snapshot_installed(from);
-                }
-                reply.send(is_used);
-            }
+            Event::SnapshotArrived(arrived, reply) => self.on_snapshot_arrived(arrived, reply),
             Event::SnapshotSent(sent) => self.on_snapshot_sent(sent),
             Event::SnapshotNotSent(to) => self.end_transfer(to, false),
             Event::InquiryReceived(inquiry) => self.handle_inquiry(inquiry),
@@ -212,7 +205,7 @@ impl<P: Ports> Group<P> {
     }
 
     fn handle_start(&mut self) {
-        self.publish_notes();
+        self.adopt_notes();
         self.start_connecting();
         self.form_cluster();
         self.campaign_if_only_voter();
@@ -276,6 +269,12 @@ impl<P: Ports> Group<P> {
                 }
             }
             FromDelivery::Pinned(state) => self.on_state_pinned(*state),
+            FromDelivery::OldMarker(log_time_ms) => self.comparer.record_marker_time(log_time_ms),
+            FromDelivery::DigestWithoutVote(index, digest, announced) => {
+                self.send_digest_without_vote(index, digest, announced)
+            }
+            FromDelivery::ResponsesAgree(index) => self.on_responses_agree(index),
+            FromDelivery::ResponsesTied { agreed, index } => self.on_responses_tied(agreed, index),
             FromDelivery::SetAside(result) => self.on_state_set_aside(result),
             FromDelivery::Diverged(index) => {
                 self.become_outvoted(index, "its responses differ from the majority's")

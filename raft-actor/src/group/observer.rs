@@ -303,7 +303,7 @@ impl<P: Ports> Group<P> {
             .update_space(space.map(|(space, _)| space));
         let warnings = [
             lock_warning,
-            self.comparer.warning(),
+            self.comparison_warning(),
             self.healing.warning,
             self.search.warning(),
             self.upgrade_warning(),

@@ -166,7 +166,12 @@ impl<L: Link> RecoveredGroup<L> {
         let (notes, cursors) = cursors
             .into_iter()
             .partition(|(name, _)| name.starts_with(raft_storage::notes::PREFIX));
-        replica.notes = Notes::of(&notes);
+        (replica.notes, replica.last_at_start) = (Notes::of(&notes), recovered.last);
+        let applied = replica.apply_through_difference(store.reader().as_ref());
+        applied.map_err(|message| NodeFailure::StateMachine {
+            index: replica.last_applied().index,
+            message,
+        })?;
         describe_only_member(id, &config, identity.known.as_mut(), &mut recovered);
         let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
         recovered.applied = replica.last_applied().index;

@@ -127,7 +127,10 @@ impl<P: Ports> Group<P> {
         let filter = SnapshotFilter {
             term: raft.term(),
             leader: raft.leader(),
-            commit_index: self.wanted_snapshot().unwrap_or(raft.commit()),
+            commit_index: self
+                .wanted_snapshot()
+                .map_or(raft.commit(), |it| it.min(raft.commit())),
+            refusal: self.snapshot_refusal(),
             cluster: self.view.cluster,
             refused_snapshot: None,
         };

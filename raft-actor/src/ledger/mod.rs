@@ -60,6 +60,21 @@ pub(crate) struct ApplyProgress {
     pub(crate) supported: Versions,
     /// Whether applying has stopped because the application is too old for the state or for the next entry.
     pub(crate) is_waiting_for_upgrade: bool,
+    /// Whether the state may be wrong. Subscribers then receive nothing.
+    pub(crate) is_outvoted: bool,
+    /// Whether applying has stopped until a snapshot replaces the state. The node then also counts as outvoted.
+    pub(crate) is_halted: bool,
+}
+
+impl ApplyProgress {
+    /// The last entry that subscribers may receive.
+    pub(crate) fn deliverable(&self) -> LogIndex {
+        if self.is_outvoted {
+            LogIndex::ZERO
+        } else {
+            self.index
+        }
+    }
 }
 
 /// What to do with a committed entry.

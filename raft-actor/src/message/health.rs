@@ -150,15 +150,16 @@ pub struct GetHealthWarnings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HealthWarning {
-    /// The states or the responses of the replicas differ, and no majority agrees. Reads can return different results
-    /// on different nodes. [`Raft::compare`](crate::Raft::compare) names the parts that differ, and
-    /// [`Raft::trust`](crate::Raft::trust) ends the tie.
+    /// The states or the responses of the replicas differ. Reads can return different results on different nodes.
+    /// [`Raft::compare`](crate::Raft::compare) names the parts that differ. The warning ends when the replicas are equal
+    /// again, for example after [`Raft::trust`](crate::Raft::trust).
     ///
     /// The usual causes are an edited database, and a [`StateMachine`](crate::StateMachine) that depends on the
     /// iteration order of a `HashMap`, the time or random numbers.
     #[error(
-        "the replicas differ, and no majority agrees: the first difference is between entries {} and {index}. Replace no \
-         node, and run `raftctl compare`",
+        "the replicas differ{}: the first difference is between entries {} and {index}. Replace no node, and run \
+         `raftctl compare`",
+        if *is_in_minority { ", and this node is in the minority" } else { "" },
         agreed.next()
     )]
     #[non_exhaustive]
@@ -166,8 +167,10 @@ pub enum HealthWarning {
         /// The index of the last log entry at which a majority agreed, or 0 if there was none since this node was
         /// started.
         agreed: LogIndex,
-        /// The index of the first log entry at which a difference was found.
+        /// The index of a log entry at which a difference was found.
         index: LogIndex,
+        /// Whether a majority of the voters agrees on another state than this node's. The majority can be wrong.
+        is_in_minority: bool,
     },
     /// Some of the addresses in [`Config::cluster`](crate::Config::cluster) or [`Config::join`](crate::Config::join)
     /// belong to another cluster. The node logs these addresses.
@@ -265,12 +268,16 @@ pub enum HealthWarning {
     )]
     #[non_exhaustive]
     ProgramTooOld,
-    /// This node's state differs from that of a majority, or from a [trusted](crate::Raft::trust) node. The node keeps
-    /// voting and storing entries, but applies none, answers no reads, and is not ready. It saves its state in
-    /// `set-aside` in its data folder, and then receives the leader's state.
+    /// This node's responses differ from those of a majority, or its state differs from a [trusted](crate::Raft::trust)
+    /// node. The node keeps voting and storing entries, but answers no reads, delivers nothing, does not compact its log,
+    /// and is not ready. It serves again when a majority has the same responses, or after an operator has trusted a node.
     #[error("this node does not serve, because its state was outvoted at entry {index}. {}", match .is_rebuilding {
-        true => "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot",
-        false => "It cannot set its state aside, usually because it has rebuilt itself before. Its log says what to do",
+        true => "It rebuilds its state as soon as a leader with an undisputed state sends a snapshot".to_owned(),
+        false => format!(
+            "It keeps that state, and does not compact its log, which has grown by {} KiB. The majority can be wrong, so \
+             replace no node, and run `raftctl compare`",
+            log_bytes.div_ceil(1024)
+        ),
     })]
     #[non_exhaustive]
     Outvoted {
@@ -278,11 +285,13 @@ pub enum HealthWarning {
         index: LogIndex,
         /// `false` if the node waits for an operator.
         is_rebuilding: bool,
+        /// By how many bytes the log has grown since the node's last snapshot.
+        log_bytes: u64,
     },
     /// The data folder contains a state that was set aside. Only [reports](crate::Raft::report) have this warning.
     #[error(
         "this node's state has differed from the others, and was saved in `set-aside` in its data folder. Find the \
-         cause, and then move that folder away, so that the node can rebuild itself again"
+         cause, and then move that folder away"
     )]
     #[non_exhaustive]
     StateSetAside,

@@ -186,9 +186,9 @@ metrics! {
         "messages to the peer that were not sent, by reason: full, not_connected, too_large, lost; the protocol \
          resends them if necessary";
     "raft_replicas_differ": Gauge, Count, [],
-        "1 if the replicas have computed different responses or states and no majority agrees, else 0";
+        "1 if the replicas have computed different responses or states, else 0";
     "raft_outvoted": Gauge, Count, [],
-        "1 while the node does not serve because its state differs from the majority's, else 0";
+        "1 while the node does not serve because its state differs from the others' or is being rebuilt, else 0";
     "raft_last_agreement_timestamp_seconds": Gauge, Seconds, [],
         "Unix time of the last comparison in which all voters agreed; until then 0, or -1 if none is scheduled";
     "raft_tls_certificate_expiry_timestamp_seconds": Gauge, Seconds, [],

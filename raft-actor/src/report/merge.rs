@@ -173,6 +173,7 @@ impl<P: Ports> Group<P> {
                     None => id == status.id && self.is_damaged(),
                 },
                 is_outvoted: self.is_outvoted(id),
+                is_in_minority: self.is_in_minority(id),
                 is_too_old: versions.is_some_and(|it| {
                     !it.supports(progress.versions)
                         || progress.is_waiting_for_upgrade && progress.supported.supports(it)

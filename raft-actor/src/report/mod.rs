@@ -109,10 +109,12 @@ pub struct MemberReport {
     /// Whether the member's log, snapshot or database has damage that is not repaired. A damaged member can still be
     /// healthy.
     pub is_damaged: bool,
-    /// Whether the member's program is too old for the versions that the cluster uses, so that it applies nothing.
+    /// Whether the member's program is too old for the versions that the cluster uses, so that it does not serve.
     pub is_too_old: bool,
     /// Whether the member is [outvoted](crate::HealthWarning::Outvoted), so that it applies nothing.
     pub is_outvoted: bool,
+    /// Whether a comparison has found that a majority of the voters has another state than the member.
+    pub is_in_minority: bool,
     /// How long the member has been unreachable. The time before the start of the observing node does not count.
     pub unreachable_for: Option<Duration>,
     /// The number of entries that the member has not acknowledged or, if it applies them too slowly, not applied.

@@ -14,7 +14,7 @@
 use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
-use raft_core::{NodeId, PreVote, Raft, Term};
+use raft_core::{LogIndex, NodeId, PreVote, Raft, Term};
 use raft_net::Frame;
 
 use crate::config::TICK;
@@ -197,10 +197,13 @@ impl<P: Ports> Group<P> {
             (state.stalled_since, state.successor_ready_since) = (None, None);
             return;
         };
-        // In an idle cluster, no voter can get ahead of a leader that is outvoted, or blocked in a read.
-        let index = match view.is_applier_blocked() || view.serving.is_outvoted {
-            true => progress.index.next().min(raft.commit()),
-            false => progress.index.next(),
+        let index = if view.serving.is_outvoted {
+            LogIndex::ZERO
+        } else if view.is_applier_blocked() {
+            // In an idle cluster, no voter can get ahead of a leader that is blocked in a read.
+            progress.index.next().min(raft.commit())
+        } else {
+            progress.index.next()
         };
         let (since, is_logged) = state.stalled_since.get_or_insert((now, false));
         if now >= *since + view.max_lag() / 2 && !std::mem::replace(is_logged, true) {

@@ -186,7 +186,7 @@ impl Standstill {
 #[derive(Default)]
 pub(crate) struct Serving {
     pub(crate) progress: ApplyProgress,
-    /// Whether this node's state was [found wrong](crate::compare), and has not been replaced yet.
+    /// Whether this node's state is [outvoted](crate::compare), or can apply nothing more.
     pub(crate) is_outvoted: bool,
     /// The last entry that was in the log when this process started and has not been truncated since.
     pub(crate) last_at_start: LogIndex,

@@ -37,6 +37,8 @@ pub(crate) enum Reason {
     SnapshotFailed,
     #[error("a follower needs damaged entries")]
     DamagedEntries,
+    #[error("this node's state differs from the majority's")]
+    InMinority,
     #[error("this node's disk is slow")]
     SlowDisk,
     #[error("that node has a higher priority")]
@@ -72,9 +74,19 @@ impl<L: Link> GroupView<L> {
         best.map(|peer| peer.id)
     }
 
-    /// Whether a peer could send every follower the entries or the snapshot that the follower lacks.
+    /// Whether a peer could send every follower the entries or the snapshot that the follower lacks, with the state of
+    /// the majority.
     fn can_update_followers(&self, id: NodeId) -> bool {
         !self.peer_reports(id, |it| it.is_damaged || it.has_failed_snapshot)
+            && !self.is_in_minority(id)
+    }
+
+    fn is_in_minority(&self, id: NodeId) -> bool {
+        let status = self
+            .peers
+            .get(&id)
+            .and_then(|peer| peer.record.replica.as_ref());
+        status.is_some_and(|it| it.is_in_minority)
     }
 
     fn peer_reports(&self, id: NodeId, condition: impl Fn(&StatusReport) -> bool) -> bool {
@@ -112,6 +124,7 @@ impl<P: Ports> Group<P> {
             Reason::DamagedEntries => {
                 !view.peer_reports(id, |it| it.is_damaged && it.has_failed_snapshot)
             }
+            Reason::InMinority => !view.is_in_minority(id),
             Reason::SlowDisk => {
                 priority(id) >= priority(view.id) && !view.has_slow_disk(id) && would_stay(id)
             }

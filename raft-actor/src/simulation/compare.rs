@@ -6,7 +6,7 @@ use tokio::sync::oneshot::Receiver;
 
 use super::Node;
 use crate::group::event::Event;
-use crate::{Compare, CompareError, Comparison, HealthWarning};
+use crate::{Compare, CompareError, Comparison, HealthWarning, LogIndex};
 
 impl Node {
     /// Compares the replicas.
@@ -32,18 +32,37 @@ impl Node {
     #[must_use]
     pub fn difference(&self) -> Option<HealthWarning> {
         self.group
-            .comparer
-            .warning()
+            .comparison_warning()
             .or(self.applier.digests.warning())
     }
 
     /// Whether the state came from another node, and no comparison has confirmed it.
     #[must_use]
     pub fn is_copy(&self) -> bool {
-        self.group
-            .comparer
-            .note(raft_storage::notes::COPY)
-            .is_some()
+        self.copied_at().is_some()
+    }
+
+    /// The last entry of the snapshot that has made this node a copy.
+    #[must_use]
+    pub fn copied_at(&self) -> Option<LogIndex> {
+        self.group.comparer.note(raft_storage::notes::COPY)
+    }
+
+    /// Whether the node has stored that the replicas differ, or is about to.
+    #[must_use]
+    pub fn has_noted_difference(&self) -> bool {
+        self.group.comparer.notes().differs_at.is_some()
+    }
+
+    /// The last entry that the state machine has applied.
+    #[must_use]
+    pub fn applied_index(&self) -> LogIndex {
+        self.applier.replica().last_applied().index
+    }
+
+    /// Returns the states that this process has set aside since the last call.
+    pub fn take_states_set_aside(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.applier.ports_mut().states_set_aside)
     }
 
     /// Looks at the state machine, even if the node answers no reads. Returns `None` unless it has the type `S`.

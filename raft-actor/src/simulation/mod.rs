@@ -185,6 +185,8 @@ pub enum Bug {
     BacklogIsLag,
     /// A database ignores `sync`. This bug is in the state machine, so it changes nothing in the node.
     IgnoredSync,
+    /// A node replaces a disputed state without setting it aside.
+    DiscardedState,
 }
 
 /// A simulated node. See the [module documentation](self).

@@ -12,6 +12,7 @@ use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
+use crate::compare::set_aside::{SavedState, SetAside};
 use crate::delivery::lag::Backlog;
 use crate::delivery::subscription::SubscriptionLog;
 use crate::delivery::{ApplierPorts, FromDelivery};
@@ -187,8 +188,10 @@ impl Ports for SimPorts {
 
     fn deliver(&mut self, mut message: ToDelivery<SimLink>) {
         match (self.injected_bug, &mut message) {
-            // A simulated node has no data folder, but must rebuild itself as if it had one.
-            (_, ToDelivery::SetAside(request)) => request.is_required = true,
+            (Some(Bug::DiscardedState), ToDelivery::SetAside(_)) => {
+                let saved = FromDelivery::SetAside(Ok(()));
+                return self.queues.push_event(Event::FromApplier(saved));
+            }
             (Some(Bug::EarlyRead), ToDelivery::Reads(reads)) => reads.index = LogIndex::ZERO,
             (Some(Bug::LateRead), ToDelivery::Reads(reads)) => reads.until = None,
             (Some(Bug::LostAnswer), ToDelivery::LeadershipChanged { is_leader: false }) => {
@@ -260,6 +263,8 @@ pub(crate) struct SimApplierPorts {
     pub(super) busy_until: Option<Instant>,
     /// The applier's effects that other threads and nodes see only once the applier is no longer busy.
     deferred_effects: Vec<DeferredEffect>,
+    /// Takes the place of the folder `set-aside`.
+    pub(super) states_set_aside: Vec<Vec<u8>>,
 }
 
 enum DeferredEffect {
@@ -280,6 +285,7 @@ impl SimApplierPorts {
             is_deadline_check_due: false,
             busy_until: None,
             deferred_effects: Vec::new(),
+            states_set_aside: Vec::new(),
         }
     }
 
@@ -357,6 +363,20 @@ impl ApplierPorts for SimApplierPorts {
 
     fn log(&self) -> &SubscriptionLog {
         &self.subscribers.log
+    }
+
+    fn set_aside(
+        &mut self,
+        _: &SetAside,
+        _: LogIndex,
+        state: SavedState<'_>,
+    ) -> std::io::Result<()> {
+        let mut bytes = Vec::new();
+        if let SavedState::Snapshot(write) = state {
+            write(&mut bytes)?;
+        }
+        self.states_set_aside.push(bytes);
+        Ok(())
     }
 
     fn publish(&mut self, progress: ApplyProgress) {

@@ -355,6 +355,8 @@ pub(crate) struct SnapshotFilter {
     /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::compare), this index can
     /// be lower than Raft's commit index.
     pub(crate) commit_index: LogIndex,
+    /// Why the node accepts no snapshot at all.
+    pub(crate) refusal: Option<&'static str>,
     pub(crate) cluster: Option<ClusterId>,
     /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its
     /// next event, the node checks that its log contains the same entry.
@@ -387,7 +389,7 @@ impl SnapshotFilter {
                 "this node does not need it, because its log is committed up to entry {commit}"
             ));
         }
-        Ok(())
+        self.refusal.map_or(Ok(()), |why| Err(why.to_owned()))
     }
 }
 
@@ -472,6 +474,7 @@ mod tests {
             term: Term(3),
             leader: Some(NodeId(2)),
             commit_index: LogIndex(100),
+            refusal: None,
             refused_snapshot: None,
             cluster: None,
         };

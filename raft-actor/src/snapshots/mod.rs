@@ -83,7 +83,7 @@ pub(crate) struct SnapshotSchedule {
     threshold_share: u64,
     /// Set if the node has no state machine and keeps its log at a configured length.
     retention: Option<Retention>,
-    is_on_disk: bool,
+    pub(crate) is_on_disk: bool,
     checkpoints: Checkpoints,
     /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
     snapshot_index: LogIndex,
@@ -148,7 +148,7 @@ impl SnapshotSchedule {
     }
 
     /// By how many bytes the log has grown since the snapshot.
-    fn growth_bytes(&self, applied_bytes: u64) -> u64 {
+    pub(crate) fn growth_bytes(&self, applied_bytes: u64) -> u64 {
         applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
     }
 
@@ -447,7 +447,8 @@ impl<P: Ports> Group<P> {
         let Some(raft) = self.view.raft() else { return };
         let is_used = raft.snapshot().is_some_and(|latest| latest.last == last)
             || matches!(self.snapshots.stage, SnapshotStage::Writing(at) | SnapshotStage::Recording(at) if at == last)
-            || self.snapshots.is_recording(last);
+            || self.snapshots.is_recording(last)
+            || self.is_preparing_for(last);
         if !is_used {
             self.ports.start(Task::RemoveSnapshot(last));
         }

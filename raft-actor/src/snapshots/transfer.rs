@@ -9,6 +9,7 @@ use super::file::SnapshotKind;
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task};
+use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::view::Link;
 
@@ -105,33 +106,39 @@ impl<P: Ports> Group<P> {
         latest.is_some_and(|latest| latest.last.index > self.ports.applied().index)
     }
 
-    /// Handles a snapshot that has been received into its own file. Returns whether this node uses it.
-    pub(crate) fn on_snapshot_arrived(&mut self, arrived: SnapshotArrived) -> bool {
-        let SnapshotArrived {
-            from,
-            starts,
-            message,
-        } = arrived;
-        let last = message.snapshot.last;
-        let mut wanted = false;
-        let is_ready =
-            self.disk_loss_check.is_finished(self.view.now.instant) && !self.is_restoring();
-        if self.ports.record_disk_claim(from, starts, None)
-            && is_ready
-            && self.prepare_for_snapshot()
-        {
-            if !self.record_snapshot_for_rebuild(last) {
-                self.step(Input::SnapshotReceived { from, message });
-            }
-            wanted = self.snapshots.is_recording(last);
+    fn accepts_snapshot(&mut self, arrived: &SnapshotArrived) -> bool {
+        self.ports
+            .record_disk_claim(arrived.from, arrived.starts, None)
+            && self.disk_loss_check.is_finished(self.view.now.instant)
+            && !self.is_restoring()
+            && self.snapshot_refusal().is_none()
+    }
+
+    /// Handles a snapshot that has been received into its own file. The reply says whether this node uses it.
+    pub(crate) fn on_snapshot_arrived(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
+        match self.is_state_disputed() && self.accepts_snapshot(&arrived) {
+            true => self.prepare_for_snapshot(arrived, reply),
+            false => self.install_snapshot(arrived, reply),
         }
-        if wanted {
+    }
+
+    /// Replaces the state with a received snapshot, or removes the snapshot if this node does not accept it.
+    pub(crate) fn install_snapshot(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
+        let is_accepted = self.accepts_snapshot(&arrived);
+        let SnapshotArrived { from, message, .. } = arrived;
+        let last = message.snapshot.last;
+        if is_accepted && !self.record_snapshot_for_rebuild(last) {
+            self.step(Input::SnapshotReceived { from, message });
+        }
+        let is_used = is_accepted && self.snapshots.is_recording(last);
+        if is_used {
             self.become_copy(last.index);
             self.observer.snapshot(SnapshotEvent::Received);
             tracing::info!(peer = %from, %last, "installing a snapshot from node {from}");
+            self.record_snapshot_installed(from);
         } else {
             self.remove_if_unused(last);
         }
-        wanted
+        reply.send(is_used);
     }
 }

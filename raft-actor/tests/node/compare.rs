@@ -1,161 +1,20 @@
-//! Comparing the replicas, and what the nodes do when they differ.
+//! Comparing the replicas, and what the nodes do when their fingerprints differ.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_actor::{
-    ApplyError, BytesStateMachine, Compare, CompareError, Comparison, Consistency, EntryContext,
-    Fatal, FingerprintWriter, GetHealth, GetHealthWarnings, HealthWarning, NodeFailure, NodeId,
-    Propose, Read, ReadError, Shutdown, SimpleStateMachine, SnapshotWriter, TakeSnapshot, Verdict,
-    WaitForEnd,
+    ApplyError, Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth,
+    GetHealthWarnings, HealthWarning, NodeFailure, NodeId, Propose, SimpleStateMachine,
+    TakeSnapshot, Verdict, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use crate::support::{
-    Cluster, MANUAL_SNAPSHOTS, Node, Requests, STEADY, election_timeout, in_time, wait_for,
-    wait_until,
-};
-
-/// A sum that is not deterministic: each node adds its own byte of the command. An empty command returns the sum.
-#[derive(Default)]
-struct Sum {
-    id: u64,
-    value: u8,
-    fingerprint: Option<fn() -> Result<FingerprintWriter, Fatal>>,
-}
-
-impl Sum {
-    fn new(id: u64) -> Self {
-        Self {
-            id,
-            ..Self::default()
-        }
-    }
-}
-
-impl BytesStateMachine for Sum {
-    fn apply(&mut self, _: EntryContext, command: &Bytes) -> Result<Bytes, ApplyError> {
-        self.value += command.get(self.id as usize - 1).unwrap_or(&0);
-        Ok(command
-            .is_empty()
-            .then_some(self.value)
-            .into_iter()
-            .collect())
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let value = self.value;
-        Box::new(move |to| to.write_all(&[value]))
-    }
-
-    fn restore(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
-        from.read_exact(std::slice::from_mut(&mut self.value))
-    }
-
-    fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        let value = self.value;
-        match self.fingerprint {
-            Some(faulty) => faulty().map(Some),
-            None => Ok(Some(Box::new(move |to| to.add("sum", &[value])))),
-        }
-    }
-}
-
-fn sums(size: u64) -> Cluster {
-    Cluster::new(size)
-        .machine(Sum::new)
-        .configure(election_timeout(STEADY))
-}
-
-/// Starts three nodes with data folders, which they need to set their states aside.
-async fn start_in(folder: &TempDir) -> Cluster {
-    let mut cluster = sums(3).configure(|config| config.snapshots(MANUAL_SNAPSHOTS));
-    for id in cluster.ids() {
-        cluster.reconfigure(id, |config| {
-            config.data_dir(folder.path().join(id.to_string()))
-        });
-    }
-    cluster.start_stable(STEADY).await
-}
-
-/// Returns the sums that node `id` has set aside.
-fn set_aside(folder: &TempDir, id: u64) -> Vec<u8> {
-    let files = folder.path().join(format!("{id}/set-aside")).read_dir();
-    files
-        .into_iter()
-        .flatten()
-        .flat_map(|file| std::fs::read(file.unwrap().path()).unwrap())
-        .collect()
-}
-
-async fn add(node: &Node, amounts: &'static [u8]) {
-    node.commit(Propose::new(amounts)).await;
-}
-
-async fn sum(node: &Node) -> u8 {
-    node.ask_ok(Read::new(|sum: &Sum| sum.value)).await.value
-}
-
-/// Compares until the verdict is `wanted`. On a busy machine, a comparison can miss a node.
-async fn compare_until(node: &Node, wanted: Verdict) -> Comparison {
-    wait_for(&format!("{wanted:?}"), async || {
-        Some(node.ask_ok(Compare::default()).await).filter(|it| it.verdict == wanted)
-    })
-    .await
-}
-
-async fn wait_for_tie(node: &Node) {
-    let is_tie = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { .. });
-    wait_until("a tie", async || {
-        node.ask(GetHealthWarnings).await.iter().any(is_tie)
-    })
-    .await;
-}
-
-/// Waits until the node is outvoted, and cannot rebuild itself.
-async fn wait_for_stall(node: &Node) {
-    let is_stall = |it: &_| {
-        matches!(
-            it,
-            HealthWarning::Outvoted {
-                is_rebuilding: false,
-                ..
-            }
-        )
-    };
-    wait_until("a stall", async || {
-        node.ask(GetHealthWarnings).await.iter().any(is_stall)
-    })
-    .await;
-}
-
-async fn trust(node: &Node, id: u64) {
-    wait_until("the decision", async || {
-        node.ask(Compare::trusting(NodeId(id))).await.is_ok()
-    })
-    .await;
-}
-
-async fn assert_all_reach(cluster: &Cluster, value: u8) {
-    compare_until(&cluster[1], Verdict::Equal).await;
-    let is_difference = |it: &_| {
-        matches!(
-            it,
-            HealthWarning::Outvoted { .. } | HealthWarning::ReplicasDiffer { .. }
-        )
-    };
-    for node in cluster.nodes() {
-        assert_eq!(sum(node).await, value);
-        wait_until("no warning", async || {
-            !node.ask(GetHealthWarnings).await.iter().any(is_difference)
-        })
-        .await;
-    }
-}
+use crate::support::sums::*;
+use crate::support::{Requests, STEADY, in_time, wait_until};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Unordered {
@@ -192,52 +51,6 @@ async fn states_with_hash_maps_hash_sets_and_nan_are_equal() {
     cluster.shut_down().await;
 }
 
-/// Returns an idle cluster in which node 3 has diverged and was restarted. Its sum is 9, and that of the others is 1.
-async fn cluster_with_diverged_node() -> Cluster {
-    let mut cluster = sums(3).start_stable(STEADY).await;
-    cluster[3].stop().await;
-    add(&cluster[1], &[1, 1, 9]).await;
-    add(&cluster[1], &[]).await;
-    // After this, the leader has announced its last digest.
-    compare_until(&cluster[1], Verdict::Incomplete).await;
-    cluster.spawn(3);
-    let ended = in_time(cluster[3].ask(WaitForEnd)).await;
-    assert!(
-        matches!(ended, Err(NodeFailure::Diverged { .. })),
-        "{ended:?}"
-    );
-    cluster[3].ask(Shutdown).await.unwrap_err();
-    cluster.spawn(3);
-    cluster
-}
-
-#[actix::test]
-async fn a_diverged_node_is_noticed_in_an_idle_cluster_and_serves_nothing_after_a_restart() {
-    let cluster = cluster_with_diverged_node().await;
-    for consistency in [Consistency::Stale, Consistency::Linearizable] {
-        let read = Read::new(|sum: &Sum| sum.value).consistency(consistency);
-        let read = cluster[3]
-            .ask(read.timeout(Duration::from_millis(500)))
-            .await;
-        assert!(matches!(read, Err(ReadError::TimedOut { .. })), "{read:?}");
-    }
-    wait_for_stall(&cluster[3]).await;
-    assert!(!cluster[3].ask(GetHealth).await.ready);
-    cluster[3].ask(TakeSnapshot).await.unwrap_err();
-    trust(&cluster[1], 2).await;
-    assert_all_reach(&cluster, 1).await;
-    cluster.shut_down().await;
-}
-
-#[actix::test]
-async fn an_operator_can_trust_an_outvoted_node() {
-    let cluster = cluster_with_diverged_node().await;
-    wait_for_stall(&cluster[3]).await;
-    trust(&cluster[1], 3).await;
-    assert_all_reach(&cluster, 9).await;
-    cluster.shut_down().await;
-}
-
 #[actix::test]
 async fn a_tie_survives_a_restart_and_trust_ends_it() {
     let folder = TempDir::new().unwrap();
@@ -247,7 +60,7 @@ async fn a_tie_survives_a_restart_and_trust_ends_it() {
     cluster.shut_down().await;
     // This node runs alone, so it cannot have compared again.
     cluster.spawn(3);
-    wait_for_tie(&cluster[3]).await;
+    wait_for_difference(&cluster[3]).await;
     cluster.spawn(1);
     cluster.spawn(2);
     cluster.make_leader(1).await;
@@ -265,59 +78,235 @@ async fn a_tie_survives_a_restart_and_trust_ends_it() {
 }
 
 #[actix::test]
-async fn a_tied_node_that_is_far_behind_saves_its_state_before_it_installs_a_snapshot() {
-    let folder = TempDir::new().unwrap();
-    let mut cluster = start_in(&folder).await;
-    add(&cluster[1], &[1, 2, 3]).await;
-    compare_until(&cluster[3], Verdict::Tie).await;
-    let own = cluster[3].ask_ok(TakeSnapshot).await;
-    cluster[3].stop().await;
-    // A leader keeps entries for a follower that it has heard from recently.
-    for id in [1, 2] {
-        cluster.make_leader(3 - id).await;
-        add(&cluster[id], &[0]).await;
-        sum(&cluster[id]).await;
-        cluster[id].ask_ok(TakeSnapshot).await;
+async fn a_node_that_differs_saves_its_state_before_it_installs_a_snapshot() {
+    for (amounts, verdict) in [
+        (&[1, 2, 3], Verdict::Tie),
+        (&[1, 1, 3], Verdict::MinorityDiffers),
+    ] {
+        let folder = TempDir::new().unwrap();
+        let mut cluster = start_in(&folder).await;
+        add(&cluster[1], amounts).await;
+        let found = compare_until(&cluster[3], verdict).await;
+        cluster[3].stop().await;
+        compact_without_node_3(&cluster).await;
+        // The node has no snapshot, and no leader tells it that the entries in its log are committed.
+        cluster.spawn(3);
+        cluster[3]
+            .wait_for("the snapshot", |it| it.snapshot > found.index)
+            .await;
+        assert_eq!(set_aside(&folder, 3), [3]);
+        assert_eq!(sum(&cluster[3]).await, 1);
+        cluster.shut_down().await;
     }
-    cluster.spawn(3);
-    cluster[3]
-        .wait_for("the snapshot", |it| it.snapshot > own.index)
-        .await;
-    assert_eq!(set_aside(&folder, 3), [3]);
+}
+
+#[actix::test]
+async fn a_minority_only_warns_and_hands_over_until_the_replicas_are_equal_again() {
+    let folder = TempDir::new().unwrap();
+    let cluster = start_in(&folder).await;
+    add(&cluster[2], &[9, 1, 1]).await;
+    for _ in 0..3 {
+        let found = compare_until(&cluster[2], Verdict::MinorityDiffers).await;
+        assert!(
+            found.members[0].is_in_minority && found.members[0].parts.keys().eq(["sum"]),
+            "{found:?}"
+        );
+    }
+    wait_until("another leader", async || cluster.leader().await != 1).await;
+    for (node, value) in cluster.nodes().zip([9, 1, 1]) {
+        wait_for_difference(node).await;
+        let is_expected = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { is_in_minority, .. } if *is_in_minority == (value == 9));
+        assert!(node.ask(GetHealthWarnings).await.iter().any(is_expected));
+        assert_eq!(sum(node).await, value);
+        wait_until("readiness", async || node.ask(GetHealth).await.ready).await;
+    }
+
+    // No comparison is requested after this command.
+    add(&cluster[2], &[0, 8, 8]).await;
+    for node in cluster.nodes() {
+        wait_for_agreement(node).await;
+        assert_eq!(
+            (sum(node).await, set_aside(&folder, node.id.0)),
+            (9, vec![])
+        );
+    }
     cluster.shut_down().await;
 }
 
 #[actix::test]
-async fn a_program_that_is_not_deterministic_causes_one_rebuild_and_keeps_a_majority() {
+async fn a_difference_stays_noted_while_the_node_that_differs_is_down() {
+    let cluster = sums(3).start_stable(STEADY).await;
+    add(&cluster[1], &[1, 1, 9]).await;
+    compare_until(&cluster[1], Verdict::MinorityDiffers).await;
+    cluster[3].stop().await;
+    compare_until(&cluster[1], Verdict::Incomplete).await;
+    let is_difference = |it: &_| matches!(it, HealthWarning::ReplicasDiffer { .. });
+    assert!(
+        cluster[1]
+            .ask(GetHealthWarnings)
+            .await
+            .iter()
+            .any(is_difference)
+    );
+}
+
+#[actix::test]
+async fn an_operator_can_trust_the_minority_and_each_rebuilt_node_is_a_copy() {
     let folder = TempDir::new().unwrap();
     let cluster = start_in(&folder).await;
-    add(&cluster[2], &[9, 1, 1]).await;
-    let found = compare_until(&cluster[2], Verdict::MinorityDiffers).await;
-    assert!(
-        found.members[0].is_in_minority && found.members[0].parts.keys().eq(["sum"]),
-        "{found:?}"
-    );
-    assert_all_reach(&cluster, 1).await;
-
-    add(&cluster[2], &[9, 1, 1]).await;
-    compare_until(&cluster[2], Verdict::MinorityDiffers).await;
-    wait_for_stall(&cluster[1]).await;
-
-    add(&cluster[2], &[1, 1, 9]).await;
-    for _ in 0..3 {
-        compare_until(&cluster[2], Verdict::Tie).await;
+    add(&cluster[1], &[9, 9, 1]).await;
+    // The wrong leader has a snapshot that it must not send.
+    cluster[1].ask_ok(TakeSnapshot).await;
+    let decided = cluster[2].ask_ok(Compare::trusting(NodeId(3))).await;
+    for id in [1, 2] {
+        cluster[id]
+            .wait_for("the snapshot", |it| it.snapshot > decided.index)
+            .await;
     }
-    assert_eq!((sum(&cluster[2]).await, sum(&cluster[3]).await), (3, 11));
+    assert_all_reach(&cluster, 1).await;
     assert_eq!(
         [1, 2, 3].map(|id| set_aside(&folder, id)),
-        [&[9][..], &[], &[]]
+        [&[9][..], &[9], &[]]
     );
-    // The outvoted node still votes.
+
+    // Copies have no vote until all replicas were equal, which a stopped node prevents.
+    add(&cluster[1], &[1, 2, 1]).await;
+    compare_until(&cluster[1], Verdict::MinorityDiffers).await;
     cluster[3].stop().await;
-    add(&cluster[2], &[1, 1, 1]).await;
+    trust(&cluster[1], 1).await;
+    wait_until("a copy", async || {
+        let own = cluster[1]
+            .ask_ok(Compare::default())
+            .await
+            .members
+            .remove(1);
+        own.missing.is_none() && own.is_copy
+    })
+    .await;
+    assert_eq!(sum(&cluster[2]).await, 2);
+    assert_eq!(set_aside(&folder, 2).len(), 2);
+}
+
+#[actix::test]
+async fn a_leader_that_is_a_copy_stops_after_a_wrong_response() {
+    let folder = TempDir::new().unwrap();
+    let mut cluster = start_in(&folder).await;
+    cluster[3].stop().await;
+    compact_without_node_3(&cluster).await;
+    // Without a fingerprint, no comparison confirms the copy. So it is during an upgrade to a new version.
+    let fingerprint: Option<fn() -> _> = Some(|| Err("on purpose".into()));
+    cluster.spawn_with(
+        3,
+        Sum {
+            fingerprint,
+            ..Sum::new(3)
+        },
+    );
+    cluster.wait_until_healthy().await;
+    cluster.make_leader(3).await;
+    add(&cluster[3], &[1, 1, 9]).await;
+    // The cluster is never idle, so the other nodes send digests only on request.
+    let ended = cluster[3].spawn_send(WaitForEnd);
+    wait_until("the end of the leader", async || {
+        drop(cluster[1].ask(Propose::new(&[][..])).await);
+        ended.is_finished()
+    })
+    .await;
+    let ended = in_time(ended).await.unwrap();
+    assert!(
+        matches!(ended, Err(NodeFailure::Diverged { .. })),
+        "{ended:?}"
+    );
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct FirstRelease {
+    total: u32,
+    writes: u32,
+}
+
+/// The same program without the unused field.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct SecondRelease {
+    total: u32,
+}
+
+impl SimpleStateMachine for FirstRelease {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, amount: u32) -> Result<(), ApplyError> {
+        (self.total, self.writes) = (self.total + amount, self.writes + 1);
+        Ok(())
+    }
+}
+
+impl SimpleStateMachine for SecondRelease {
+    type Command = u32;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, amount: u32) -> Result<(), ApplyError> {
+        self.total += amount;
+        Ok(())
+    }
+}
+
+#[actix::test]
+async fn a_removed_field_takes_no_node_out_of_service_even_after_trust() {
+    let folder = TempDir::new().unwrap();
+    let cluster = sums_in(&folder).machine(|_| FirstRelease::default());
+    let mut cluster = cluster.start_stable(STEADY).await;
+    cluster[1].commit(Propose::of(&7_u32).unwrap()).await;
+    cluster[3].stop().await;
+    cluster.spawn_with(3, SecondRelease::default());
+    for _ in 0..2 {
+        compare_until(&cluster[1], Verdict::MinorityDiffers).await;
+    }
+    cluster[3].ask_ok(TakeSnapshot).await;
+
+    // The other nodes cannot restore the trusted state, and return to their own.
+    trust(&cluster[1], 3).await;
+    for id in [1, 2] {
+        wait_until("the attempt", async || !set_aside(&folder, id).is_empty()).await;
+        let read = raft_actor::Read::new(|it: &FirstRelease| it.total);
+        assert_eq!(cluster[id].ask_ok(read).await.value, 7);
+    }
+    cluster.restart(1).await;
+    cluster.wait_until_healthy().await;
     for id in [1, 2] {
         cluster[id].stop().await;
+        cluster.spawn_with(id, SecondRelease::default());
+        cluster.wait_until_healthy().await;
     }
+    for node in cluster.nodes() {
+        wait_for_agreement(node).await;
+    }
+    cluster.shut_down().await;
+}
+
+#[actix::test]
+async fn a_start_pins_no_state_for_the_old_markers_in_the_log() {
+    static PINS: AtomicU32 = AtomicU32::new(0);
+    fn counting() -> Result<FingerprintWriter, Fatal> {
+        PINS.fetch_add(1, SeqCst);
+        Ok(Box::new(|_| Ok(())))
+    }
+    let machine = |id| Sum {
+        fingerprint: Some(counting),
+        ..Sum::new(id)
+    };
+    let mut cluster = sums(1).machine(machine).start();
+    add(&cluster[1], &[1]).await;
+    for _ in 0..3 {
+        cluster[1].ask_ok(Compare::default()).await;
+    }
+    cluster[1].stop().await;
+    PINS.store(0, SeqCst);
+    cluster.spawn(1);
+    assert_eq!(sum(&cluster[1]).await, 1);
+    // A start calls the method once, to learn whether there are fingerprints.
+    assert_eq!(PINS.load(SeqCst), 1);
+    cluster.shut_down().await;
 }
 
 #[actix::test]

@@ -32,6 +32,7 @@ mod nesting;
 mod observe;
 mod old_copies;
 mod order;
+mod outvoted;
 mod replacing;
 mod restarts;
 mod restore;

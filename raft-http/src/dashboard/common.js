@@ -10,7 +10,7 @@
  *   unreachable_ms: number?, lag: number?, round_trip_ms: number?, url: string?, disk_sync_ms: number?,
  *   snapshot_received_bytes: number?, snapshot_total_bytes: number?, latency_counts: number[],
  *   damaged: boolean?, too_old: boolean?, labels: Record<string, string>, missing_disk_bytes: number?,
- *   outvoted: boolean?, age_ms: number? }} Member
+ *   outvoted: boolean?, in_minority: boolean?, age_ms: number? }} Member
  * @typedef {{ id: string, cluster: string?, leader: string?, missing_leader: string?, term: number, applied: number,
  *   snapshot: number, warnings: string[], log_bytes: number?, snapshot_bytes: number?, free_bytes: number?,
  *   subscriber_count: number, subscribers: { name: string?, position: number, lag: number }[],

@@ -13,8 +13,8 @@ function showVoters({ tolerance: { voters, healthy, needed } }) {
 }
 
 /** @param {Member} member */
-function toneOf({ state, damaged, outvoted }) {
-  return state === "healthy" && !damaged && !outvoted ? "good" : state === "unreachable" ? "bad" : "warn";
+function toneOf({ state, damaged, outvoted, in_minority: differs }) {
+  return state === "healthy" && !damaged && !outvoted && !differs ? "good" : state === "unreachable" ? "bad" : "warn";
 }
 
 /** @param {Member} member */
@@ -80,7 +80,8 @@ function describeState(member, report) {
   const percent = snapshotPercent(member);
   if (member.too_old && member.state !== "unreachable") return "Program too old";
   if (member.missing_disk_bytes && !["healthy", "unreachable"].includes(member.state)) return "Needs disk space";
-  if (member.outvoted && member.state !== "unreachable") return "Outvoted";
+  if (member.outvoted && member.state !== "unreachable") return member.damaged ? "Damaged data" : "Outvoted";
+  if (member.in_minority && member.state === "healthy") return "State differs";
   switch (member.state) {
     case "healthy": return member.damaged ? "Damaged data" : report.node.leader ? "Healthy" : "Reachable";
     case "unreachable": return `Unreachable ${member.unreachable_ms === null ? "" : formatAge(member.unreachable_ms)}`;

@@ -234,10 +234,10 @@ async fn change(
     if force {
         change = change.forced();
     } else if !request.remove.is_empty()
-        && super::cluster::is_tied(&node.raft.local_report().await?)
+        && super::cluster::replicas_differ(&node.raft.local_report().await?)
     {
-        let detail = "the replicas differ, and this member may have the only right state: run `raftctl compare` and end \
-                      the tie first, or force the change";
+        let detail = "the replicas differ, and this member may have the only right state: run `raftctl compare` and trust \
+                      a node first, or force the change";
         return Err(Problem::new(Code::Conflict, detail));
     }
     ids.extend(priorities.iter().map(|(id, _)| *id));

@@ -11,7 +11,7 @@ use futures_util::{Stream, stream};
 use http::HeaderMap;
 use raft_actor::{
     ClusterReport, HealthWarning, HistoryEvent, MemberReport, MemberRole, NodeId, Phase, Role,
-    UnhealthyReason,
+    UnhealthyReason, Verdict,
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use utoipa_axum::routes;
@@ -164,7 +164,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         warnings: warnings
             .chain(node.token_file.as_ref().and_then(|file| file.warning()))
             .collect(),
-        replicas_differ: Some(is_tied(report)),
+        replicas_differ: Some(replicas_differ(report)),
         log_bytes: resources.log_bytes,
         database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,
@@ -232,6 +232,7 @@ fn member_report(member: &MemberReport, report: &ClusterReport) -> wire::MemberR
         damaged: Some(member.is_damaged),
         too_old: Some(member.is_too_old),
         outvoted: Some(member.is_outvoted),
+        in_minority: Some(member.is_in_minority),
         labels: member.labels.clone(),
         unreachable_ms: member.unreachable_for.map(whole_ms),
         lag: member.lag,
@@ -262,9 +263,14 @@ fn history_event(event: &HistoryEvent) -> wire::HistoryEvent {
     }
 }
 
-pub(super) fn is_tied(report: &ClusterReport) -> bool {
+pub(super) fn replicas_differ(report: &ClusterReport) -> bool {
     let mut warnings = report.resources.iter().flat_map(|it| &it.warnings);
-    warnings.any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
+    warnings.any(|it| {
+        matches!(
+            it,
+            HealthWarning::ReplicasDiffer { .. } | HealthWarning::Outvoted { .. }
+        )
+    })
 }
 
 /// Returns the verdict and its reason.
@@ -304,8 +310,17 @@ fn verdict(report: &ClusterReport, members: &[wire::MemberReport]) -> (String, S
         let more = problems.split_off(MAX_NAMED_MEMBERS - 1).len();
         problems.push(format!("{more} more members are not healthy."));
     }
-    if is_tied(report) {
-        problems.insert(0, "The replicas differ, and no majority agrees.".to_owned());
+    if replicas_differ(report) {
+        let is_tie = report
+            .comparison
+            .as_ref()
+            .is_some_and(|it| it.verdict == Verdict::Tie);
+        let tie = if is_tie {
+            ", and no majority agrees"
+        } else {
+            ""
+        };
+        problems.insert(0, format!("The replicas differ{tie}."));
     }
     let reason = match voters {
         _ if !problems.is_empty() => problems.join(" "),
@@ -320,9 +335,10 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
     let missing_mib = member.missing_disk_bytes.unwrap_or(0).div_ceil(1 << 20);
     let problem = match member.state {
         MemberState::Unreachable => &format!("has been unreachable for {seconds} s"),
-        _ if member.outvoted == Some(true) && missing_mib == 0 => {
-            "is outvoted, and does not serve until it has rebuilt its state"
-        }
+        _ if member.outvoted == Some(true) && missing_mib == 0 => match member.damaged {
+            Some(true) => "has damaged data, and does not serve",
+            _ => "is outvoted, and does not serve: run `raftctl compare`",
+        },
         _ if member.too_old == Some(true) => {
             "runs a program that is too old for the cluster's version: start the newer one"
         }
@@ -332,6 +348,7 @@ fn describe_problem(member: &wire::MemberReport) -> Option<String> {
         MemberState::CatchingUp => "is catching up",
         MemberState::Snapshot => "is receiving a snapshot",
         _ if member.damaged == Some(true) => "has damaged data",
+        _ if member.in_minority == Some(true) => "is in the minority: run `raftctl compare`",
         _ => return None,
     };
     Some(format!("Node {} {problem}.", member.id))

@@ -47,7 +47,7 @@ async fn compare_replicas(
     };
     let code = |error: &CompareError| match error {
         CompareError::Busy => Code::Busy,
-        // Trusting an outvoted node takes effect before the comparison, so the request may have had an effect.
+        // Trusting a node that is being rebuilt takes effect before the comparison, so the request may have had an effect.
         _ if was_outvoted => Code::OutcomeUnknown,
         CompareError::NoLeader | CompareError::NodeEnded if trusted.is_some() => {
             Code::OutcomeUnknown

@@ -44,7 +44,7 @@ wire_types! {
         pub versions: Versions,
         /// Problems that do not stop the node but need an operator's attention.
         pub warnings: Vec<String>,
-        /// Whether the node knows of a tie: the replicas differ, and no majority agrees.
+        /// Whether the node knows that the replicas differ.
         pub replicas_differ: Option<bool>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
@@ -153,6 +153,8 @@ wire_types! {
         pub too_old: Option<bool>,
         /// Whether the member's state was found wrong, so that it applies nothing until it has rebuilt that state.
         pub outvoted: Option<bool>,
+        /// Whether a majority of the voters has another state than the member.
+        pub in_minority: Option<bool>,
         /// The labels that the member publishes.
         #[serde(default)]
         pub labels: BTreeMap<String, String>,

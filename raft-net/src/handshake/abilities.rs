@@ -41,6 +41,9 @@ impl Abilities {
     pub const REPORTS: u64 = 1 << 3;
     /// In [`features`](Self::features): the node compares its state with those of its peers.
     pub const COMPARISONS: u64 = 1 << 4;
+    /// In [`features`](Self::features): the node replaces a disputed state only after an operator's decision, and
+    /// understands digests that are no votes.
+    pub const KEEPS_DISPUTED_STATE: u64 = 1 << 5;
 
     /// Whether the node has all of `features`.
     #[must_use]

@@ -9,7 +9,7 @@
 //!   handles would block a rename on Windows, and a closing SQLite connection deletes files by their path.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -25,6 +25,8 @@ use crate::{FolderSpace, StorageError, platform};
 pub(crate) const STATE_FOLDER: &str = "state";
 /// The folder in which a node keeps a state that has differed from the other replicas.
 pub(crate) const SET_ASIDE_FOLDER: &str = "set-aside";
+/// The folder in `state` in which a node tries to restore a snapshot.
+const TRIAL_FOLDER: &str = "trial";
 const PARTIAL_SUFFIX: &str = ".part";
 
 /// The folders of a state machine's own database.
@@ -61,11 +63,33 @@ impl StateFolders {
 
     /// Deletes all folders except the newest. A folder that cannot be deleted stays until the next call.
     pub fn remove_old(&self) {
+        self.remove_trial_folder();
         for (_, _, old) in self.list().unwrap_or_default().iter().rev().skip(1) {
             if let Err(error) = fs::remove_dir_all(old) {
                 tracing::warn!("cannot delete {} yet: {error}", old.display());
             }
         }
+    }
+
+    /// Copies the files of the current database, which must be closed, durably into the new folder `to`.
+    pub fn copy_current(&self, to: &Path) -> Result<(), StorageError> {
+        create_private_folder(to).map_err(StorageError::io("create", to))?;
+        self.current()?.map_or(Ok(()), |from| copy_state(&from, to))
+    }
+
+    /// Calls `trial` with an empty folder, and deletes that folder afterwards. The current database is not affected.
+    pub fn with_trial_folder<T>(&self, trial: impl FnOnce(&Path) -> T) -> Result<T, StorageError> {
+        self.remove_trial_folder();
+        let folder = self.0.join(TRIAL_FOLDER);
+        fs::create_dir_all(&folder).map_err(StorageError::io("create", &folder))?;
+        let result = trial(&folder);
+        self.remove_trial_folder();
+        Ok(result)
+    }
+
+    fn remove_trial_folder(&self) {
+        // The folder is usually missing. If it cannot be deleted, the next trial fails and reports that.
+        let _ = fs::remove_dir_all(self.0.join(TRIAL_FOLDER));
     }
 
     /// Gives up the current database, and returns an empty folder for the next one.
@@ -128,6 +152,28 @@ pub(crate) fn set_state_aside(data_dir: &Path, index: LogIndex) -> Result<(), St
     let moved = platform::rename_folder(&state, target.as_path());
     moved.map_err(StorageError::io("rename", &state))?;
     sync_folder(&aside).and_then(|()| sync_folder(data_dir))
+}
+
+/// Copies a folder with the state machine's own files durably, if it exists.
+pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
+    if !from.exists() {
+        return Ok(());
+    }
+    create_private_folder(to).map_err(StorageError::io("create", to))?;
+    visit(from, &mut |path, metadata| {
+        let copy = to.join(path.strip_prefix(from).unwrap_or(path));
+        if metadata.is_dir() {
+            fs::create_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
+            return sync_folder(&copy);
+        }
+        let copy_file = || {
+            fs::create_dir_all(copy.parent().unwrap_or(to))?;
+            let mut file = private_file_options().open(&copy)?;
+            io::copy(&mut fs::File::open(path)?, &mut file)?;
+            platform::sync_all(&file, &copy)
+        };
+        copy_file().map_err(StorageError::io("copy", path))
+    })
 }
 
 /// Calls `each` for everything in the folder `path`, and then for `path` itself.

@@ -27,7 +27,6 @@ use super::{
     consistent::{FolderWithSnapshot, read_folder_with_snapshot},
     export::{ExportFormat, temporary_path, write},
     recover::Purpose,
-    repair::copy_state,
 };
 use crate::{
     Damage, OpenError, SnapshotSource as _, StorageError, StoredItem,
@@ -37,7 +36,7 @@ use crate::{
         files::{list_folder, private_file_options, remove_file},
         mark::{self, INCOMPLETE_REPAIR, Mark, MarkRecord},
         parent,
-        state::{SET_ASIDE_FOLDER, STATE_FOLDER},
+        state::{SET_ASIDE_FOLDER, STATE_FOLDER, copy_state},
         store::{
             open::{CheckedDatabase, open_checked},
             state,

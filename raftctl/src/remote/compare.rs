@@ -1,6 +1,6 @@
-//! `compare`: compares the replicas, and ends a tie.
+//! `compare`: compares the replicas, and lets an operator trust one of them.
 //!
-//! Invariant: `--trust` without `--yes` starts no comparison, because that could outvote the node to be trusted.
+//! Invariant: `--trust` without `--yes` changes nothing.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,9 @@ pub(super) async fn run(
         let body = Some(json!({ "trust": trusted }));
         let found =
             serde_json::from_value(send(node, Method::POST, PATH, body, args.timeout).await?)?;
-        let wrong = members_to_rebuild(&before, Some(&found), &trusted);
+        // The comparison may have found damage.
+        let after = report(nodes).await.unwrap_or(before);
+        let wrong = members_to_rebuild(&after, Some(&found), &trusted);
         out.line(printable(&format!(
             "Node {trusted} is trusted. Nodes that rebuild their states: {}.",
             list(&wrong)
@@ -60,13 +62,17 @@ pub(super) async fn run(
     print(&found, out)?;
     out.line(match found.verdict.as_str() {
         "equal" => return Ok(Exit::Good),
-        "tie" => {
-            "\nAll nodes keep serving, and their answers can differ. Do not replace a node: it may have the only right state.\n\
+        "tie" | "minority_differs" if args.trust.is_some() => {
+            "\nThe replicas still differ. A node that cannot restore the trusted state keeps its own, and its log says why.\n\
+             A state machine that is not deterministic also causes a new difference."
+        }
+        "tie" | "minority_differs" => {
+            "\nNo state was changed, and the nodes' answers can differ. Do not replace a node: it may have the only right state.\n\
              Find out which node is right, and run `raftctl compare --trust NODE`."
         }
-        "minority_differs" => {
-            "\nIf a second comparison confirms this, the minority sets its state aside and rebuilds it. That needs no command.\n\
-             Follow it with `raftctl status`, and then compare again."
+        _ if report(nodes).await.is_ok_and(|it| it.members.iter().any(needs_rebuild)) => {
+            "\nA node that is outvoted or has a damaged database waits for a decision. See `raftctl status`, find out which\n\
+             node is right, and run `raftctl compare --trust NODE`."
         }
         _ => "\nCheck these nodes with `raftctl status`, and compare again when they serve.",
     })?;
@@ -107,18 +113,17 @@ fn preview(report: &ClusterReport, trusted: &str, out: &mut Out) -> anyhow::Resu
     Ok(Exit::NotDone)
 }
 
+/// Whether a member is rebuilt after a decision even if it cannot be compared.
+fn needs_rebuild(member: &MemberReport) -> bool {
+    member.outvoted == Some(true) || member.damaged == Some(true)
+}
+
 fn members_to_rebuild<'a>(
     report: &'a ClusterReport,
     found: Option<&Comparison>,
     trusted: &str,
 ) -> Vec<&'a str> {
-    let is_outvoted = |id| {
-        report
-            .members
-            .iter()
-            .any(|it| it.id == id && it.outvoted == Some(true))
-    };
-    let parts = |id| {
+    let parts = |id: &str| {
         Some(
             &found?
                 .members
@@ -127,14 +132,21 @@ fn members_to_rebuild<'a>(
                 .parts,
         )
     };
-    let differs = |id| {
-        parts(id)
-            .zip(parts(trusted))
-            .is_some_and(|(own, right)| own != right)
+    let is_wrong = |it: &&MemberReport| match (parts(&it.id), parts(trusted)) {
+        (Some(own), Some(right)) => own != right,
+        (None, _) if it.state != MemberState::Unreachable && needs_rebuild(it) => true,
+        // A node that waits for a rebuild is trusted without a comparison.
+        _ => report
+            .members
+            .iter()
+            .any(|it| it.id == trusted && it.outvoted == Some(true)),
     };
-    let ids = report.members.iter().map(|it| it.id.as_str());
-    ids.filter(|&id| id != trusted && (is_outvoted(trusted) || is_outvoted(id) || differs(id)))
-        .collect()
+    let wrong = report
+        .members
+        .iter()
+        .filter(is_wrong)
+        .map(|it| it.id.as_str());
+    wrong.filter(|id| *id != trusted).collect()
 }
 
 /// Waits until the members `ids` serve requests again or are gone. Returns `false` after `timeout`.

@@ -33,12 +33,11 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
     let is_healthy = |it: &MemberReport| {
         it.state == MemberState::Healthy && it.damaged != Some(true) && it.outvoted != Some(true)
     };
-    let is_tied = cluster
+    let differs = cluster
         .0
         .iter()
         .any(|(_, it)| it.node.replicas_differ == Some(true));
-    // With fingerprints, a new comparison follows the rebuild of a minority. So this verdict means that the rebuild is
-    // not confirmed yet.
+    // An older release does not set `replicas_differ` if there is a majority.
     let has_minority = report
         .comparison
         .as_ref()
@@ -46,7 +45,7 @@ pub(super) async fn status(nodes: &[Client], out: &mut Out) -> anyhow::Result<Ex
     Ok(
         if report.node.leader.is_none() || report.tolerance.healthy < report.tolerance.needed {
             Exit::Unavailable
-        } else if report.members.iter().all(is_healthy) && !is_tied && !has_minority {
+        } else if report.members.iter().all(is_healthy) && !differs && !has_minority {
             Exit::Good
         } else {
             Exit::Degraded
@@ -311,6 +310,7 @@ fn state(member: &MemberReport) -> String {
         (state, ..) if member.outvoted == Some(true) && state != MemberState::Unreachable => {
             "outvoted".to_owned()
         }
+        (MemberState::Healthy, ..) if member.in_minority == Some(true) => "differs".to_owned(),
         (MemberState::Healthy, ..) if member.damaged == Some(true) => "damaged".to_owned(),
         (MemberState::Healthy, ..) => "healthy".to_owned(),
         (MemberState::Unreachable, Some(time), _) => format!("unreachable for {}", duration(time)),

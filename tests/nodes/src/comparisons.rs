@@ -1,25 +1,28 @@
 //! Watches the comparisons of the replicas, and plants a difference in some runs.
 //!
 //! - `no-alarm`: no node reports a difference unless one was planted.
-//! - `right-survives`: a node that has never had a wrong state is not outvoted.
-//! - `repaired`: a planted difference is found and removed. An operator helps only if no majority has the correct
-//!   state.
+//! - `right-serves`: a node that has never had a wrong state is outvoted only by a wrong majority or by an operator.
+//! - `state-kept`: a snapshot replaces a state that has differed only after that state was set aside, and an outvoted
+//!   state only after an operator has trusted a node.
+//! - `repaired`: a planted difference is found, and an operator can remove it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use processes::Random;
 use raft_actor::simulation::{Node, Work};
-use raft_actor::{Compare, HealthWarning, LogIndex, Verdict};
+use raft_actor::{Compare, HealthWarning, LogIndex, NodeId, Verdict};
 
 use crate::events::Event;
-use crate::machine::CountingMachine;
+use crate::machine::{CountingMachine, read_numbers, read_state};
 use crate::simulation::{TIMEOUT, World, trace};
 
 const REQUEST: (&str, Duration) = ("a comparison", Duration::from_secs(20));
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the operator acts while a difference exists.
 const OPERATOR_INTERVAL: Duration = Duration::from_secs(4);
+/// After this time, the operator gives up a correct node that is outvoted and too far behind to be compared.
+const OPERATOR_PATIENCE: Duration = Duration::from_secs(25);
 
 /// The planted difference of one host. The difference is tied to a command, so it reappears when the node replays its
 /// log.
@@ -54,6 +57,22 @@ pub(crate) struct Comparisons {
     pub(crate) every: Option<Duration>,
     last_agreement: LogIndex,
     is_difference_planted: bool,
+    /// The number of the command at which the difference was planted.
+    planted_at: u64,
+    /// Whether the edited hosts have the same edit, as if they ran a release with a bug.
+    is_edit_shared: bool,
+    has_operator_decided: bool,
+}
+
+/// What a host's node has shown after its previous step.
+#[derive(Default)]
+pub(crate) struct WatchedState {
+    copied_at: Option<LogIndex>,
+    is_outvoted: bool,
+    /// The edit in the state with which the node has noted the difference.
+    disputed_edit: Option<u64>,
+    /// The number of commands and the edit of each state that the host has set aside since then.
+    set_aside: Vec<(u64, u64)>,
 }
 
 impl Comparisons {
@@ -89,8 +108,73 @@ impl World {
         });
     }
 
-    /// Counts agreements, and checks `no-alarm` and `right-survives`.
+    /// Whether the planted difference explains that a host is outvoted.
+    pub(crate) fn may_be_outvoted(&self, at: usize) -> bool {
+        let (host, comparisons) = (&self.hosts[at], &self.comparisons);
+        host.edit.was_wrong()
+            || comparisons.is_difference_planted
+                && (comparisons.is_edit_shared
+                    || comparisons.has_operator_decided
+                    || host.node.as_ref().is_some_and(Node::is_copy))
+    }
+
+    /// Checks `state-kept`.
+    fn watch_state(&mut self, at: usize) {
+        let (host, planted_at) = (&mut self.hosts[at], self.comparisons.planted_at);
+        let (Some(node), watched) = (&mut host.node, &mut host.watched_state) else {
+            return;
+        };
+        for bytes in node.take_states_set_aside() {
+            let from = &mut bytes.as_slice();
+            let state =
+                read_state(from).and_then(|(count, ..)| Ok((count, read_numbers::<1>(from)?[0])));
+            watched.set_aside.extend(state);
+            self.counts.add(Event::StateSetAside);
+        }
+        let copied_at = node.copied_at();
+        let mut violation = None;
+        if copied_at > watched.copied_at {
+            let has_saved = |edit| {
+                watched
+                    .set_aside
+                    .iter()
+                    .any(|it| it.0 >= planted_at && it.1 == edit)
+            };
+            if watched.is_outvoted && !self.comparisons.has_operator_decided {
+                violation = Some("was rebuilt without an operator".to_owned());
+            } else if let Some(edit) = watched.disputed_edit.filter(|edit| !has_saved(*edit)) {
+                let saved = &watched.set_aside;
+                violation = Some(format!(
+                    "lost its state with the edit {edit}, and set aside {saved:?}"
+                ));
+            }
+            *watched = WatchedState {
+                copied_at,
+                ..WatchedState::default()
+            };
+        }
+        watched.is_outvoted = is_outvoted(node);
+        let state = node.inspect(|it: &CountingMachine| (it.applied_count(), it.state.edit));
+        if !node.has_noted_difference() {
+            watched.disputed_edit = None;
+        } else if let Some((count, edit)) = state
+            && count >= planted_at
+            && copied_at <= Some(node.applied_index())
+        {
+            watched.disputed_edit = Some(edit);
+        }
+        if let Some(violation) = violation {
+            self.fail(format!("state-kept: n{at} {violation}"));
+        }
+    }
+
+    /// Counts agreements, and checks `no-alarm`, `right-serves` and `state-kept`.
     pub(crate) fn watch_comparisons(&mut self, at: usize) {
+        if self.comparisons.is_difference_planted {
+            self.watch_state(at);
+        } else if let Some(node) = &self.hosts[at].node {
+            self.hosts[at].watched_state.copied_at = node.copied_at();
+        }
         let host = &self.hosts[at];
         let Some(node) = &host.node else { return };
         let (warning, last) = (node.difference(), node.last_comparison());
@@ -100,8 +184,8 @@ impl World {
             self.fail(format!(
                 "no-alarm: n{at} reports {warning:?} after {last:?}"
             ));
-        } else if is_outvoted(node) && !host.edit.was_wrong() {
-            self.fail(format!("right-survives: n{at} is outvoted after {last:?}"));
+        } else if is_outvoted(node) && !self.may_be_outvoted(at) {
+            self.fail(format!("right-serves: n{at} is outvoted after {last:?}"));
         }
         if let Some(last) = last
             && last.verdict == Verdict::Equal
@@ -130,7 +214,9 @@ impl World {
         if let Some(node) = &mut self.hosts[at].node
             && self.random.permille(800)
         {
-            node.run(Work::Task, self.queue.now());
+            for _ in 0..2 {
+                node.run(Work::Task, self.queue.now());
+            }
         }
         self.kill_node(at);
     }
@@ -156,7 +242,10 @@ impl World {
             self.are_faults_healed,
         ) = (true, false);
         let count = self.history.lock().len() + 1;
+        let is_shared = edited > 1 && self.random.permille(600);
+        (self.comparisons.planted_at, self.comparisons.is_edit_shared) = (count, is_shared);
         for (value, at) in (1..).zip(&hosts[..edited]) {
+            let value = if is_shared { 1 } else { value };
             let edit = &self.hosts[*at].edit;
             edit.at_count.store(count, Relaxed);
             edit.value.store(value, Relaxed);
@@ -182,7 +271,7 @@ impl World {
     /// more.
     fn await_repair(&mut self, edited: usize, count: u64) {
         let (began, load) = (self.queue.now(), self.random.pick(&[0, 300]));
-        let (mut faults, mut outcome) = (self.random.below(5), Event::RepairedAlone);
+        let mut faults = self.random.below(5);
         let mut operator_at = began + Duration::from_millis(self.random.between(100, 2_000));
         self.every_ms(50, move |world| {
             let now = world.queue.now();
@@ -193,7 +282,7 @@ impl World {
                 .partition(|at| world.hosts[*at].edit.was_wrong());
             let Some(unrepaired) = world.used_hosts().find(|at| !world.is_repaired(*at, count))
             else {
-                world.counts.add(outcome);
+                world.counts.add(Event::RepairedByTrust);
                 world
                     .counts
                     .add_if(wrong.len() > edited, Event::DifferenceCopied);
@@ -201,8 +290,8 @@ impl World {
                 world.heal_faults(Self::run_persistent_fault);
                 return false;
             };
-            // The run ends if every node has had a wrong state, which nodes that were far behind can receive. The
-            // correct state then exists at best as a state that was set aside.
+            // The run ends if every node has had a wrong state, which nodes that were far behind can receive.
+            // `state-kept` has then checked what those nodes have set aside.
             world.is_finished = right.is_empty();
             if now > began + REPAIR_TIMEOUT {
                 let node = world.hosts[unrepaired].node.as_ref();
@@ -217,10 +306,10 @@ impl World {
             }
             if now >= operator_at {
                 operator_at = now + OPERATOR_INTERVAL;
-                match world.trust_request(&right) {
-                    Some(message) => {
-                        outcome = Event::RepairedByTrust;
-                        world.send_compare(message);
+                match world.choose_trusted(&right, now > began + OPERATOR_PATIENCE) {
+                    Some(id) => {
+                        world.comparisons.has_operator_decided = true;
+                        world.send_compare(Compare::trusting(id));
                     }
                     None => world.request_comparison(),
                 }
@@ -229,15 +318,23 @@ impl World {
         });
     }
 
-    /// Returns the request that ends a tie, if the hosts in `right` cannot win the tie with their votes.
-    fn trust_request(&self, right: &[usize]) -> Option<Compare> {
-        let nodes = right.iter().map(|at| self.hosts[*at].node.as_ref());
-        let votes = nodes
-            .clone()
-            .filter(|it| !it.is_some_and(Node::is_copy))
-            .count();
-        let tied = nodes.flatten().find(|it| it.difference().is_some())?;
-        (votes <= self.used_hosts().count() / 2).then(|| Compare::trusting(tied.id()))
+    /// Returns the node that the operator trusts, once any node reports the difference. That is one of the hosts in
+    /// `right`, or else any node that serves.
+    fn choose_trusted(&mut self, right: &[usize], is_overdue: bool) -> Option<NodeId> {
+        let node = |at: usize| self.hosts[at].node.as_ref();
+        self.used_hosts()
+            .filter_map(node)
+            .find_map(Node::difference)?;
+        let mut candidates = Vec::from_iter(right.iter().copied().filter_map(node));
+        if is_overdue && candidates.iter().all(|it| is_outvoted(it)) {
+            candidates = self
+                .used_hosts()
+                .filter_map(node)
+                .filter(|it| !is_outvoted(it))
+                .collect();
+        }
+        let ids = Vec::from_iter(candidates.iter().map(|it| it.id()));
+        (!ids.is_empty()).then(|| self.random.pick(&ids))
     }
 
     fn is_repaired(&self, at: usize, count: u64) -> bool {

@@ -10,7 +10,7 @@ use raft_actor::{
 };
 
 use crate::callers::PendingRequest;
-use crate::comparisons::Edit;
+use crate::comparisons::{Edit, WatchedState};
 use crate::events::Event;
 use crate::machine::{ApplyDelay, CountingMachine};
 use crate::on_disk::DiskState;
@@ -53,6 +53,7 @@ pub(crate) struct Host {
 
     pub(crate) apply_delay: Arc<ApplyDelay>,
     pub(crate) edit: Arc<Edit>,
+    pub(crate) watched_state: WatchedState,
     pub(crate) paused_until: Duration,
     pub(crate) has_slow_disk: bool,
     /// The disk syncs nothing until this time.
@@ -416,7 +417,7 @@ impl World {
                 self.check_applied_is_stored(at);
                 self.kill_node(at);
             }
-            NodeFailure::Diverged { .. } if host.edit.was_wrong() => self.on_diverged(at),
+            NodeFailure::Diverged { .. } if self.may_be_outvoted(at) => self.on_diverged(at),
             NodeFailure::LostAcknowledged { .. } if host.has_lost_entries => {
                 self.counts.add(Event::LossNoticed);
                 self.lose_disk(at);

@@ -55,6 +55,11 @@ fn detects_a_database_that_ignores_sync() {
 }
 
 #[test]
+fn detects_a_discarded_state() {
+    assert_bug_is_detected(Bug::DiscardedState, "state-kept:");
+}
+
+#[test]
 fn the_same_seed_produces_the_same_run() {
     for seed in 0..5 {
         let [one, other] = [seed; 2].map(|seed| run_seed(seed, &Options::default()));

@@ -26,7 +26,7 @@ type Outcomes = Vec<(LogId, Option<EntryOutcome>)>;
 impl<P: ApplierPorts> Applier<P> {
     /// Applies entries for at most one time slice, and schedules the rest for later.
     pub(crate) fn apply_committed(&mut self) {
-        if self.has_ended {
+        if self.has_ended || self.replica.borrow().is_halted {
             return self.answer_reads();
         }
         let (began, mut settled) = (self.ports.now(), Vec::new());
@@ -36,7 +36,14 @@ impl<P: ApplierPorts> Applier<P> {
             if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
                 self.ports.send_to_node(FromDelivery::BatchFailed(last));
             }
-            self.fail(failure);
+            if self.replica.borrow().is_outvoted() {
+                tracing::error!(
+                    "this node applies nothing more until it is rebuilt or restarted: {failure}"
+                );
+                self.halt();
+            } else {
+                self.fail(failure);
+            }
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
                 return self.answer_reads();
@@ -106,8 +113,12 @@ impl<P: ApplierPorts> Applier<P> {
             Ok(())
         })?;
         if std::mem::take(&mut self.is_at_marker) && replica.has_machine() {
-            self.ports
-                .send_to_node(FromDelivery::Pinned(Box::new(replica.pin())));
+            // Pinning can clone the state, and no comparison waits for a marker from before this start.
+            let message = match replica.last_applied() <= replica.last_at_start {
+                true => FromDelivery::OldMarker(replica.ledger.log_time_ms()),
+                false => FromDelivery::Pinned(Box::new(replica.pin())),
+            };
+            self.ports.send_to_node(message);
         }
         if let Some(journal) = &mut replica.journal {
             self.backlog
@@ -127,7 +138,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Returns the committed entries that come next, if they are in memory. Otherwise requests them from the log.
     fn next_run(&mut self, replica: &Replica) -> Option<Arc<[Entry]>> {
         let next = replica.last_applied().index.next();
-        if replica.is_waiting_for_upgrade() || replica.notes.is_outvoted || next > self.commit_index
+        if replica.is_waiting_for_upgrade() || replica.awaits_rebuild() || next > self.commit_index
         {
             return None;
         }
@@ -237,6 +248,7 @@ impl<P: ApplierPorts> Applier<P> {
             let message = format!("cannot restore the snapshot: {why}");
             return self.fail(NodeFailure::StateMachine { index, message });
         }
+        self.replica.borrow_mut().is_halted = false;
         let took = self.ports.now().saturating_duration_since(began);
         tracing::info!(%last, "restored a snapshot in {took:?}");
         self.digests.forget_reports();

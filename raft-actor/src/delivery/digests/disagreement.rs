@@ -21,8 +21,7 @@ const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct DigestDisagreement {
     /// A gauge that is 1 while the replicas differ and no majority agrees.
     replicas_differ: Gauge,
-    /// Whether a comparison of fingerprints has found a tie. The warning for that tie comes from the node, not from the
-    /// applier.
+    /// Whether the node has noted a difference. The warning then comes from the node, not from the applier.
     is_tied: bool,
     /// The last entry for which a majority had the same digest, as far as this process knows.
     last_agreed_index: LogIndex,
@@ -47,13 +46,13 @@ impl DigestDisagreement {
 
     /// Records the result of a comparison. `agreed` is the last entry on which a majority agrees, if there is one.
     /// `differ` holds a later entry on which voters differ, and a flag that says whether this result is final. If it is
-    /// not final, the voters that have not reported can still form a majority.
+    /// not final, the voters that have not reported can still form a majority. Returns the bounds of a new disagreement.
     pub(super) fn record_comparison(
         &mut self,
         now: Instant,
         agreed: Option<LogIndex>,
         differ: Option<(LogIndex, bool)>,
-    ) {
+    ) -> Option<(LogIndex, LogIndex)> {
         if let Some(index) = agreed.filter(|index| *index > self.last_agreed_index) {
             self.last_agreed_index = index;
             if self.logged_warning.take().is_some() {
@@ -61,10 +60,13 @@ impl DigestDisagreement {
                 tracing::info!(%index, "a majority of the replicas agrees again");
             }
         }
-        match differ {
-            None => self.differ_since = None,
-            Some((index, decided)) => self.record_difference(index, decided, now),
-        }
+        let Some((index, decided)) = differ else {
+            self.differ_since = None;
+            return None;
+        };
+        let was_known = self.logged_warning.is_some();
+        self.record_difference(index, decided, now);
+        (!was_known && self.logged_warning.is_some()).then_some((self.last_agreed_index, index))
     }
 
     fn record_difference(&mut self, index: LogIndex, decided: bool, now: Instant) {
@@ -75,7 +77,11 @@ impl DigestDisagreement {
         match &mut self.logged_warning {
             None => {
                 let agreed = self.last_agreed_index;
-                let warning = HealthWarning::ReplicasDiffer { agreed, index };
+                let warning = HealthWarning::ReplicasDiffer {
+                    agreed,
+                    index,
+                    is_in_minority: false,
+                };
                 self.logged_warning = Some((warning, now));
                 self.replicas_differ.set(1.0);
                 tracing::error!(
@@ -115,7 +121,11 @@ mod tests {
 
     fn replicas_differ_warning(agreed: u64, index: u64) -> Option<HealthWarning> {
         let (agreed, index) = (LogIndex(agreed), LogIndex(index));
-        Some(HealthWarning::ReplicasDiffer { agreed, index })
+        Some(HealthWarning::ReplicasDiffer {
+            agreed,
+            index,
+            is_in_minority: false,
+        })
     }
 
     #[test]

@@ -1,10 +1,14 @@
-//! What [comparisons](crate::compare) need from the state machine.
+//! What [comparisons](crate::compare) and rebuilds need from the state machine.
 
 use std::io;
+
+use raft_core::LogId;
+use raft_storage::Snapshots;
 
 use super::{Replica, Stall};
 use crate::compare::PinnedState;
 use crate::machine::stack::{DropOnLargeStack, with_large_stack};
+use crate::snapshots::file;
 
 impl Replica {
     /// Pins the state for its fingerprint.
@@ -23,6 +27,21 @@ impl Replica {
         !self.pin().writer.is_ok_and(|writer| writer.0.is_none())
     }
 
+    /// Whether the state may be wrong, so that nothing that depends on it may reach a caller or a subscriber.
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.notes.outvoted_at.is_some() || self.is_halted
+    }
+
+    /// Whether a rebuild has stopped applying, so that the leader's snapshot can be newer than the state.
+    pub(crate) fn awaits_rebuild(&self) -> bool {
+        self.notes.is_rebuilding && self.notes.outvoted_at <= Some(self.last_applied().index)
+    }
+
+    /// Whether a rebuild waits for the state to reach the entry at which it has differed.
+    pub(crate) fn is_before_rebuild(&self) -> bool {
+        self.notes.is_rebuilding && !self.awaits_rebuild() && !self.is_halted
+    }
+
     /// Writes the state machine's own snapshot, without the ledger.
     pub(crate) fn write_state(&mut self, to: &mut dyn io::Write) -> io::Result<()> {
         if self.upgrade_stall == Stall::StateNotRestored {
@@ -32,5 +51,36 @@ impl Replica {
         }
         let written = self.call_machine(|machine| with_large_stack(|| machine.snapshot()(to)));
         written.map_err(io::Error::other)?.unwrap_or(Ok(()))
+    }
+
+    /// Checks that the state machine can restore a snapshot. A database does that in a folder of its own. A state in
+    /// memory is overwritten, and the caller must then [put it back](Self::put_back).
+    pub(crate) fn check_restore(
+        &mut self,
+        snapshots: &dyn Snapshots,
+        last: LogId,
+    ) -> Result<(), String> {
+        self.retrying_restore(|replica| {
+            let opened = file::open(snapshots, last)?;
+            let versions = opened.ledger.versions();
+            if !replica.supported.supports(versions) {
+                return Err(format!("this program does not support {versions}"));
+            }
+            let mut from = opened.machine_reader.ok_or("it has no state")?;
+            let own = std::mem::replace(&mut replica.ledger, opened.ledger);
+            let restored = match replica.journal {
+                Some(_) => {
+                    replica.with_database(|_, disk| disk.check_restore(versions.machine, &mut from))
+                }
+                None => replica.restore_machine(&mut from),
+            };
+            replica.ledger = own;
+            restored
+        })
+    }
+
+    /// Restores the output of [`write_state`](Self::write_state).
+    pub(crate) fn put_back(&mut self, state: &[u8]) -> Result<(), String> {
+        self.retrying_restore(|replica| replica.restore_machine(&mut &*state))
     }
 }

@@ -1,9 +1,10 @@
-//! Rebuilds the state from a log that still begins at entry 1, if the snapshot or the database cannot provide it.
+//! Applies the log before the node starts: from entry 1 if the snapshot or the database cannot provide the state, and
+//! up to the entry at which the replicas have differed.
 //!
-//! Invariant: only entries that the snapshot covers are applied, because only those are known to be committed.
+//! Invariant: only entries that this node has applied before are applied, because only those are known to be committed.
 
 use raft_core::{LogId, LogIndex};
-use raft_storage::OpenedStore;
+use raft_storage::{LogReader, OpenedStore};
 
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
@@ -42,11 +43,44 @@ impl Replica {
         } else {
             self.notify_version()?;
         }
-        let (log, mut entries) = (store.store.reader(), Vec::new().into_iter());
+        self.apply_log(store.store.reader().as_ref(), last)??;
+        if let Some(journal) = &mut self.journal {
+            (journal.snapshot_index, journal.new_bytes) = (last, 0);
+        }
+        Ok(())
+    }
+
+    /// Brings back the state that has differed from the other replicas. The node may be too far behind to learn from a
+    /// leader that these entries are committed, and would otherwise set an earlier state aside.
+    ///
+    /// # Errors
+    /// The state machine has failed.
+    pub(crate) fn apply_through_difference(&mut self, log: &dyn LogReader) -> Result<(), String> {
+        let last = self
+            .notes
+            .differs_at
+            .filter(|it| *it <= self.last_at_start.index);
+        if let Some(last) = last.filter(|_| self.has_machine() && !self.is_waiting_for_upgrade())
+            && let Err(why) = self.apply_log(log, last)?
+        {
+            tracing::warn!("cannot apply the log up to entry {last} yet: {why}");
+        }
+        Ok(())
+    }
+
+    /// Applies the log through `last`. After the inner error, the state is intact, but has not reached `last`.
+    fn apply_log(
+        &mut self,
+        log: &dyn LogReader,
+        last: LogIndex,
+    ) -> Result<Result<(), String>, String> {
+        let mut entries = Vec::new().into_iter();
         while self.last_applied().index < last {
             if entries.len() == 0 {
-                let read = log.read(self.last_applied().index.next(), last, MAX_READ_BYTES);
-                entries = read.map_err(|error| error.to_string())?.into_iter();
+                entries = match log.read(self.last_applied().index.next(), last, MAX_READ_BYTES) {
+                    Ok(read) => read.into_iter(),
+                    Err(error) => return Ok(Err(error.to_string())),
+                };
             }
             // The database must be durable through the checkpoint.
             let sync = entries
@@ -66,12 +100,11 @@ impl Replica {
             });
             applied.map_err(|failure| failure.to_string())?;
             if self.is_waiting_for_upgrade() {
-                return Err("this program does not support the cluster's version".to_owned());
+                return Ok(Err(
+                    "this program does not support the cluster's version".to_owned()
+                ));
             }
         }
-        if let Some(journal) = &mut self.journal {
-            (journal.snapshot_index, journal.new_bytes) = (last, 0);
-        }
-        Ok(())
+        Ok(Ok(()))
     }
 }

@@ -32,11 +32,6 @@ impl Subscription {
             sleep(Duration::from_millis(10)).await;
             return Ok(());
         }
-        // The snapshot of an outvoted state may be wrong. The rebuild replaces it.
-        if self.log.replica.borrow().notes.is_outvoted {
-            sleep(READ_RETRY_DELAY).await;
-            return Ok(());
-        }
         // Opening the file is quick. The subscriber then reads the file on its own thread.
         let (reading, machine_version) = match file::open(self.log.snapshots.as_ref(), last) {
             Ok(opened) if opened.kind == SnapshotKind::Checkpoint => {

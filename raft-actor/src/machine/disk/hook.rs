@@ -45,6 +45,10 @@ pub trait DiskHook {
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         Ok(copy_file(file)?)
     }
+    /// Checks that a snapshot of this version can be restored and opened, without changing the current database.
+    fn check_restore(&mut self, _version: u32, _snapshot: &mut dyn io::Read) -> Result<(), Fatal> {
+        Ok(())
+    }
     /// Sets the version that the cluster uses.
     fn set_version(&mut self, _: u32) {}
     /// See [`DiskStateMachine::records`].
@@ -143,6 +147,14 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         self.database.as_ref().ok_or(NOT_OPEN)?.first_state(file)
+    }
+
+    fn check_restore(&mut self, version: u32, snapshot: &mut dyn io::Read) -> Result<(), Fatal> {
+        let folders = self.folders.as_ref().ok_or(NOT_OPEN)?;
+        folders.with_trial_folder(|folder| {
+            D::restore(folder, version, &mut io::BufReader::new(snapshot))?;
+            (self.open)(folder).map(drop)
+        })?
     }
 
     fn set_version(&mut self, version: u32) {

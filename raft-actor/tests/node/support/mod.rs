@@ -16,6 +16,7 @@ mod node;
 mod ports;
 mod proxy;
 mod subscribers;
+pub(crate) mod sums;
 
 use std::fs;
 use std::path::Path;

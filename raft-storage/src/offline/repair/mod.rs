@@ -13,11 +13,7 @@ mod end;
 mod rewind;
 mod sources;
 
-use std::{
-    fs::{self, File},
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use raft_core::{HardState, LogId};
 
@@ -29,22 +25,18 @@ use super::{
     verify,
 };
 use crate::{
-    DurableState, OpenError, StorageError, StoreKind,
+    DurableState, OpenError, StoreKind,
     database::Change,
     folder::{
-        create_private_folder,
-        files::private_file_options,
         mark::{INCOMPLETE_REPAIR, Mark, MarkRecord},
-        state::{SET_ASIDE_FOLDER, STATE_FOLDER, set_state_aside, visit},
+        state::{SET_ASIDE_FOLDER, STATE_FOLDER, copy_state, set_state_aside},
         store::{
             open::inspect,
             state::{self, NodeRecords},
         },
-        sync_folder,
     },
     format::records::{self, FolderOwner},
     notes::{COPY, OUTVOTED, TIE},
-    platform,
 };
 pub use rewind::{RestoreReport, restore_before};
 use sources::{ProvenLog, Source};
@@ -254,26 +246,4 @@ fn copy_records(own: &Source, loaded: Option<NodeRecords>, change: &mut Change) 
     }
     kept.count_change(change);
     kept
-}
-
-/// Copies a folder with the state machine's own files durably, if it exists.
-pub(super) fn copy_state(from: &Path, to: &Path) -> Result<(), StorageError> {
-    if !from.exists() {
-        return Ok(());
-    }
-    create_private_folder(to).map_err(StorageError::io("create", to))?;
-    visit(from, &mut |path, metadata| {
-        let copy = to.join(path.strip_prefix(from).unwrap_or(path));
-        if metadata.is_dir() {
-            fs::create_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
-            return sync_folder(&copy);
-        }
-        let copy_file = || {
-            fs::create_dir_all(copy.parent().unwrap_or(to))?;
-            let mut file = private_file_options().open(&copy)?;
-            io::copy(&mut File::open(path)?, &mut file)?;
-            platform::sync_all(&file, &copy)
-        };
-        copy_file().map_err(StorageError::io("copy", path))
-    })
 }

@@ -1,7 +1,7 @@
 //! A row is edited with `sqlite3` on one of three or five nodes, under load. `raftctl compare` must find the edit.
 //!
-//! After each edit, all nodes must have the original row again. Exactly the nodes that had the edited row must have set
-//! one state aside, and `sqlite3` must be able to open that state.
+//! After each edit, an operator trusts an untouched node, and all nodes must have the original row again. Exactly the nodes that had the edited row must have set
+//! their state aside, and `sqlite3` must be able to open that state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{RESTORED, count_in_log, wait_compacted};
 use crate::programs;
 use crate::random::Random;
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
-use crate::replicas::comparisons::{SET_ASIDE, states_set_aside, wait_rebuilt};
+use crate::replicas::comparisons::{SET_ASIDE, states_set_aside, trust, wait_rebuilt};
 use crate::replicas::marks::with_exactly_once_load;
 use crate::replicas::program::SERVES_HTTP;
 use crate::replicas::protocol::Request;
@@ -30,11 +30,7 @@ const ACCOUNTS: &str = "CREATE TABLE accounts (name TEXT, balance INTEGER);
 const EDIT: &str = "UPDATE accounts SET balance = 9000 WHERE name = 'ann'";
 const BALANCE: &str = "SELECT CAST(balance AS TEXT) FROM accounts WHERE name = 'ann'";
 /// The log lines of a rebuild after which the node is killed.
-const REBUILD_STEPS: [&str; 3] = [
-    "saved this node's state",
-    "waiting for the leader's snapshot",
-    RESTORED,
-];
+const REBUILD_STEPS: [&str; 3] = ["no longer serves", "saved this node's state", RESTORED];
 const REBUILT: &str = "has rebuilt its state";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,10 +103,8 @@ fn edit_and_find(
         replicas.wait_running(&follower)?;
         let mut untouched = replicas.running();
         untouched.retain(|it| it.number != leader.number && it.number != follower.number);
-        // The snapshot causes a comparison. Three untouched nodes outvote the other two without an operator.
-        if let [right] = &untouched[..] {
-            end_tie(report, replicas, right, &follower)?;
-        }
+        // The snapshot causes a comparison.
+        end_difference(report, replicas, &untouched[0], &follower)?;
         return Ok(vec![leader, follower]);
     }
     let found: Comparison =
@@ -124,14 +118,19 @@ fn edit_and_find(
         "{victim} was edited, but: {found:?}"
     );
     report.print_progress(&found.summary);
+    let right = replicas
+        .running()
+        .into_iter()
+        .find(|it| it.number != victim.number);
+    trust(replicas, &*right.context("only the edited node runs")?)?;
     if edit == Edit::Follower {
         kill_during_rebuild(replicas, &victim, random)?;
     }
     Ok(vec![victim])
 }
 
-/// Checks that the tie is reported and changes no state, and ends it with one command.
-fn end_tie(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slot) -> Result<()> {
+/// Checks that the difference is reported and changes no state, and ends it with one command.
+fn end_difference(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slot) -> Result<()> {
     let copy_id = replicas.wait_voter(copy)?;
     report.print_progress(&repeat_raftctl(
         replicas,
@@ -151,7 +150,7 @@ fn end_tie(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slot) -> R
         let balance = tables::query(replicas, slot, BALANCE)?;
         ensure!(
             balance == expected,
-            "during the tie, {slot} has the balance {balance}"
+            "before the decision, {slot} has the balance {balance}"
         );
     }
     report.print_progress(&raftctl(
@@ -179,8 +178,7 @@ fn kill_during_rebuild(replicas: &Replicas, slot: &Slot, random: &mut Random) ->
     Ok(())
 }
 
-/// Checks the states after the rebuilds, and deletes the states that were set aside, so that the nodes can rebuild
-/// again.
+/// Checks the states after the rebuilds, and deletes the states that were set aside.
 fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
     edited
         .iter()
@@ -191,7 +189,7 @@ fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
         let files = states_set_aside(&slot);
         let was_edited = edited.iter().any(|it| it.number == slot.number);
         ensure!(
-            files.len() == usize::from(was_edited),
+            files.is_empty() != was_edited,
             "{slot} has set aside {files:?}"
         );
         for file in files {
@@ -201,6 +199,8 @@ fn check_outcome(replicas: &Replicas, edited: &[Arc<Slot>]) -> Result<()> {
                 "{} has {content:?}",
                 file.display()
             );
+        }
+        if was_edited {
             fs::remove_dir_all(slot.data_dir.join(SET_ASIDE))?;
         }
     }

@@ -350,11 +350,15 @@ impl FaultTest<'_> {
         bail!("{} restores nothing:\n{}", node.slot, node.slot.log_tail())
     }
 
-    /// Adds a row on one node, without changing a response. Only that node may rebuild its state.
+    /// Adds a row on one node, without changing a response. Only that node may rebuild its state after a decision.
     fn find_planted_difference(&mut self, random: &mut Random) -> Result<()> {
         let victim = self.replicas.replica(1 + random.below(3));
         self.replicas.retry_request(&victim, &Request::Flip)?;
         self.record_proposal(Command::Add(0))?;
+        self.replicas.wait_until(&format!("{victim} to warn"), || {
+            (*victim.link.metrics().ok()?.get("raft_replicas_differ")? == 1).then_some(())
+        })?;
+        comparisons::trust(self.replicas, &self.replicas.replica(victim.number % 3 + 1))?;
         comparisons::wait_rebuilt(self.replicas, &victim)?;
         comparisons::wait_for_next(self.replicas, EQUAL)?;
         let files = Vec::from_iter(

@@ -13,7 +13,7 @@ mod faults;
 mod full_disk;
 mod migrations;
 mod read_only;
-mod tables;
+pub(crate) mod tables;
 mod transfer;
 
 use anyhow::{Result, bail};

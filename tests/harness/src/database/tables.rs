@@ -85,7 +85,7 @@ fn summarize_with_sqlite3(slot: &Slot) -> Result<(usize, u64)> {
 }
 
 /// Returns the path of a node's current SQLite database.
-pub(super) fn database_file(slot: &Slot) -> Result<PathBuf> {
+pub(crate) fn database_file(slot: &Slot) -> Result<PathBuf> {
     let state = slot.data_dir.join("state");
     let numbers = fs::read_dir(&state)?.flatten();
     let numbers = numbers.filter_map(|folder| folder.file_name().to_str()?.parse::<u64>().ok());
@@ -94,7 +94,7 @@ pub(super) fn database_file(slot: &Slot) -> Result<PathBuf> {
 }
 
 /// Runs `sql` with the program `sqlite3`, and returns its output.
-pub(super) fn sqlite3(file: &Path, sql: &str) -> Result<String> {
+pub(crate) fn sqlite3(file: &Path, sql: &str) -> Result<String> {
     let mut sqlite3 = command("sqlite3");
     sqlite3.args(["-init", "/dev/null", "-bail", "-cmd", ".timeout 50000"]);
     sqlite3.arg(file).arg(sql);

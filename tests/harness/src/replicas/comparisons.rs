@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 
 use super::cluster::Replicas;
+use super::protocol::Request;
 use super::slot::Slot;
 
 /// Parts of the log lines with which a node reports a difference.
-pub(crate) const ALARMS: [&str; 3] = ["replicas differ", "no longer uses its state", "diverged"];
+pub(crate) const ALARMS: [&str; 3] = ["replicas differ", "no longer serves", "diverged"];
 /// Parts of the log lines for two verdicts. The index of the comparison follows them.
 pub(crate) const EQUAL: &str = "the replicas are equal";
 pub(crate) const INCOMPLETE: &str = "not all voters were compared";
@@ -58,6 +59,14 @@ pub(crate) fn states_set_aside(slot: &Slot) -> Vec<PathBuf> {
         .flatten();
     let files = files.filter(|file| file.file_name().to_string_lossy().starts_with("entry-"));
     files.map(|file| file.path()).collect()
+}
+
+/// Lets the nodes that differ from the node in `slot` take over its state.
+pub(crate) fn trust(replicas: &Replicas, slot: &Slot) -> Result<()> {
+    let trusted = Some(slot.status()?.id);
+    replicas
+        .retry_request(slot, &Request::Compare { trusted })
+        .map(drop)
 }
 
 /// Waits until the node has set a state aside, and is no longer outvoted.

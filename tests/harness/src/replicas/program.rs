@@ -17,11 +17,11 @@ use actix::prelude::*;
 use anyhow::{Context as _, Result, bail, ensure};
 use processes::lock;
 use raft_actor::{
-    AllowUpgrade, BytesStateMachine, ChangeMembership, Config, Consistency, DeliveredBatch,
-    GetMembers, GetMetrics, GetStatus, GetVersions, Leave, MemberRole, MemberStatus, NodeFailure,
-    NodeId, OpenSession, Phase, ProposalId, Propose, ProposeError, RaftActor, Read, ReadError,
-    Role, SessionId, Shutdown, SnapshotPolicy, StartError, Step, Subscribe, TakeSnapshot,
-    TransferLeadership, WaitForEnd,
+    AllowUpgrade, BytesStateMachine, ChangeMembership, Compare, Config, Consistency,
+    DeliveredBatch, GetMembers, GetMetrics, GetStatus, GetVersions, Leave, MemberRole,
+    MemberStatus, NodeFailure, NodeId, OpenSession, Phase, ProposalId, Propose, ProposeError,
+    RaftActor, Read, ReadError, Role, SessionId, Shutdown, SnapshotPolicy, StartError, Step,
+    Subscribe, TakeSnapshot, TransferLeadership, WaitForEnd,
 };
 use raft_storage::StoreKind;
 use rustix::process::{Signal, getpid, kill_process};
@@ -469,6 +469,13 @@ impl Replica {
                 let read = Read::new(move |machine: &Machine| machine.check_exactly_once(below));
                 let read = self.raft.send(read.consistency(Consistency::Stale)).await?;
                 Ok(Reply::Marks(read.map_err(refusal)?.value))
+            }
+            Request::Compare { trusted } => {
+                let compare =
+                    trusted.map_or_else(Compare::default, |id| Compare::trusting(NodeId(id)));
+                let found = self.raft.send(compare).await?.map_err(refusal)?;
+                let minority = found.members.iter().filter(|it| it.is_in_minority);
+                Ok(Reply::Value(minority.count() as u64))
             }
             Request::Members => self.handle_get_members().await,
             Request::Change { remove, forced } => {

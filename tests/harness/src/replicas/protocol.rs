@@ -94,6 +94,11 @@ pub enum Request {
         /// The node should have applied [`Command::Mark`] for every number below this bound.
         below: u64,
     },
+    /// Compares the replicas, and returns the number of members that are in the minority.
+    Compare {
+        /// The id of the node whose state the other nodes take over.
+        trusted: Option<u64>,
+    },
     /// Returns the members of the cluster.
     Members,
     /// Removes members from the cluster.

@@ -1,14 +1,15 @@
 //! Clusters that are upgraded from a released version to this one, node by node and under load, and back again.
 //!
 //! - [`chat`]: three demo-chat nodes. Every acknowledged message is delivered on every node, in one order and once.
-//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. With
-//!   the fourth release, this is repeated with the state in SQLite and in RocksDB.
+//! - [`state`]: three replicas with a state machine, snapshots, client sessions, and nodes that join and leave. From
+//!   the fourth release on, this is repeated with the state in SQLite and in RocksDB.
 //! - [`bank`]: the fourth release's `bank`, which has its own state machine, moves to raft-actor-sqlite.
 //! - [`folder`]: a single node, whose folder is the only copy of its data.
 //! - [`converted`]: that folder is converted to segments, and back.
 //! - [`left_behind`]: a node that is rolled back to the first release after the others have switched versions.
 //! - [`rolled_back`]: a voter that is rolled back to the second release after the switch must not stop the cluster.
 //! - [`checkpoint`]: the third release refuses the folder of a node whose state is in a database.
+//! - [`other_fingerprint`]: the fifth release stays in service beside a program whose fingerprint differs.
 //!
 //! `scripts/released` builds the released programs.
 
@@ -18,6 +19,7 @@ mod checkpoint;
 mod converted;
 mod folder;
 mod left_behind;
+mod other_fingerprint;
 mod rolled_back;
 mod state;
 
@@ -49,6 +51,9 @@ pub(crate) enum Release {
     /// This release can also keep the state in a database.
     #[value(name = "b72b7981")]
     Fourth,
+    /// This release compares its replicas, and discards a state that differs from the majority's.
+    #[value(name = "e5aaa45f")]
+    Fifth,
 }
 
 impl Release {
@@ -57,7 +62,7 @@ impl Release {
         match self {
             Self::First => 0,
             Self::Second => 1,
-            Self::Third | Self::Fourth => 2,
+            Self::Third | Self::Fourth | Self::Fifth => 2,
         }
     }
 
@@ -157,6 +162,7 @@ pub(crate) fn run(released: &Path, release: Release, options: RunOptions) -> Res
         Release::Second => "upgrade_fcc1f02",
         Release::Third => "upgrade_bd4b8758",
         Release::Fourth => "upgrade_b72b7981",
+        Release::Fifth => "upgrade_e5aaa45f",
     };
     report::run(name, options, |report| {
         run_upgrade_scenarios(report, released, release)
@@ -189,11 +195,12 @@ fn run_upgrade_scenarios(report: &mut Report, released: &Path, release: Release)
             Release::First => left_behind::test_rollback_before_switch(&run)?,
             Release::Second => rolled_back::test_rollback_after_switch(&run)?,
             Release::Third => checkpoint::test_checkpoint_is_refused(&run)?,
-            Release::Fourth => {
-                for database in [Database::Sqlite, Database::Rocksdb] {
-                    state::test_state_machine_upgrade(&run, report, Some(database))?;
-                }
-                bank::test_bank_upgrade(&run, report)?;
+            Release::Fourth => bank::test_bank_upgrade(&run, report)?,
+            Release::Fifth => other_fingerprint::test_upgrade(&run)?,
+        }
+        if release >= Release::Fourth {
+            for database in [Database::Sqlite, Database::Rocksdb] {
+                state::test_state_machine_upgrade(&run, report, Some(database))?;
             }
         }
         folder

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Setup, Version, expect_old_version_refuses, switch};
+use super::{Release, Setup, Version, expect_old_version_refuses, switch};
 use crate::random::Random;
 use crate::replicas::client::{ReservedSequence, Session, propose};
 use crate::replicas::cluster::{Replicas, WAIT_TIMEOUT};
@@ -193,11 +193,15 @@ impl<'a> RollingUpgrade<'a> {
             self.change_node_version(at, to, changed == 0, random)?;
             let is_mixed = changed + 1 < self.nodes.len();
             if self.has_fingerprints && to == Version::Current {
-                // Only a current leader starts comparisons.
+                // Only a current leader starts comparisons so often.
                 self.transfer_to_version(to)?;
                 comparisons::wait_for_next(
                     self.replicas,
-                    if is_mixed { INCOMPLETE } else { EQUAL },
+                    if is_mixed && self.settings.release < Release::Fifth {
+                        INCOMPLETE
+                    } else {
+                        EQUAL
+                    },
                 )?;
             }
             // With `--quick`, only one node joins during an upgrade and one during a rollback.

@@ -1,0 +1,178 @@
+//! The applier's part in comparisons: it exchanges [digests](crate::delivery::digests), and prepares the replacement of
+//! a disputed state.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use raft_core::LogIndex;
+use raft_net::Frame;
+
+use super::{Applier, ApplierPorts};
+use crate::NodeFailure;
+use crate::compare::Notes;
+use crate::compare::set_aside::{SavedState, SetAside, SetAsideError};
+use crate::delivery::message::FromDelivery;
+use crate::delivery::replica::Replica;
+
+/// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
+const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a node that applies nothing repeats its digest.
+const IDLE_DIGEST_INTERVAL: Duration = Duration::from_millis(500);
+
+impl<P: ApplierPorts> Applier<P> {
+    pub(super) fn set_notes(&mut self, notes: Notes) {
+        let before = std::mem::replace(&mut self.replica.borrow_mut().notes, notes);
+        self.digests.set_tied(notes.differs_at.is_some());
+        if (before.outvoted_at, before.is_rebuilding) != (notes.outvoted_at, notes.is_rebuilding) {
+            self.digests.forget_reports();
+            self.publish_outvoting();
+            self.resume_later();
+        }
+    }
+
+    fn publish_outvoting(&mut self) {
+        let (mut progress, replica) = (self.published_progress, self.replica.borrow());
+        (progress.is_outvoted, progress.is_halted) = (replica.is_outvoted(), replica.is_halted);
+        drop(replica);
+        self.publish_if_changed(progress);
+    }
+
+    /// Stops applying until a snapshot replaces the state. The node keeps running, because only a running node can be
+    /// rebuilt.
+    pub(super) fn halt(&mut self) {
+        self.replica.borrow_mut().is_halted = true;
+        self.publish_outvoting();
+    }
+
+    /// Announces this node's digest if it leads, and compares it with the peers' digests.
+    pub(super) fn exchange_digests(&mut self, now: Instant) {
+        if self.is_leader
+            && now.saturating_duration_since(self.digest_announced_at) >= MIN_ANNOUNCE_INTERVAL
+            && let Some((index, digest)) = self.digests.next_announcement()
+        {
+            self.digest_announced_at = now;
+            self.send_digest(index, digest, true);
+        }
+        self.repeat_digest_if_idle(now);
+        self.compare_digests(now);
+    }
+
+    /// Repeats this node's digest while the cluster is idle. The leader then announces no digests, but all nodes are at
+    /// the same entry. The repeated digests let a node notice that it has diverged before a restart.
+    fn repeat_digest_if_idle(&mut self, now: Instant) {
+        let (index, (before, since)) = (self.applied_index(), self.idle_since);
+        if index != before {
+            self.idle_since = (index, now);
+        } else if now >= since + IDLE_DIGEST_INTERVAL && self.replica.borrow().has_machine() {
+            let digest = self.replica.borrow().ledger.digest();
+            self.idle_since.1 = now;
+            self.digests.record_own_digest(index, digest);
+            self.send_digest(index, digest, false);
+        }
+    }
+
+    /// Returns the notes, unless the state is about to be replaced and its digests therefore mean nothing.
+    fn notes_for_digests(&self) -> Option<Notes> {
+        let replica = self.replica.borrow();
+        (!replica.notes.is_rebuilding && !replica.is_halted).then_some(replica.notes)
+    }
+
+    pub(super) fn compare_digests(&mut self, now: Instant) {
+        let Some(notes) = self.notes_for_digests() else {
+            return;
+        };
+        for (index, digest) in self.digests.take_due_digests() {
+            self.send_digest(index, digest, false);
+        }
+        if notes.outvoted_at.is_some() {
+            if let Some(index) = self.digests.last_confirmed(&self.voters) {
+                self.ports.send_to_node(FromDelivery::ResponsesAgree(index));
+            }
+            return;
+        }
+        match self
+            .digests
+            .check_divergence(&self.voters, notes.is_copy, now)
+        {
+            Ok(None) => {}
+            Ok(Some((agreed, index))) => self
+                .ports
+                .send_to_node(FromDelivery::ResponsesTied { agreed, index }),
+            Err(failure) => {
+                if let NodeFailure::Diverged { index, .. } = failure {
+                    self.ports.send_to_node(FromDelivery::Diverged(index));
+                }
+                self.fail(failure);
+            }
+        }
+    }
+
+    fn send_digest(&mut self, index: LogIndex, digest: u128, announced: bool) {
+        let Some(notes) = self.notes_for_digests() else {
+            return;
+        };
+        if notes.is_copy || notes.outvoted_at.is_some() {
+            let message = FromDelivery::DigestWithoutVote(index, digest, announced);
+            return self.ports.send_to_node(message);
+        }
+        let frame = Frame::Digest {
+            index,
+            digest,
+            announced,
+        };
+        for link in self.peer_links.values() {
+            // A send error is ignored, because the next digest replaces a lost one.
+            let _ = self.ports.send(link, frame.clone());
+        }
+    }
+
+    /// Checks that the state machine can restore a snapshot, and saves the state that the snapshot will replace.
+    pub(super) fn set_state_aside(&mut self, request: &SetAside) -> Result<(), SetAsideError> {
+        let applied = self.applied_index();
+        // The state must have reached the difference, and must not pass the snapshot afterwards.
+        let is_catching_up =
+            applied < self.commit_index && self.replica.borrow().is_before_rebuild();
+        if request.snapshot.index <= applied || is_catching_up {
+            return Err(SetAsideError::Outdated(applied));
+        }
+        let (replica, snapshots) = (Rc::clone(&self.replica), self.snapshots.clone());
+        let check = |replica: &mut Replica| {
+            let checked = replica.check_restore(snapshots.as_ref(), request.snapshot);
+            checked.map_err(SetAsideError::Restore)
+        };
+        if !self.is_on_disk {
+            let (replica, mut state) = (&mut *replica.borrow_mut(), Vec::new());
+            replica.write_state(&mut state)?;
+            self.save(
+                request,
+                SavedState::Snapshot(&mut |to| to.write_all(&state)),
+            )?;
+            let checked = check(replica);
+            if let Err(why) = replica.put_back(&state) {
+                let message = format!("it cannot restore its own snapshot: {why}");
+                let index = applied;
+                self.fail(NodeFailure::StateMachine { index, message });
+                return Err(SetAsideError::Restore(why));
+            }
+            return checked;
+        }
+        check(&mut replica.borrow_mut())?;
+        if request.is_damaged || replica.borrow().is_halted {
+            self.halt();
+            replica.borrow_mut().close();
+            return self.save(request, SavedState::Files);
+        }
+        let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
+        self.save(request, SavedState::Snapshot(write))
+    }
+
+    /// Saves the state, unless an earlier attempt has saved the same state.
+    fn save(&mut self, request: &SetAside, state: SavedState<'_>) -> Result<(), SetAsideError> {
+        let index = self.published_progress.index;
+        if self.set_aside_at != Some(index) {
+            self.ports.set_aside(request, index, state)?;
+            self.set_aside_at = Some(index);
+        }
+        Ok(())
+    }
+}
