@@ -141,7 +141,10 @@ pub use raft_storage::rocksdb;
 pub use report::ClusterReport;
 #[doc(hidden)]
 pub use {
+    machine::disk::damage::{Damage, StateError},
     machine::disk::prefix::split as split_prefix,
+    machine::fingerprint::Pacer,
+    raft_storage::offline::SqliteLeftover,
     snapshots::file::{SnapshotRest, skip_to_state},
 };
 

@@ -12,12 +12,14 @@
 //! damaged and there is no such entry, the node writes the same state to a *substitute* file. The substitute is used
 //! only for sending.
 //!
-//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only reports its damage.
+//! The node cannot repair the database of a [`DiskStateMachine`](crate::DiskStateMachine), and only
+//! [reports](database) its damage.
 //!
 //! Invariants:
 //! - Only applied entries are removed, by an ordinary compaction. So a repair does not change how the node votes.
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
+mod database;
 pub(crate) mod watch;
 
 use std::time::{Duration, Instant};
@@ -80,6 +82,7 @@ pub(crate) enum DamagedPart {
 #[derive(Default)]
 pub(crate) struct Healing {
     has_machine: bool,
+    pub(crate) database: database::DatabaseDamage,
     log_through: Option<LogIndex>,
     snapshot: Option<LogIndex>,
     /// The substitute for the damaged snapshot, once it is written.
@@ -172,7 +175,7 @@ impl Healing {
 impl<P: Ports> Group<P> {
     /// Whether the log, the snapshot or the database is known to be damaged.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.healing.is_damaged() || self.snapshots.is_database_damaged
+        self.healing.is_damaged() || self.is_database_damaged()
     }
 
     pub(crate) fn on_damage_found(&mut self, part: &DamagedPart, error: &StorageError) {
@@ -269,7 +272,7 @@ impl<P: Ports> Group<P> {
         // A new snapshot needs a committed entry after the current snapshot, and a commit needs a majority.
         let is_applied =
             healing.log_through <= Some(applied) && self.snapshots.is_older_than(applied);
-        let is_in_database = self.snapshots.is_database_damaged;
+        let is_in_database = self.is_database_damaged();
         let can_heal = !is_in_database
             && (healing.has_machine || healing.log_through.is_none())
             && (is_applied
@@ -284,16 +287,12 @@ impl<P: Ports> Group<P> {
         let can_be_replaced = voters.is_some_and(|all| {
             all.iter().filter(|id| is_intact(**id)).count() >= majority(all.len())
         });
-        let has_whole_log = view
-            .raft()
-            .is_some_and(|raft| raft.status().log_start.index == LogIndex::ZERO);
         HealthWarning::Damaged {
             can_heal,
             can_be_replaced,
             is_in_database,
-            can_rebuild: is_in_database
-                && !healing.is_damaged()
-                && (has_whole_log || self.snapshots.is_full_through(LogIndex(1))),
+            is_in_index: is_in_database && !healing.database.stops_checkpoints(),
+            can_rebuild: is_in_database && self.can_rebuild_database(),
         }
     }
 

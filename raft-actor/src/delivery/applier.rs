@@ -314,6 +314,7 @@ impl<P: ApplierPorts> Applier<P> {
     /// Answers the reads whose read index has been applied.
     fn answer_reads(&mut self) {
         self.backlog.record_activity();
+        self.report_damage();
         if self.has_ended {
             // The state must not be read if applying has failed or the replica has diverged. Dropping the reads
             // answers their callers with `ReadError::NodeEnded`.

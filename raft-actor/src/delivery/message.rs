@@ -10,6 +10,7 @@ use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
 use crate::compare::set_aside::{SetAside, SetAsideError};
 use crate::compare::{Notes, PinnedState};
+use crate::machine::disk::damage::Damage;
 use crate::proposals::{Proposal, Settled};
 use crate::snapshots::NewLogStart;
 use crate::snapshots::file::{CapturedState, SnapshotKind};
@@ -100,6 +101,8 @@ pub(crate) enum FromDelivery {
     Diverged(LogIndex),
     /// A transaction with several entries up to this index has failed. The node's failure follows.
     BatchFailed(LogIndex),
+    /// A command, a read or a check of the files has met damage. After a command, the node's failure follows.
+    DatabaseDamaged(Damage),
     /// A subscriber needs a full snapshot.
     SnapshotWanted,
     /// Reads whose leader lease expired before they could run. The node must confirm them again.

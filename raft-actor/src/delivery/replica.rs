@@ -18,6 +18,7 @@ use raft_storage::{OpenedStore, Snapshots};
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
+use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
@@ -45,6 +46,8 @@ pub(crate) struct Replica {
     deadline_ms: Option<u64>,
     /// The log time on this node's clock when the latest read was confirmed.
     pub(super) clock_ms: u64,
+    /// The damage that a call to the database has reported, until the applier tells the node.
+    found_damage: Option<Damage>,
 }
 
 /// Whether applying has stopped because the application is too old, and at which point.
@@ -76,6 +79,7 @@ impl Replica {
             notes: Default::default(),
             deadline_ms: None,
             clock_ms: 0,
+            found_damage: None,
         }
     }
 
@@ -373,6 +377,7 @@ impl Replica {
         match call_catching_panic(|| codec::with_library_version(library, run)) {
             Err(message) => Err(NodeFailure::StateMachinePanicked { index, message }),
             Ok(Err(error)) if error.is_fatal => {
+                self.found_damage = error.damage;
                 let message = error.to_string();
                 Err(NodeFailure::StateMachine { index, message })
             }
@@ -426,6 +431,7 @@ impl Replica {
             cluster: self.snapshot_cluster_id,
             ledger: self.ledger.clone(),
             machine: None,
+            tolerated_damage: None,
         }
     }
 

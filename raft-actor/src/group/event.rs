@@ -7,17 +7,19 @@ use raft_core::{Entry, NodeId, RequestId, SnapshotMeta};
 use raft_net::{
     Inbound, Inquiry, ListenerStats, PeerCertificate, PeerEvent, SnapshotArrived, SnapshotSent,
 };
-use raft_storage::{ReadEntries, SnapshotInfo, StorageError};
+use raft_storage::{ReadEntries, StorageError};
 
 use crate::damage::DamagedPart;
 use crate::damage::watch::CheckPosition;
 use crate::delivery::FromDelivery;
 use crate::group::ports::AfterMetadataWrite;
+use crate::machine::disk::damage::StateError;
 use crate::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
 use crate::membership::leaving::LeaveResult;
 use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
 use crate::report::exchange::ReportCaller;
+use crate::snapshots::file::WrittenSnapshot;
 use crate::{
     GetReport, Invite, Leave, MembershipError, NodeFailure, NodeResources, ProposeError, SessionId,
     SnapshotError,
@@ -62,7 +64,7 @@ pub(crate) enum Event {
     /// The result of writing a snapshot of this node's state to a file.
     SnapshotWritten {
         meta: SnapshotMeta,
-        result: Result<SnapshotInfo, String>,
+        result: Result<WrittenSnapshot, StateError>,
         took: Duration,
     },
 
@@ -130,7 +132,7 @@ pub(crate) enum Event {
     /// The result of [`Task::Fingerprint`](crate::group::ports::Task::Fingerprint).
     Fingerprint(
         raft_core::LogIndex,
-        Result<crate::machine::fingerprint::Parts, String>,
+        Result<crate::machine::fingerprint::Parts, StateError>,
     ),
     /// Another component of the node has failed, so the whole node must stop.
     ComponentFailed(NodeFailure),

@@ -178,7 +178,10 @@ impl<P: Ports> Group<P> {
             Event::Leave(message, answer) => self.leave(&message, answer),
             Event::Report(request, caller) => self.start_report(request, caller),
             Event::Compare(request, reply) => self.start_comparison(request, reply),
-            Event::Fingerprint(index, parts) => self.on_fingerprint(index, parts),
+            Event::Fingerprint(index, parts) => {
+                let parts = self.check_fingerprint(index, parts);
+                self.on_fingerprint(index, parts);
+            }
             Event::UrlAdvertised(url) => self.advertise_url(url),
             Event::ResourcesMeasured(resources) => self.on_resources_measured(*resources),
             Event::Shutdown(answer) => {
@@ -267,10 +270,8 @@ impl<P: Ports> Group<P> {
             FromDelivery::CapturedState(captured) => self.on_state_captured(captured),
             FromDelivery::CaptureUnsupported => self.snapshots.on_capture_unsupported(),
             FromDelivery::Restored { cluster, bytes } => {
-                (
-                    self.snapshots.snapshot_bytes,
-                    self.snapshots.is_database_damaged,
-                ) = (bytes, false);
+                self.snapshots.snapshot_bytes = bytes;
+                self.on_database_restored();
                 if let Some(cluster) = cluster {
                     self.check_snapshot_cluster(cluster);
                 }
@@ -283,6 +284,7 @@ impl<P: Ports> Group<P> {
             FromDelivery::BatchFailed(last) => {
                 self.set_note(raft_storage::notes::FAILED_BATCH, Some(last))
             }
+            FromDelivery::DatabaseDamaged(damage) => self.on_database_damaged(damage),
             FromDelivery::SnapshotWanted => self.request_full_snapshot(LogIndex::ZERO, None),
             FromDelivery::StaleReads(jobs) => self.reconfirm_reads(jobs),
         }

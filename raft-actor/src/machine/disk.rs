@@ -1,5 +1,6 @@
 //! A state machine that keeps its state in a transactional database of the application's choice.
 
+pub(crate) mod damage;
 pub(crate) mod hook;
 pub(crate) mod prefix;
 
@@ -14,6 +15,8 @@ use serde::de::DeserializeOwned;
 use super::{ApplyError, EntryContext, SnapshotWriter};
 use crate::FingerprintWriter;
 use crate::space::Space;
+use damage::Damage;
+pub use damage::damaged_database;
 
 /// An error of one node's own database, such as a full disk. It stops only this node, and the outcomes of the commands
 /// in the failed transaction are unknown to their callers. `?` converts other errors and strings into a `Fatal`.
@@ -21,17 +24,6 @@ use crate::space::Space;
 /// **A fatal error must not depend on the command.** If you use `?` on a constraint violation, the same command stops
 /// every node, and does so again after each restart. Return an [`ApplyError`] for an error that the command causes.
 pub type Fatal = Box<dyn std::error::Error + Send + Sync>;
-
-/// The text by which the node recognises an error of [`damaged_database`], however that error is wrapped.
-pub(crate) const DAMAGED_DATABASE: &str = "the database is damaged or has lost files";
-
-/// Returns the error with which a [snapshot](DiskStateMachine::snapshot) or
-/// [`check_files`](DiskStateMachine::check_files) reports that the database is damaged. The node keeps running, and
-/// shows [`HealthWarning::Damaged`](crate::HealthWarning::Damaged) until it has taken or restored a full snapshot.
-pub fn damaged_database(cause: impl std::fmt::Display) -> io::Error {
-    let text = format!("{DAMAGED_DATABASE}: {cause}");
-    io::Error::new(io::ErrorKind::InvalidData, text)
-}
 
 /// A state machine whose state is in a transactional database, such as SQLite, RocksDB or redb. Start a node with
 /// [`OnDisk`].
@@ -106,8 +98,8 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     }
 
     /// Checks quickly that the database's files still exist. Writes to a deleted file succeed, but are lost at the next
-    /// start. The node calls this method before each checkpoint and snapshot. If you do not implement it, the node
-    /// notices a loss only when all files are gone.
+    /// start. The node calls this method before each checkpoint, snapshot and fingerprint. If you do not implement it,
+    /// the node notices a loss only when all files are gone.
     ///
     /// # Errors
     /// Return [`damaged_database`] if a file is missing. After any error, the node keeps its log, and tries again later.
@@ -173,6 +165,12 @@ pub trait DiskStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     fn set_version(&mut self, version: u32) {
         let _ = version;
+    }
+
+    /// Returns the damage that queries on other threads have met since the last call. It must not block.
+    #[doc(hidden)]
+    fn take_damage(&self) -> Option<Damage> {
+        None
     }
 }
 

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use super::disk::Fatal;
+use super::disk::damage::Damage;
+
 /// Why a state machine refused a command. The text must be the same on every node, because nodes compare it.
 ///
 /// `?` converts every [`Error`](std::error::Error) into a refusal, so use it only for errors that depend on nothing but
@@ -10,6 +13,8 @@ use std::sync::Arc;
 pub struct ApplyError {
     reason: Arc<str>,
     pub(crate) is_fatal: bool,
+    /// Set if a fatal error is caused by damage in the database.
+    pub(crate) damage: Option<Damage>,
 }
 
 /// The maximum length of an [`ApplyError`] message, in bytes. Longer messages are truncated.
@@ -28,8 +33,11 @@ impl ApplyError {
             let end = (0..=MAX_APPLY_ERROR_BYTES).rfind(|at| reason.is_char_boundary(*at));
             reason.truncate(end.unwrap_or(0));
         }
-        let (reason, is_fatal) = (reason.into(), false);
-        Self { reason, is_fatal }
+        Self {
+            reason: reason.into(),
+            is_fatal: false,
+            damage: None,
+        }
     }
 
     /// Creates an error that stops this node with [`NodeFailure::StateMachine`](crate::NodeFailure::StateMachine),
@@ -41,6 +49,14 @@ impl ApplyError {
         Self {
             is_fatal: true,
             ..Self::new(reason.to_string())
+        }
+    }
+
+    /// Like [`fatal`](Self::fatal), but keeps the damage that `error` reports.
+    pub(crate) fn of_database(error: Fatal) -> Self {
+        Self {
+            damage: Damage::of(&*error),
+            ..Self::fatal(error)
         }
     }
 

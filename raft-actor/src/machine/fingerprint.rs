@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
+use super::disk::damage::StateError;
 use super::{call_catching_panic, stack};
 
 #[cfg(test)]
@@ -32,6 +33,8 @@ const MIN_ROW_BYTES: usize = 64;
 /// time for rows that are expensive to read.
 const PAUSE_FACTOR: u32 = 5;
 const MAX_EXTRA_PAUSE: Duration = Duration::from_millis(5);
+/// Work that counts no bytes pauses after this time.
+const STEP_TIME: Duration = Duration::from_micros(500);
 /// Limits the pause after a very large row, because the work cannot be cancelled while it pauses.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -62,6 +65,12 @@ impl PartHash {
 pub struct Fingerprint {
     parts: Parts,
     other_parts: PartHash,
+    pacer: Pacer,
+}
+
+/// Slows down the work of a fingerprint, and notices that the fingerprint was cancelled.
+#[derive(Clone, Debug, Default)]
+pub struct Pacer {
     /// The work is cancelled when the requester drops its `Arc`.
     requester: Option<Weak<()>>,
     bytes_per_second: Option<u64>,
@@ -78,13 +87,27 @@ impl Fingerprint {
     pub fn add(&mut self, part: &str, row: &[u8]) -> io::Result<()> {
         let hash = XxHash3_128::oneshot(row);
         self.add_rows(part, PartHash { rows: 1, hash });
-        self.pace(row.len().max(MIN_ROW_BYTES))
+        self.pacer.pace(row.len().max(MIN_ROW_BYTES))
     }
 
     /// Does the remaining work at full speed. For internal use only.
     #[doc(hidden)]
     pub fn stop_pausing(&mut self) {
-        self.bytes_per_second = None;
+        self.pacer.stop_pausing();
+    }
+
+    /// Whether the same rows were added to both fingerprints. For internal use only.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_same_rows(&self, other: &Self) -> bool {
+        (&self.parts, self.other_parts) == (&other.parts, other.other_parts)
+    }
+
+    /// Returns a pacer for work that adds no rows. For internal use only.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pacer(&self) -> Pacer {
+        self.pacer.clone()
     }
 
     fn add_rows(&mut self, part: &str, rows: PartHash) {
@@ -101,15 +124,54 @@ impl Fingerprint {
         }
     }
 
+    /// Runs `writer` to its end, unless `requester` is dropped. A panic becomes an error. For internal use only.
+    #[doc(hidden)]
+    pub fn compute(
+        writer: FingerprintWriter,
+        bytes_per_second: Option<u64>,
+        requester: Option<Weak<()>>,
+    ) -> Result<Parts, StateError> {
+        let mut fingerprint = Self {
+            pacer: Pacer {
+                requester,
+                bytes_per_second,
+                ..Pacer::default()
+            },
+            ..Self::default()
+        };
+        call_catching_panic(|| stack::with_large_stack(|| writer(&mut fingerprint)))??;
+        let Self {
+            mut parts,
+            other_parts,
+            ..
+        } = fingerprint;
+        parts.extend((other_parts.rows > 0).then(|| (OTHER_PARTS.to_owned(), other_parts)));
+        Ok(parts)
+    }
+}
+
+impl Pacer {
+    /// Does the remaining work at full speed.
+    pub fn stop_pausing(&mut self) {
+        self.bytes_per_second = None;
+    }
+
+    /// Pauses if the work since the last pause has taken long enough. Call it often.
+    ///
+    /// # Errors
+    /// The comparison was cancelled.
+    pub fn pause(&mut self) -> io::Result<()> {
+        let worked = self.step_began.get_or_insert_with(Instant::now).elapsed();
+        if worked >= STEP_TIME && self.bytes_per_second.is_some() {
+            std::thread::sleep((PAUSE_FACTOR * worked).min(MAX_EXTRA_PAUSE));
+            self.step_began = None;
+        }
+        self.check_cancelled()
+    }
+
     /// Counts `bytes` of work, and pauses if the work is ahead of its rate.
     fn pace(&mut self, bytes: usize) -> io::Result<()> {
-        if self
-            .requester
-            .as_ref()
-            .is_some_and(|it| it.strong_count() == 0)
-        {
-            return Err(io::Error::other("the comparison was cancelled"));
-        }
+        self.check_cancelled()?;
         self.step_bytes += bytes;
         if let Some(rate) = self
             .bytes_per_second
@@ -125,26 +187,14 @@ impl Fingerprint {
         Ok(())
     }
 
-    /// Runs `writer` to its end, unless `requester` is dropped. A panic becomes an error. For internal use only.
-    #[doc(hidden)]
-    pub fn compute(
-        writer: FingerprintWriter,
-        bytes_per_second: Option<u64>,
-        requester: Option<Weak<()>>,
-    ) -> Result<Parts, String> {
-        let mut fingerprint = Self {
-            requester,
-            bytes_per_second,
-            ..Self::default()
-        };
-        call_catching_panic(|| stack::with_large_stack(|| writer(&mut fingerprint)))?
-            .map_err(|error| error.to_string())?;
-        let Self {
-            mut parts,
-            other_parts,
-            ..
-        } = fingerprint;
-        parts.extend((other_parts.rows > 0).then(|| (OTHER_PARTS.to_owned(), other_parts)));
-        Ok(parts)
+    fn check_cancelled(&self) -> io::Result<()> {
+        if self
+            .requester
+            .as_ref()
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            return Err(io::Error::other("the comparison was cancelled"));
+        }
+        Ok(())
     }
 }

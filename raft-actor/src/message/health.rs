@@ -207,8 +207,8 @@ pub enum HealthWarning {
     /// This node's log, snapshot or database is damaged. The node keeps voting, but may reject its data folder at the
     /// next start.
     #[error("{}", match .is_in_database {
-        true => describe_database_damage(*.can_rebuild, *.can_be_replaced),
-        false => describe_damage(*.can_heal, *.can_be_replaced),
+        true => describe_database_damage(*.is_in_index, *.can_rebuild),
+        false => describe_damage(*.can_heal, *.can_be_replaced).to_owned(),
     })]
     #[non_exhaustive]
     Damaged {
@@ -220,6 +220,8 @@ pub enum HealthWarning {
         can_be_replaced: bool,
         /// Whether the database of the [`DiskStateMachine`](crate::DiskStateMachine) is damaged or has lost files.
         is_in_database: bool,
+        /// Whether the only known damage in that database is an index that does not match its table.
+        is_in_index: bool,
         /// Whether the node can rebuild that database at its next start, from a full snapshot or its whole log.
         can_rebuild: bool,
     },
@@ -288,22 +290,26 @@ pub enum HealthWarning {
     StateSetAside,
 }
 
-fn describe_database_damage(can_rebuild: bool, can_be_replaced: bool) -> &'static str {
-    match (can_rebuild, can_be_replaced) {
-        (true, _) => {
-            "this node's database is damaged or has lost files. Stop the node, move `state` out of its data folder, and \
-             start it again: it then rebuilds the database from its snapshot and its log"
-        }
+fn describe_database_damage(is_in_index: bool, can_rebuild: bool) -> String {
+    let finding = match is_in_index {
+        true => "this node's database is damaged: an index does not match its table",
+        false => "this node's database is damaged or has lost files",
+    };
+    let otherwise = match (is_in_index, can_rebuild) {
+        (true, _) => "run `REINDEX` in a migration or a command",
         (false, true) => {
-            "this node's database is damaged or has lost files, and its log is too short to rebuild it. Run `raftctl \
-             snapshot` on the other nodes to check their databases. If that succeeds on a majority, replace this node"
+            "stop this node, move `state` out of its data folder, and start it again: it then rebuilds the database \
+             from its snapshot and its log"
         }
         (false, false) => {
-            "this node's database is damaged or has lost files, its log is too short to rebuild it, and no majority is \
-             healthy without it. Keep the node running, and start any voters that are down. If all nodes are damaged, \
-             save what you can still read, and restore a backup"
+            "keep this node running, and start any voters that are down. If all nodes are damaged, save what you can \
+             still read, and restore a backup"
         }
-    }
+    };
+    format!(
+        "{finding}. Run `raftctl compare` to check all nodes. If a node is intact, run `raftctl compare --trust NODE \
+         --yes` with that node. Otherwise, {otherwise}"
+    )
 }
 
 fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {

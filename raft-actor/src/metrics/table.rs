@@ -197,9 +197,9 @@ metrics! {
     "raft_members_replaced_total": Counter, Count, [] => node.members_replaced,
         "other members that were replaced by a node with an empty data folder and the same address or TLS name";
     "raft_damaged": Gauge, Count, [] => node.damaged,
-        "1 while the node's log or snapshot has damage that the node has not repaired, else 0";
+        "1 while the node's log, snapshot or database has damage that the node has not repaired, else 0";
     "raft_damage_found_total": Counter, Count, [] => node.damage_found,
-        "how often the node has found new damage in its log or snapshot";
+        "how often the node has found new damage in its log, snapshot or database";
     "raft_checked_bytes_total": Counter, Bytes, [] => node.checked_bytes,
         "bytes that the background check for damage has read";
     "raft_http_requests_total": Counter, Count, ["method", "route", "status"],

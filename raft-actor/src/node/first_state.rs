@@ -87,6 +87,7 @@ impl PreparedNode {
                 writer: DropOnLargeStack(Some(writer)),
                 check: SnapshotCheck::none(),
             }),
+            tolerated_damage: None,
         };
         let configuration = Arc::new(members.clone());
         let (snapshot, snapshots) = (
@@ -96,7 +97,8 @@ impl PreparedNode {
             },
             self.store.store.snapshots(),
         );
-        state.write(snapshots.as_ref(), &snapshot).map_err(failed)?;
+        let written = state.write(snapshots.as_ref(), &snapshot);
+        written.map_err(|error| failed(error.message))?;
         self.replica
             .restore(snapshots.as_ref(), last)
             .map_err(failed)?;

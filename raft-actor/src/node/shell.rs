@@ -253,7 +253,7 @@ impl Shell {
         let write = move || {
             let began = Instant::now();
             let written = call_catching_panic(|| captured.write(snapshots.as_ref(), &meta));
-            let result = written.and_then(|written| written);
+            let result = written.unwrap_or_else(|panic| Err(panic.into()));
             let took = began.elapsed();
             node.do_send(Event::SnapshotWritten { meta, result, took });
         };
@@ -261,7 +261,7 @@ impl Shell {
         if let Err(error) = thread.spawn(write) {
             self.node.do_send(Event::SnapshotWritten {
                 meta: last,
-                result: Err(error.to_string()),
+                result: Err(error.into()),
                 took: Duration::ZERO,
             });
         }

@@ -117,6 +117,7 @@ impl<P: Ports> Group<P> {
             (
                 it.serves,
                 it.library,
+                it.is_damaged,
                 it.has_failed_snapshot,
                 it.is_stopping,
             )

@@ -114,7 +114,9 @@ impl<P: Ports> Group<P> {
         if schedule.is_full_through(index) {
             (schedule.kind, schedule.checkpoints.last_used_at) = (SnapshotKind::Full, Some(now));
             schedule.finish(&Err(SnapshotError::NothingNew));
-        } else if schedule.may_try(SnapshotKind::Full, now) || !schedule.waiting_callers.is_empty()
+        } else if schedule.may_try(SnapshotKind::Full, now)
+            || !schedule.waiting_callers.is_empty()
+            || self.is_last_failure_tolerated()
         {
             self.capture_state(SnapshotKind::Full);
         }

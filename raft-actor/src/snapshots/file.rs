@@ -21,13 +21,12 @@ use raft_core::{
     TERM_LEAP_MAX, Term,
 };
 use raft_net::{ChunkSink, ChunkSource, SnapshotOffer, SnapshotReceiver};
-use raft_storage::{
-    CHUNK_BYTES, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
-};
+use raft_storage::{CHUNK_BYTES, SnapshotSink, SnapshotSource, Snapshots, StorageError};
 
 use crate::damage::substitute_id;
 use crate::ledger::Ledger;
 use crate::machine::call_catching_panic;
+use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
 use crate::space::SpaceMonitor;
@@ -60,6 +59,16 @@ pub(crate) struct CapturedState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     pub(crate) machine: Option<CapturedMachine>,
+    /// The worst damage in the database despite which the snapshot is kept.
+    pub(crate) tolerated_damage: Option<Damage>,
+}
+
+/// A snapshot file that is complete.
+#[derive(Debug)]
+pub(crate) struct WrittenSnapshot {
+    pub(crate) bytes: u64,
+    /// The tolerated damage that the file contains.
+    pub(crate) finding: Option<StateError>,
 }
 
 /// The captured state of the state machine.
@@ -84,7 +93,7 @@ impl CapturedState {
         self,
         snapshots: &dyn Snapshots,
         meta: &SnapshotMeta,
-    ) -> Result<SnapshotInfo, String> {
+    ) -> Result<WrittenSnapshot, StateError> {
         let (sink, content) = match self.kind {
             SnapshotKind::Full => (snapshots.create(meta), u8::from(self.machine.is_some())),
             SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta), CHECKPOINT),
@@ -98,7 +107,7 @@ impl CapturedState {
         header.extend((ledger.len() as u64).to_be_bytes());
         sink.write(&header).map_err(error_text)?;
         sink.write(&ledger).map_err(error_text)?;
-        let mut read_back = None;
+        let (mut read_back, mut finding) = (None, None);
         if let Some(CapturedMachine {
             writer: mut state,
             check,
@@ -109,14 +118,28 @@ impl CapturedState {
                 sink: sink.as_mut(),
                 bytes_written: 0,
             };
-            let write = || state(&mut writer).map(|()| writer.bytes_written);
+            let write = || {
+                if let Err(mut error) = state(&mut writer).map_err(StateError::from) {
+                    if writer.bytes_written == 0 {
+                        // Damage that prevents a copy is never tolerated.
+                        error.damage = error.damage.and(Some(Damage::File));
+                    }
+                    if error.damage.is_none() || error.damage > self.tolerated_damage {
+                        return Err(error);
+                    }
+                    finding = Some(error);
+                }
+                Ok(writer.bytes_written)
+            };
             let written = stack::with_large_stack(|| {
                 codec::with_library_version(library, || write_and_check(check, write))
             });
-            read_back =
-                written.map_err(|error| format!("the state machine reported an error: {error}"))?;
+            read_back = written.map_err(|error| StateError {
+                message: format!("the state machine reported an error: {error}"),
+                ..error
+            })?;
         }
-        let info = sink.finish().map_err(error_text)?;
+        let bytes = sink.finish().map_err(error_text)?.bytes;
         if let Some(read_back) = read_back {
             let checked = open(snapshots, meta.last).and_then(|opened| {
                 let mut machine = opened.machine_reader.ok_or("it has no state machine")?;
@@ -129,10 +152,10 @@ impl CapturedState {
                 snapshots.remove(meta.last).map_err(error_text)?;
                 return Err(format!(
                     "{UNREADABLE_SNAPSHOT_ERROR}: {why}. The log keeps its entries. Correct the code that serializes the state"
-                ));
+                ).into());
             }
         }
-        Ok(info)
+        Ok(WrittenSnapshot { bytes, finding })
     }
 }
 

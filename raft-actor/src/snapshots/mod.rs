@@ -21,16 +21,15 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
-use raft_storage::SnapshotInfo;
 
 use crate::damage::substitute_id;
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery};
-use crate::machine::disk::DAMAGED_DATABASE;
+use crate::machine::disk::damage::{Damage, StateError};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::snapshots::checkpoints::Checkpoints;
-use crate::snapshots::file::{CapturedState, SnapshotKind};
+use crate::snapshots::file::{CapturedState, SnapshotKind, WrittenSnapshot};
 use crate::snapshots::retention::Retention;
 use crate::snapshots::sizes::MIB;
 use crate::view::Lifecycle;
@@ -86,7 +85,7 @@ pub(crate) struct SnapshotSchedule {
     is_on_disk: bool,
     checkpoints: Checkpoints,
     /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
-    snapshot_index: LogIndex,
+    pub(crate) snapshot_index: LogIndex,
     pub(crate) snapshot_bytes: u64,
     applied_bytes_at_snapshot: u64,
     stage: SnapshotStage,
@@ -94,9 +93,8 @@ pub(crate) struct SnapshotSchedule {
     kind: SnapshotKind,
     /// For each kind, the earliest time of the next attempt, and the number of consecutive attempts that have failed.
     retries: [(Option<Instant>, u32); 2],
-    /// Whether an attempt has found the database damaged, and no full snapshot has been taken or restored since. The log
-    /// may then be needed for a rebuild, so there are no checkpoints.
-    pub(crate) is_database_damaged: bool,
+    /// The damage in the database because of which the last full snapshot has failed.
+    failed_with: Option<Damage>,
     /// The callers that wait for a full snapshot.
     waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
     /// The pending writes that record a snapshot, each with the position at which the log will then begin.
@@ -141,7 +139,7 @@ impl SnapshotSchedule {
             stage: SnapshotStage::Idle,
             kind: SnapshotKind::Full,
             retries: Default::default(),
-            is_database_damaged: false,
+            failed_with: None,
             waiting_callers: Vec::new(),
             pending_writes: VecDeque::new(),
         }
@@ -267,7 +265,10 @@ impl<P: Ports> Group<P> {
         // A checkpoint needs a further commit, which may depend on the follower that waits.
         let is_awaited =
             self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
-        let kind = match schedule.is_on_disk && !is_awaited && !schedule.is_database_damaged {
+        // A full snapshot checks a damaged database again.
+        let must_check = self.healing.database.stops_checkpoints()
+            || self.is_database_damaged() && schedule.may_try(SnapshotKind::Full, now);
+        let kind = match schedule.is_on_disk && !is_awaited && !must_check {
             true => SnapshotKind::Checkpoint,
             false => SnapshotKind::Full,
         };
@@ -283,7 +284,7 @@ impl<P: Ports> Group<P> {
         let target = self
             .healing
             .snapshot_target(progress.index, now)
-            .or((is_unused || schedule.is_database_damaged).then_some(LogIndex::ZERO));
+            .or((is_unused || must_check).then_some(LogIndex::ZERO));
         let is_due = match target {
             Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
             Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
@@ -357,6 +358,10 @@ impl<P: Ports> Group<P> {
         };
         self.snapshots.stage = SnapshotStage::Writing(meta.last);
         captured.cluster = self.view.cluster;
+        captured.tolerated_damage = self
+            .is_snapshot_needed()
+            .then(|| self.tolerated_damage())
+            .flatten();
         self.ports.start(Task::WriteSnapshot { captured, meta });
     }
 
@@ -365,23 +370,23 @@ impl<P: Ports> Group<P> {
     pub(crate) fn on_snapshot_written(
         &mut self,
         meta: SnapshotMeta,
-        result: Result<SnapshotInfo, String>,
+        result: Result<WrittenSnapshot, StateError>,
         took: Duration,
     ) {
         let (last, now) = (meta.last, self.view.now.instant);
-        let bytes = match result {
-            Ok(info) => info.bytes,
-            Err(why) => {
-                self.observer.snapshot(SnapshotEvent::CreationFailed);
-                let found_damage = &mut self.snapshots.is_database_damaged;
-                if why.contains(DAMAGED_DATABASE) && !std::mem::replace(found_damage, true) {
-                    self.observer.metrics.node.damage_found.increment(1);
-                }
-                return self.snapshots.on_write_failed(why, now);
-            }
-        };
         let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
-        self.snapshots.is_database_damaged &= kind == SnapshotKind::Checkpoint;
+        let WrittenSnapshot { bytes, finding } = match result {
+            Ok(written) => written,
+            Err(error) => return self.on_snapshot_failed(last.index, error),
+        };
+        if kind == SnapshotKind::Full {
+            self.snapshots.failed_with = None;
+            self.on_database_checked(last.index, finding.as_ref().and_then(|it| it.damage));
+        }
+        if let Some(finding) = &finding {
+            tracing::warn!(%last, "this snapshot contains damage, because no intact node is known: {finding}");
+            self.healing.database.in_snapshot = Some(last.index);
+        }
         if last == substitute_id(last.index) {
             tracing::info!(
                 bytes,
@@ -401,7 +406,7 @@ impl<P: Ports> Group<P> {
             self.snapshots.checkpoints.last_used_at = Some(now);
             tracing::info!(%last, bytes, "took a snapshot in {took:?}");
         }
-        self.snapshots.retries[kind as usize] = (None, 0);
+        self.snapshots.retries[kind as usize] = (finding.map(|_| now + RETRY_DELAY), 0);
         self.snapshots.stage = SnapshotStage::Recording(last);
         self.limit_log(last.index, bytes);
         self.step(Input::SnapshotTaken(meta));
@@ -412,6 +417,35 @@ impl<P: Ports> Group<P> {
             self.snapshots.finish(&Err(SnapshotError::NothingNew));
             self.remove_if_unused(last);
         }
+    }
+
+    fn on_snapshot_failed(&mut self, index: LogIndex, StateError { message, damage }: StateError) {
+        if damage.is_some() {
+            self.on_database_checked(index, damage);
+        }
+        if self.snapshots.kind == SnapshotKind::Full {
+            self.snapshots.failed_with = damage;
+            if self.snapshots.checkpoints.wanted_index.is_some() && self.is_last_failure_tolerated()
+            {
+                // The callers keep waiting, and the next tick repeats the snapshot.
+                return self.snapshots.stage = SnapshotStage::Idle;
+            }
+        }
+        self.observer.snapshot(SnapshotEvent::CreationFailed);
+        self.snapshots
+            .on_write_failed(message, self.view.now.instant);
+    }
+
+    /// Whether a caller, a subscriber or a follower waits for a full snapshot.
+    fn is_snapshot_needed(&self) -> bool {
+        self.snapshots.checkpoints.wanted_index.is_some()
+            || self.healing.is_follower_waiting(self.view.now.instant)
+    }
+
+    /// Whether the last full snapshot has failed only because of damage that a snapshot may now contain.
+    fn is_last_failure_tolerated(&self) -> bool {
+        let damage = self.snapshots.failed_with;
+        damage.is_some() && damage <= self.tolerated_damage()
     }
 
     /// Converts the byte limits for the log that is kept behind a new snapshot into entry counts, and passes the counts

@@ -95,6 +95,17 @@ fn hashes_never_change() {
 }
 
 #[test]
+fn a_cancelled_check_reports_no_damage() {
+    let (replica, _) = filled();
+    let writer = replica.machine.fingerprint().unwrap().unwrap();
+    let error = Fingerprint::compute(writer, None, Some(std::sync::Weak::new())).unwrap_err();
+    assert_eq!(
+        (error.message.as_str(), error.damage),
+        ("the comparison was cancelled", None)
+    );
+}
+
+#[test]
 fn a_scan_ends_if_the_wal_grows_too_much() {
     let (mut replica, _) = filled();
     let insert = |bytes| Command::sql(&format!("INSERT INTO large VALUES (zeroblob({bytes}))"));
@@ -106,7 +117,7 @@ fn a_scan_ends_if_the_wal_grows_too_much() {
     replica.apply(4, &[12 << 20; 3].map(insert));
     assert_eq!(replica.query("SELECT count(*) FROM large").unwrap(), "4");
     let error = Fingerprint::compute(pinned, None, None).unwrap_err();
-    assert!(error.contains("WAL has grown"), "{error}");
+    assert!(error.message.contains("WAL has grown"), "{error}");
     assert!((7..3000).any(|index| {
         std::thread::sleep(std::time::Duration::from_millis(20));
         replica.apply(index, &[insert(1)]);

@@ -49,3 +49,28 @@ impl FileKind {
         }
     }
 }
+
+/// A file that an earlier SQLite database has left behind. SQLite would combine it with a new database of that name.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} belongs to an earlier SQLite database of this name, and would corrupt a new one: use another file name",
+    .0.display()
+)]
+pub struct SqliteLeftover(std::path::PathBuf);
+
+impl SqliteLeftover {
+    /// Checks that a new SQLite database can get the path `database`.
+    ///
+    /// # Errors
+    /// A WAL, its index or a journal exists for this path.
+    pub fn check(database: &Path) -> Result<(), Self> {
+        for suffix in ["-wal", "-journal", "-shm"] {
+            let mut path = database.as_os_str().to_owned();
+            path.push(suffix);
+            if Path::new(&path).symlink_metadata().is_ok() {
+                return Err(Self(path.into()));
+            }
+        }
+        Ok(())
+    }
+}

@@ -53,7 +53,7 @@ pub use export::{ExportFormat, ExportSummary, ExportTarget, export};
 #[doc(hidden)]
 pub use extract::extract;
 #[doc(hidden)]
-pub use file_kind::FileKind;
+pub use file_kind::{FileKind, SqliteLeftover};
 pub use import::{Import, ImportEffect};
 pub use recover::{Recovery, RecoveryResult, cluster_after};
 pub use repair::{RepairReport, RestoreReport, repair, restore_before};

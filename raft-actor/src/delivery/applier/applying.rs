@@ -36,6 +36,7 @@ impl<P: ApplierPorts> Applier<P> {
             if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
                 self.ports.send_to_node(FromDelivery::BatchFailed(last));
             }
+            self.report_damage();
             self.fail(failure);
             if self.is_on_disk {
                 // The transaction was rolled back, so nothing of this batch may be published.
@@ -63,6 +64,14 @@ impl<P: ApplierPorts> Applier<P> {
             let now = self.ports.now();
             self.metrics.applied(now.saturating_duration_since(began));
             self.compare_digests(now);
+        }
+    }
+
+    /// Tells the node about the damage that the database has met since the last call.
+    pub(super) fn report_damage(&mut self) {
+        if let Some(damage) = self.replica.borrow_mut().take_damage() {
+            self.ports
+                .send_to_node(FromDelivery::DatabaseDamaged(damage));
         }
     }
 

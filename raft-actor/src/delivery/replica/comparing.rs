@@ -10,7 +10,8 @@ impl Replica {
     /// Pins the state for its fingerprint.
     pub(crate) fn pin(&mut self) -> PinnedState {
         let pinned = self.call_machine(|machine| with_large_stack(|| machine.fingerprint()));
-        let writer = pinned.and_then(|it| it.transpose().map_err(|error| error.to_string()));
+        let writer =
+            pinned.and_then(|it| it.transpose().map_err(|error| self.record_error(&error)));
         PinnedState {
             index: self.last_applied().index,
             log_time_ms: self.ledger.log_time_ms(),

@@ -17,6 +17,7 @@ use serde_bytes::ByteBuf;
 
 use super::Replica;
 use crate::machine::disk::copy_file;
+use crate::machine::disk::damage::{Damage, damaged_database};
 use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{Machine, call_catching_panic, codec};
@@ -68,7 +69,9 @@ pub(super) fn read_records(disk: &dyn DiskHook, from: u64) -> Result<Vec<BatchRe
     let decode = |value: Vec<u8>| {
         let body = value.strip_prefix(&[RECORD_FORMAT]);
         let record = body.and_then(|body| rmp_serde::from_slice::<BatchRecord>(body).ok());
-        let record = record.ok_or("a record is damaged, or comes from a newer program")?;
+        let record = record.ok_or_else(|| {
+            damaged_database("a record is damaged, or comes from a newer program")
+        })?;
         if std::mem::replace(&mut lowest, record.last.saturating_add(1)) > record.last {
             return Err(
                 "`records` must begin at `from`, and follow the numerical order of the keys".into(),
@@ -131,7 +134,9 @@ impl Batch<'_> {
                     Err(error) if error.is_fatal => return answer,
                     Err(refusal) => refusal.reason().into(),
                 };
-                *deadline_ms = transaction.next_deadline().map_err(ApplyError::fatal)?;
+                *deadline_ms = transaction
+                    .next_deadline()
+                    .map_err(ApplyError::of_database)?;
                 *bytes += response.len() + size_of::<CallResult>();
                 results.push(CallResult {
                     is_refusal: answer.is_err(),
@@ -165,7 +170,20 @@ impl Replica {
         let run = || call(self, disk.ok_or("the state machine has no database")?);
         let result = call_catching_panic(|| codec::with_library_version(library, run));
         self.machine = machine;
-        result?.map_err(|error| error.to_string())
+        result?.map_err(|error| self.record_error(&error))
+    }
+
+    /// Remembers the damage that an error of the database reports, and returns the error's text.
+    pub(super) fn record_error(&mut self, error: &Fatal) -> String {
+        self.found_damage = self.found_damage.max(Damage::of(&**error));
+        error.to_string()
+    }
+
+    /// Returns the damage that commands, reads and checks of the files have met since the last call.
+    pub(crate) fn take_damage(&mut self) -> Option<Damage> {
+        self.journal.as_ref()?;
+        let disk = self.machine.as_mut()?.disk_hook()?;
+        self.found_damage.take().or(disk.take_damage())
     }
 
     /// Implements [`apply_batch`](Self::apply_batch) for a database.

@@ -9,6 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use raft_storage::StateFolders;
 
+use super::damage::Damage;
 use super::{
     DiskStateMachine, Fatal, NOT_OPEN, OnDisk, Record, copy_file, damaged_database, has_files,
     prefix,
@@ -40,6 +41,10 @@ pub trait DiskHook {
     /// See [`DiskStateMachine::check_files`].
     fn check_files(&self) -> io::Result<()> {
         Ok(())
+    }
+    /// See [`DiskStateMachine::take_damage`].
+    fn take_damage(&self) -> Option<Damage> {
+        None
     }
     /// See [`DiskStateMachine::first_state`].
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
@@ -93,7 +98,9 @@ impl<D: DiskStateMachine> StateMachine for OnDisk<D> {
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        self.database.as_ref().ok_or(NOT_OPEN)?.fingerprint()
+        let writer = self.database.as_ref().ok_or(NOT_OPEN)?.fingerprint();
+        DiskHook::check_files(self)?;
+        writer
     }
 
     fn snapshot_check(&self) -> SnapshotCheck {
@@ -141,6 +148,10 @@ impl<D: DiskStateMachine> DiskHook for OnDisk<D> {
         self.database.as_ref().map_or(Ok(()), D::check_files)
     }
 
+    fn take_damage(&self) -> Option<Damage> {
+        self.database.as_ref()?.take_damage()
+    }
+
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         self.database.as_ref().ok_or(NOT_OPEN)?.first_state(file)
     }
@@ -174,20 +185,23 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 let mut command = &command[..];
                 if let Some((prefix, rest)) = prefix::split(command) {
                     let applied = D::apply_prefix(&mut self.0, at, prefix, !rest.is_empty());
-                    let response = applied.map_err(ApplyError::fatal)??;
+                    let response = applied.map_err(ApplyError::of_database)??;
                     if rest.is_empty() {
                         return Ok(response.into());
                     }
                     command = rest;
                 }
-                let apply =
-                    |command| D::apply(&mut self.0, at, command).map_err(ApplyError::fatal)?;
+                let apply = |command| {
+                    D::apply(&mut self.0, at, command).map_err(ApplyError::of_database)?
+                };
                 return apply_encoded(at, command, apply);
             }
             MachineCall::Deadline(at) => D::on_deadline(&mut self.0, at),
             MachineCall::VersionChanged(from, to) => D::version_changed(&mut self.0, from, to),
         };
-        called.map(|()| Bytes::new()).map_err(ApplyError::fatal)
+        called
+            .map(|()| Bytes::new())
+            .map_err(ApplyError::of_database)
     }
 
     fn next_deadline(&mut self) -> Result<Option<u64>, Fatal> {

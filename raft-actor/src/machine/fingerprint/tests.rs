@@ -121,5 +121,8 @@ fn one_large_row_is_paced_and_can_be_cancelled() {
     assert!(began.elapsed() >= Duration::from_millis(180));
     let dropped = Arc::downgrade(&Arc::new(()));
     let cancelled = Fingerprint::compute(writer(), None, Some(dropped));
-    assert_eq!(cancelled.unwrap_err(), "the comparison was cancelled");
+    assert_eq!(
+        cancelled.unwrap_err().message,
+        "the comparison was cancelled"
+    );
 }

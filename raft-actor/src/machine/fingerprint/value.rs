@@ -116,7 +116,10 @@ impl<'a> Hasher<'a> {
         is_root: bool,
     ) -> Result<Hashed, Error> {
         let (fingerprint, depth, level) = (&mut *self.fingerprint, self.depth, self.level + 1);
-        fingerprint.pace(BYTES_PER_VALUE).map_err(Error::custom)?;
+        fingerprint
+            .pacer
+            .pace(BYTES_PER_VALUE)
+            .map_err(Error::custom)?;
         let child = Hasher {
             fingerprint,
             depth,
@@ -210,7 +213,10 @@ impl<'a> Serializer for Hasher<'a> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<Hashed, Error> {
-        self.fingerprint.pace(value.len()).map_err(Error::custom)?;
+        self.fingerprint
+            .pacer
+            .pace(value.len())
+            .map_err(Error::custom)?;
         let content = (!value.is_empty()).then(|| XxHash3_128::oneshot(value));
         Ok(Hashed::new(Kind::Bytes, content.unwrap_or(0)))
     }

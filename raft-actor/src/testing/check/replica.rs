@@ -46,7 +46,8 @@ impl Snapshot {
             last,
             ..SnapshotMeta::default()
         };
-        call_catching_panic(|| state.write(store.store.snapshots().as_ref(), &meta))??;
+        call_catching_panic(|| state.write(store.store.snapshots().as_ref(), &meta))?
+            .map_err(|error| error.message)?;
         Ok(Self(store, last))
     }
 }
