@@ -162,8 +162,10 @@ impl<P: Ports> Group<P> {
             .is_some_and(|id| view.peer_reports(id, |it| it.has_failed_snapshot))
         {
             // The leader cannot take a snapshot either, so try again. The result tells the leader whether this node
-            // could take over.
-            self.request_full_snapshot(LogIndex::ZERO, None);
+            // could take over. A node with a damaged database already tries again, without pausing its checkpoints.
+            if !self.is_database_damaged() {
+                self.request_full_snapshot(LogIndex::ZERO, None);
+            }
         } else if self.leader_handover.next_snapshot_transfer_at <= now
             && self.is_withholding_snapshot()
             && self.hand_over(Reason::SnapshotFailed)
