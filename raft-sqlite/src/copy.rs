@@ -6,12 +6,13 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use raft_actor::{Fatal, damaged_database};
+use raft_actor::{Damage, Fatal, SqliteLeftover};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
-use crate::{Error, Migration, ffi, guard, migration, schema};
+use crate::pool::Pool;
+use crate::{Error, Migration, damage, ffi, guard, migration, schema};
 
 type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
@@ -39,43 +40,19 @@ impl Copy {
         db.execute_batch(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
         )?;
-        if Backup::new(pinned, &mut db)?.step(-1)? != StepResult::Done {
-            return Err("the database is locked".into());
-        }
+        copy_pages(pinned, &mut db)?;
         // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
         // journal mode.
         db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF")?;
         Ok(Self { db, file })
     }
 
-    /// Checks the structure of the file. SQLite has no checksums, so a changed value is not found.
-    fn check(self, setup: Setup) -> Result<Self, Fatal> {
+    /// Checks the copy. Returns the error for any damage that it has, and fails if the check cannot run.
+    fn find_damage(&self, setup: Setup) -> Result<Option<Fatal>, Fatal> {
         setup(&self.db)?;
-        // A statement can make a row or a full-text index inconsistent. Such an inconsistency is the same on all nodes,
-        // so it does not count as damage.
-        ffi::remove_modules(
-            &self.db,
-            &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"],
-        );
-        self.db
-            .execute_batch("PRAGMA ignore_check_constraints = ON")?;
-        match self
-            .db
-            .query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))
-        {
-            Ok(result) if result == "ok" => Ok(self),
-            Ok(problem) => Err(damaged_database(problem.replace('\n', " ")).into()),
-            // SQLite checks the structure first, and then evaluates generated columns. An error in such a column's
-            // expression is not damage.
-            Err(error)
-                if matches!(
-                    error.sqlite_error_code(),
-                    Some(ErrorCode::Unknown | ErrorCode::TooBig)
-                ) =>
-            {
-                Ok(self)
-            }
-            Err(error) => Err(error.into()),
+        match damage::check(&self.db).map_err(damage::classify) {
+            Err(error) if Damage::of(&*error).is_none() => Err(error),
+            checked => Ok(checked.err()),
         }
     }
 
@@ -92,16 +69,16 @@ impl Copy {
     }
 }
 
-fn is_corruption(error: &Fatal) -> bool {
-    let code = error
-        .downcast_ref::<rusqlite::Error>()
-        .and_then(rusqlite::Error::sqlite_error_code);
-    matches!(
-        code,
-        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
-    )
+/// Replaces all pages of `to` in one transaction.
+pub(crate) fn copy_pages(from: &Connection, to: &mut Connection) -> Result<(), Fatal> {
+    match Backup::new(from, to)?.step(-1)? {
+        StepResult::Done => Ok(()),
+        _ => Err("the database is locked".into()),
+    }
 }
 
+/// Writes a copy. If the copy is damaged, this writes it completely and then reports the damage, so that the node can
+/// still use the snapshot if no node is intact.
 pub(crate) fn write_snapshot(
     pinned: Connection,
     setup: Setup,
@@ -110,13 +87,18 @@ pub(crate) fn write_snapshot(
 ) -> io::Result<()> {
     let copy = Copy::new(&pinned, folder);
     drop(pinned);
-    let file =
-        copy.and_then(|copy| copy.check(setup)?.close())
-            .map_err(|error| match is_corruption(&error) {
-                true => damaged_database(error),
-                false => io::Error::other(error),
-            })?;
-    io::copy(&mut file.reopen()?, to).map(drop)
+    let checked = copy.and_then(|copy| {
+        let finding = copy.find_damage(setup)?;
+        // The receiver does not need the records, and no check would find a changed byte in them. After a finding, the
+        // copy stays unchanged, because a write could add to the damage.
+        if finding.is_none() {
+            copy.db.execute_batch("DELETE FROM raft_records")?;
+        }
+        Ok((copy.close()?, finding))
+    });
+    let (file, finding) = checked.map_err(|error| io::Error::other(damage::classify(error)))?;
+    io::copy(&mut file.reopen()?, to)?;
+    finding.map_or(Ok(()), |finding| Err(io::Error::other(finding)))
 }
 
 pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
@@ -133,12 +115,39 @@ pub(crate) fn restore(file: &Path, from: &mut dyn Read) -> Result<(), Fatal> {
     Ok(db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?)
 }
 
-pub(crate) fn write_backup(pinned: &Connection, setup: Setup, file: &Path) -> Result<(), Error> {
-    write_new_file(file, |folder| {
-        Copy::new(pinned, folder)?
-            .check(setup)?
-            .without_cluster_data()
-    })
+/// Writes a backup, unless the database is damaged and `tolerates_damage` is false.
+pub(crate) fn write_backup(
+    pinned: &Connection,
+    pool: &Pool,
+    file: &Path,
+    tolerates_damage: bool,
+) -> Result<(), BackupError> {
+    let mut is_damaged = false;
+    let mut report = |error: &Fatal| is_damaged |= pool.record_damage(Damage::of(&**error), error);
+    let written = write_new_file(file, |folder| {
+        let checked =
+            Copy::new(pinned, folder).and_then(|it| Ok((it.find_damage(pool.setup)?, it)));
+        match checked.map_err(damage::classify).inspect_err(&mut report)? {
+            (None, copy) => copy.without_cluster_data(),
+            (Some(finding), copy) => {
+                report(&finding);
+                if !tolerates_damage {
+                    return Err(finding);
+                }
+                let file = file.display();
+                tracing::warn!(
+                    "the backup {file} contains damage, because no intact node is known: {finding}"
+                );
+                copy.close()
+            }
+        }
+    });
+    written.map_err(|error| BackupError { error, is_damaged })
+}
+
+pub(crate) struct BackupError {
+    pub(crate) error: Error,
+    pub(crate) is_damaged: bool,
 }
 
 /// Creates `file` completely and durably, or not at all.
@@ -152,6 +161,7 @@ fn write_new_file(
             .parent()
             .filter(|_| !file.exists())
             .ok_or("it already exists: choose a new name")?;
+        SqliteLeftover::check(&file)?;
         fs::create_dir_all(folder)?;
         let temporary = write(folder)?;
         temporary.as_file().sync_all()?;
@@ -168,7 +178,8 @@ fn write_new_file(
 /// already has the migrations in `applied`. Without migrations, `Config::first_state` can name the database itself.
 ///
 /// # Errors
-/// The database cannot be read, is damaged or cannot be replicated, or `file` exists or cannot be written.
+/// The database cannot be read, is damaged or cannot be replicated, or `file` cannot be written. `file` must not exist,
+/// and neither must a WAL or a journal for it.
 pub fn write_first_state(
     database: impl AsRef<Path>,
     file: impl AsRef<Path>,
@@ -191,15 +202,21 @@ pub(crate) fn prepare_first_state(
 ) -> Result<NamedTempFile, Fatal> {
     // Every page size is a multiple of 512. SQLite would accept an empty file, and fill an incomplete page with zeros.
     let len = fs::metadata(database)?.len();
-    let copy = match len > 0 && len.is_multiple_of(512) {
-        true => {
-            copy_existing(database, folder).and_then(|copy| copy.check(setup.unwrap_or(|_| Ok(()))))
+    if len == 0 || !len.is_multiple_of(512) {
+        return Err("it is empty, truncated or not a SQLite database".into());
+    }
+    let checked = copy_existing(database, folder).and_then(|copy| {
+        match setup {
+            // All nodes get this file, so an index that does not match its table would stop all of them.
+            Some(setup) => copy.find_damage(setup)?.map_or(Ok(()), Err)?,
+            None => damage::check_pages(&copy.db)?,
         }
-        false => Err("it is empty, truncated or not a SQLite database".into()),
-    };
-    let copy = copy.map_err(|error| match is_corruption(&error) {
-        true => format!("it is truncated, damaged or not a SQLite database: {error}").into(),
-        false => error,
+        Ok(copy)
+    });
+    // This is not the node's own database, so the error must not have the type that reports damage.
+    let copy = checked.map_err(|error| match damage::classify(error) {
+        error if Damage::of(&*error).is_none() => error,
+        error => format!("it is truncated, damaged or not a SQLite database: {error}").into(),
     })?;
     let db = &copy.db;
     if !len.is_multiple_of(
@@ -223,17 +240,6 @@ pub(crate) fn prepare_first_state(
         }
     }
     schema::check_no_automerge(db)?;
-    // All nodes get this file, so an index that does not match its table would stop all of them.
-    if setup.is_some() {
-        let mut check = db.prepare("PRAGMA integrity_check(1)")?;
-        let result: String = check.query_row([], |row| row.get(0))?;
-        if result != "ok" {
-            return Err(format!(
-                "it is damaged: {result}. If only an index is affected, run REINDEX"
-            )
-            .into());
-        }
-    }
     if !applied.is_empty() {
         db.execute_batch("DROP TABLE IF EXISTS raft_migrations")?;
     }

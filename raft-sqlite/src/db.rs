@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use raft_actor::{
-    CodecError, CommandError, Committed, Config, LogIndex, OnDisk, Propose, ProposeError, Raft,
-    ReadError, TypedRaft,
+    CodecError, CommandError, Committed, Config, LogIndex, MemberRole, OnDisk, Propose,
+    ProposeError, Raft, ReadError, TypedRaft,
 };
 use rusqlite::{Connection, Row};
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ use crate::command::{self, Prefix, Sql};
 use crate::pool::MAX_READS;
 use crate::{
     Application, Error, Executed, Migration, Options, Params, SqlOnly, Sqlite, Statement, copy,
-    migration,
+    damage, migration,
 };
 
 /// How long [`Db::migrate`] waits. This is long enough for the other nodes to start, and for a migration that works up
@@ -70,8 +70,13 @@ impl<A: Application> Db<A> {
 
     /// Returns the state machine, for `Raft::start_with`, `TestCluster::start_with` and `testing::check`.
     #[must_use]
-    pub fn with(options: Options) -> OnDisk<Sqlite<A>> {
-        OnDisk::with(move |folder| Sqlite::open_with(folder, &options))
+    pub fn with(mut options: Options) -> OnDisk<Sqlite<A>> {
+        OnDisk::with(move |folder| {
+            let opened = Sqlite::open_with(folder, &options);
+            // The later calls open restored snapshots, while the node runs.
+            options.shrinks = false;
+            opened
+        })
     }
 
     /// Returns the database of a node that was started with the state machine from [`with`](Self::with).
@@ -224,10 +229,14 @@ impl<A: Application> Db<A> {
                 match pool.lease() {
                     Ok(lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
                     Err(_) if pool.is_closed() => Err(read),
-                    Err(error) => Ok(Err(error.into())),
+                    Err(error) => Ok(Err(error)),
                 }
             });
             match attempt.await {
+                Ok(Err(error)) if damage::of_read(&error).is_some() => {
+                    self.report_damage().await;
+                    return Err(error);
+                }
                 Ok(result) => return result,
                 Err(unused) => read = unused,
             }
@@ -238,13 +247,43 @@ impl<A: Application> Db<A> {
     /// Writes the database to a new, ordinary SQLite file, which `Config::first_state` also accepts. The file has every
     /// write that any node has acknowledged before the call.
     ///
+    /// If this node's database is damaged and no other voter is known to be intact, the file contains the damage, and
+    /// the node logs a warning.
+    ///
     /// # Errors
-    /// The errors of [`read`](Self::read), and [`Error::File`] if `file` exists or cannot be written, or the database
-    /// is damaged.
+    /// The errors of [`read`](Self::read), and [`Error::File`] in these cases: `file` exists or cannot be written, a WAL
+    /// or a journal exists for it, or the database is damaged and another node can make the backup.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), Error> {
         let file = file.as_ref().to_owned();
-        self.read(move |db| copy::write_backup(db, A::setup, &file))
-            .await
+        let pool = self.with_machine(|it| Arc::clone(&it.pool)).await?;
+        let write = move |tolerates_damage| {
+            let (pool, file) = (Arc::clone(&pool), file.clone());
+            self.read(move |db| Ok(copy::write_backup(db, &pool, &file, tolerates_damage)))
+        };
+        let Err(failure) = write(false).await? else {
+            return Ok(());
+        };
+        if failure.is_damaged {
+            self.report_damage().await;
+            if self.is_no_peer_intact().await {
+                return write(true).await?.map_err(|failure| failure.error);
+            }
+        }
+        Err(failure.error)
+    }
+
+    /// Makes the node ask its database for the damage that reads have met, as it does before each read.
+    async fn report_damage(&self) {
+        let _ = self.raft.read_stale(|_: &Sqlite<A>| ()).await;
+    }
+
+    async fn is_no_peer_intact(&self) -> bool {
+        self.raft.report().await.is_ok_and(|report| {
+            let peers = report.members.iter().filter(|it| it.id != report.status.id);
+            peers
+                .filter(|it| it.role == MemberRole::Voter)
+                .all(|it| it.is_damaged || it.unhealthy.is_some())
+        })
     }
 
     /// Returns the path of this node's database, for libraries such as sqlx and diesel. The call first waits for recent

@@ -68,10 +68,7 @@ impl Error {
                 let (code, _) = reason.strip_prefix(CODE_PREFIX)?.split_once(':')?;
                 code.parse().ok()
             }
-            Self::Sqlite(
-                rusqlite::Error::SqliteFailure(error, _)
-                | rusqlite::Error::SqlInputError { error, .. },
-            ) => Some(error.extended_code.into()),
+            Self::Sqlite(error) => sqlite_code(error),
             _ => None,
         }
     }
@@ -157,6 +154,16 @@ impl Error {
     }
 }
 
+/// Returns the extended result code of an error of SQLite.
+pub(crate) fn sqlite_code(error: &rusqlite::Error) -> Option<i32> {
+    match error {
+        rusqlite::Error::SqliteFailure(error, _) | rusqlite::Error::SqlInputError { error, .. } => {
+            Some(error.extended_code.into())
+        }
+        _ => None,
+    }
+}
+
 /// Says what to write instead, for common mistakes that SQLite or rusqlite report by themselves.
 fn add_advice(text: String) -> String {
     let advice = [
@@ -166,7 +173,7 @@ fn add_advice(text: String) -> String {
         ),
         (
             "cannot VACUUM",
-            "each node has its own file. The manual describes how to shrink it",
+            "each node has its own file. Shrink it with `Options::shrink_at_start`",
         ),
         (
             "Multiple statements",

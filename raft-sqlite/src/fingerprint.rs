@@ -7,15 +7,15 @@
 //!   internal indexes of virtual tables.
 //! - Nodes of different releases compare fingerprints, so the encoding of a row must never change.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::{fs, io};
 
-use raft_actor::{Fatal, Fingerprint, FingerprintWriter};
+use raft_actor::{Fatal, Fingerprint, FingerprintWriter, Pacer};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use crate::pool::Pool;
-use crate::{copy, schema::quote};
+use crate::{copy, damage, schema::quote};
 
 /// The part for the schema. No table can have this name.
 const SCHEMA: &str = "sqlite_schema";
@@ -27,41 +27,100 @@ const DEFINITIONS: &str = "SELECT name, replace(replace(replace(replace(sql, ' '
 /// whichever is larger. Beyond the allowed growth, the scan stops pausing. At twice the allowed growth, the scan fails.
 const MIN_WAL_ALLOWANCE: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 const BYTES_PER_WAL_CHECK: usize = 256 << 10;
+/// The check for damage looks at its pacer after this many steps. A step is an instruction or a page.
+const STEPS_PER_PAUSE: i32 = 100;
+const PAUSES_PER_WAL_CHECK: u32 = 64;
 /// SQLite's limit for the number of columns in a table or a result.
 const MAX_COLUMNS: usize = 2000;
 
-/// Pins the current state with a connection of its own, so that the pool's reads do not wait for the scan.
+/// Pins the current state with connections of its own, so that the pool's reads do not wait for the scan. The returned
+/// function first checks the database, because a damaged database must not have a fingerprint.
 pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
-    let (db, pin) = (copy::open_pinned(&pool.file)?, Arc::clone(&pool.pins));
-    let wal_allowance = fs::metadata(&pool.file)?.len().max(MIN_WAL_ALLOWANCE);
-    let first_wal_bytes = pool.wal_bytes();
+    let (for_check, db) = (
+        copy::open_pinned(&pool.file)?,
+        copy::open_pinned(&pool.file)?,
+    );
+    let pin = Arc::clone(&pool.pins);
+    let wal = WalLimit {
+        first_bytes: pool.wal_bytes(),
+        allowance: fs::metadata(&pool.file)?.len().max(MIN_WAL_ALLOWANCE),
+        pool,
+    };
     Ok(Box::new(move |to| {
-        let mut scan = Scan {
-            db: &db,
-            pool: &pool,
-            to,
-            first_wal_bytes,
-            wal_allowance,
-            unchecked_bytes: 0,
-        };
-        let result = scan.add_database();
+        let result = check(for_check, &wal, to.pacer()).and_then(|()| {
+            (wal.pool.setup)(&db)?;
+            Scan::new(&db, to, Some(&wal)).add_database()
+        });
         drop((db, pin));
-        result.map_err(io::Error::other)
+        result.map_err(|error| io::Error::other(damage::classify(error)))
     }))
+}
+
+/// Returns the fingerprint of a database that nothing writes to.
+pub(crate) fn of(db: &Connection) -> Result<Fingerprint, Fatal> {
+    let mut fingerprint = Fingerprint::default();
+    Scan::new(db, &mut fingerprint, None).add_database()?;
+    Ok(fingerprint)
+}
+
+/// Checks the database for damage, with the same pauses and limits as the scan.
+fn check(mut db: Connection, wal: &WalLimit, mut pacer: Pacer) -> Result<(), Fatal> {
+    (wal.pool.setup)(&db)?;
+    let (wal, mut pauses) = (wal.clone(), 0_u32);
+    let mut pace = move || -> Result<(), Fatal> {
+        pauses = pauses.wrapping_add(1);
+        if pauses.is_multiple_of(PAUSES_PER_WAL_CHECK) && wal.must_hurry()? {
+            pacer.stop_pausing();
+        }
+        Ok(pacer.pause()?)
+    };
+    let (sender, interruptions) = mpsc::channel();
+    let is_interrupted = move || pace().map_err(|why| sender.send(why)).is_err();
+    db.progress_handler(STEPS_PER_PAUSE, Some(is_interrupted))?;
+    let checked = damage::check(&db);
+    // The result of an interrupted check says nothing about the database.
+    interruptions.try_recv().map_or(checked, Err)
+}
+
+/// Limits the growth of the WAL while a state is pinned.
+#[derive(Clone)]
+struct WalLimit {
+    pool: Arc<Pool>,
+    first_bytes: u64,
+    allowance: u64,
+}
+
+impl WalLimit {
+    /// Whether the WAL has used up its allowance. Fails at twice the allowance.
+    fn must_hurry(&self) -> Result<bool, Fatal> {
+        match self.pool.wal_bytes().saturating_sub(self.first_bytes) / self.allowance {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(
+                "the database's WAL has grown too much: compare when there are fewer writes".into(),
+            ),
+        }
+    }
 }
 
 struct Scan<'a> {
     db: &'a Connection,
-    pool: &'a Pool,
     to: &'a mut Fingerprint,
-    first_wal_bytes: u64,
-    wal_allowance: u64,
+    wal: Option<&'a WalLimit>,
     unchecked_bytes: usize,
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
+    fn new(db: &'a Connection, to: &'a mut Fingerprint, wal: Option<&'a WalLimit>) -> Self {
+        Self {
+            db,
+            to,
+            wal,
+            unchecked_bytes: 0,
+        }
+    }
+
     fn add_database(&mut self) -> Result<(), Fatal> {
-        (self.pool.setup)(self.db)?;
         for name in ["user_version", "application_id"] {
             let value: i64 = self.db.pragma_query_value(None, name, |row| row.get(0))?;
             self.to.add(SCHEMA, format!("{name}={value}").as_bytes())?;
@@ -152,13 +211,8 @@ impl Scan<'_> {
         self.unchecked_bytes += read_bytes;
         if self.unchecked_bytes >= BYTES_PER_WAL_CHECK {
             self.unchecked_bytes = 0;
-            match self.pool.wal_bytes().saturating_sub(self.first_wal_bytes) / self.wal_allowance {
-                0 => {}
-                1 => self.to.stop_pausing(),
-                _ => return Err(
-                    "the database's WAL has grown too much: compare when there are fewer writes"
-                        .into(),
-                ),
+            if self.wal.map_or(Ok(false), WalLimit::must_hurry)? {
+                self.to.stop_pausing();
             }
         }
         Ok(())

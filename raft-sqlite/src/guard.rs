@@ -14,13 +14,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use cpu_time::ThreadTime;
+use raft_actor::Fatal;
 use rusqlite::Connection;
 use rusqlite::ffi::{self as codes, SQLITE_OK};
 use rusqlite::hooks::{Action, AuthContext, Authorization};
 
 use crate::authorizer::{Access, Authorizer};
 use crate::functions::Random;
-use crate::{Error, ffi};
+use crate::{Error, damage, ffi};
 
 /// The limits for one command. Only the steps of SQLite's virtual machine are the same on every node.
 const MAX_STEPS: u64 = 100_000_000;
@@ -78,8 +79,8 @@ struct Running {
     has_invalid_schema: bool,
     /// The corruption that SQLite has reported. It is a fault of this node, unless the cause turns out to be an
     /// [invalid schema](invalid_schema).
-    corruption: Option<String>,
-    fault: Option<String>,
+    corruption: Option<Fatal>,
+    fault: Option<Fatal>,
 }
 
 impl Running {
@@ -113,13 +114,16 @@ impl Running {
     }
 
     /// Combines what the command has returned with what the hooks have seen.
-    fn finish<T>(self, result: Result<T, Error>) -> Result<Result<T, Error>, String> {
+    fn finish<T>(self, result: Result<T, Error>) -> Result<Result<T, Error>, Fatal> {
         let work = self.work();
         match (self.fault.or(self.corruption), &result) {
             (Some(fault), _) => return Err(fault),
             _ if self.has_invalid_schema => {}
             (None, Err(error @ Error::Sqlite(_))) if error.sqlite_code().is_some_and(is_fault) => {
-                return Err(error.to_string());
+                return Err(fault(
+                    error.sqlite_code().unwrap_or_default(),
+                    error.to_string(),
+                ));
             }
             _ => {}
         }
@@ -152,7 +156,7 @@ fn with_running<T>(call: impl FnOnce(&mut Running) -> T) -> Option<T> {
 pub(crate) fn run<T>(
     inputs: Inputs,
     code: impl FnOnce() -> Result<T, Error>,
-) -> Result<(Result<T, Error>, Effects), String> {
+) -> Result<(Result<T, Error>, Effects), Fatal> {
     RUNNING.set(Some(Running {
         inputs,
         has_heap_limit: ffi::has_heap_limit(),
@@ -234,11 +238,19 @@ pub(crate) fn is_fault(code: i32) -> bool {
         )
 }
 
+/// Returns the error that stops the node because of a fault with this code.
+fn fault(code: i32, text: String) -> Fatal {
+    match damage::of_code(code) {
+        Some(damage) => damage::error(damage, text).into(),
+        None => text.into(),
+    }
+}
+
 /// Receives SQLite's error log, which has every error of a statement, even if the command ignores the error.
 pub(crate) fn on_log(code: i32, message: &str) {
     with_running(|running| {
         running.last_code = code;
-        let describe = || format!("SQLite error {code}: {message}");
+        let describe = || fault(code, format!("SQLite error {code}: {message}"));
         if matches!(code, codes::SQLITE_CORRUPT | codes::SQLITE_CORRUPT_INDEX) {
             if running.authorizer.may_have_changed_schema && message.contains(INVALID_SCHEMA)
                 || running.authorizer.has_altered_table && code == codes::SQLITE_CORRUPT_INDEX
@@ -281,13 +293,13 @@ pub(crate) fn on_write(bytes: u64, code: i32) {
             let error = codes::Error::new(code);
             running
                 .fault
-                .get_or_insert_with(|| format!("cannot write to the database: {error}"));
+                .get_or_insert_with(|| format!("cannot write to the database: {error}").into());
         }
     });
 }
 
 /// Installs the hooks on the connection that applies commands, and checks that the global ones work.
-pub(crate) fn install(db: &mut Connection) -> Result<(), raft_actor::Fatal> {
+pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
     db.authorizer(Some(|request: AuthContext<'_>| {
         let authorize = |running: &mut Running| match running.is_trusted {
             true => Authorization::Allow,

@@ -33,6 +33,7 @@ mod authorizer;
 mod clock;
 mod command;
 mod copy;
+mod damage;
 mod db;
 mod error;
 mod ffi;
@@ -44,6 +45,7 @@ mod migration;
 mod params;
 mod pool;
 mod schema;
+mod shrink;
 mod statement;
 #[cfg(test)]
 mod tests;

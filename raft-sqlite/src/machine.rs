@@ -13,18 +13,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_actor::{
-    ApplyError, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
+    ApplyError, Damage, DiskStateMachine, EntryContext, Fatal, FingerprintWriter, LogIndex, Record,
     SnapshotWriter, damaged_database,
 };
 
 use crate::authorizer::Access;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
+use crate::damage::classify;
 use crate::pool::Pool;
 use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
-    Application, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, migration, statement,
+    Application, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, migration, schema,
+    shrink, statement,
 };
 
 const DATABASE: &str = "db";
@@ -38,6 +40,7 @@ const MAX_DETAIL_CHARS: usize = 1000;
 #[non_exhaustive]
 pub struct Options {
     initial_schema: String,
+    pub(crate) shrinks: bool,
 }
 
 impl Options {
@@ -56,6 +59,16 @@ impl Options {
     #[must_use]
     pub fn initial_schema(mut self, sql: impl Into<String>) -> Self {
         self.initial_schema = sql.into();
+        self
+    }
+
+    /// Sets whether the node removes the unused space from its database when it starts. The default is `false`.
+    ///
+    /// The start then reads the database several times, and needs free disk space of twice the new size. If the database
+    /// cannot be shrunk, the node logs a warning and starts with the database unchanged. Nodes can differ in this option.
+    #[must_use]
+    pub fn shrink_at_start(mut self, shrinks: bool) -> Self {
+        self.shrinks = shrinks;
         self
     }
 }
@@ -127,6 +140,14 @@ impl<A: Application> Sqlite<A> {
             rusqlite::version()
         );
         let pool = Arc::new(Pool::new(file, copies, A::setup));
+        if options.shrinks {
+            // `WalCopier::start` then copies the WAL, which truncates the file.
+            match shrink::shrink(&mut writer.db, &pool) {
+                Ok(()) => tracing::info!("removed the unused space from the database"),
+                Err(error) => tracing::warn!("cannot shrink the database: {error}"),
+            }
+            schema::reload(&writer.db)?;
+        }
         Ok(Self {
             wal: WalCopier::start(&mut writer.db, Arc::clone(&pool))?,
             pool,
@@ -179,21 +200,23 @@ impl<A: Application> Job<A> {
             Work::Sql(Sql::Migrations(_)) | Work::VersionSwitch { .. } => Access::Migration,
             _ => Access::Command,
         };
-        writer.run(self.at, self.stamp.as_ref(), access, |db, at| {
-            Ok(Response::Encoded(match &self.work {
-                Work::Typed(command) => return A::apply(db, at, command).map(Response::Typed),
-                Work::Sql(Sql::Statements(all)) => {
-                    command::encode(&statement::execute_all(db, all)?)?
-                }
-                Work::Sql(Sql::Migrations(all)) => {
-                    command::encode(&migration::apply_all(db, all)?)?
-                }
-                Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
-                Work::VersionSwitch { from } => {
-                    A::version_changed(db, *from, at.version).map(|()| Vec::new())?
-                }
-            }))
-        })
+        writer
+            .run(self.at, self.stamp.as_ref(), access, |db, at| {
+                Ok(Response::Encoded(match &self.work {
+                    Work::Typed(command) => return A::apply(db, at, command).map(Response::Typed),
+                    Work::Sql(Sql::Statements(all)) => {
+                        command::encode(&statement::execute_all(db, all)?)?
+                    }
+                    Work::Sql(Sql::Migrations(all)) => {
+                        command::encode(&migration::apply_all(db, all)?)?
+                    }
+                    Work::Timer => A::on_deadline(db, at).map(|()| Vec::new())?,
+                    Work::VersionSwitch { from } => {
+                        A::version_changed(db, *from, at.version).map(|()| Vec::new())?
+                    }
+                }))
+            })
+            .map_err(classify)
     }
 }
 
@@ -243,7 +266,7 @@ impl<A: Application> Batch<'_, A> {
             } => (refusal, lost_transaction),
         };
         if lost_transaction {
-            self.machine.writer.restart()?;
+            self.machine.writer.restart().map_err(classify)?;
             for job in &self.applied {
                 if let Outcome::Refused { refusal, .. } = job.run(&mut self.machine.writer)? {
                     let index = job.at.index;
@@ -278,13 +301,13 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
-        self.writer.records(from)
+        self.writer.records(from).map_err(classify)
     }
 
     fn begin(&mut self, sync: bool) -> Result<Batch<'_, A>, Fatal> {
         ffi::set_temporary_folder(&self.pool.temporary_folder);
         self.wal.before_transaction()?;
-        self.writer.begin(sync)?;
+        self.writer.begin(sync).map_err(classify)?;
         Ok(Batch {
             machine: self,
             applied: Vec::new(),
@@ -333,18 +356,21 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn commit(batch: Batch<'_, A>, record: &Record) -> Result<(), Fatal> {
-        batch.machine.writer.commit(record)
+        batch.machine.writer.commit(record).map_err(classify)
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
-        let (pinned, copies) = (copy::open_pinned(&self.file())?, self.folder.join(COPIES));
+        let pinned = copy::open_pinned(&self.file()).map_err(|error| classify(error.into()))?;
+        let copies = self.folder.join(COPIES);
         Ok(Box::new(move |to| {
             copy::write_snapshot(pinned, A::setup, &copies, to)
         }))
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        fingerprint::pin(Arc::clone(&self.pool)).map(Some)
+        fingerprint::pin(Arc::clone(&self.pool))
+            .map(Some)
+            .map_err(classify)
     }
 
     fn check_files(&self) -> io::Result<()> {
@@ -356,6 +382,10 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
             )));
         }
         Ok(())
+    }
+
+    fn take_damage(&self) -> Option<Damage> {
+        self.pool.take_damage()
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {

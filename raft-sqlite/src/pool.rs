@@ -1,14 +1,16 @@
 //! The read-only connections of one database.
 
+use std::fmt::Display;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
-use crate::{Error, ffi};
+use crate::{Error, damage, ffi};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
@@ -44,6 +46,8 @@ pub(crate) struct Pool {
     pub(crate) setup: fn(&Connection) -> rusqlite::Result<()>,
     /// Each running fingerprint holds a clone. The WAL cannot be copied into the database while a fingerprint runs.
     pub(crate) pins: Arc<()>,
+    /// The damage that reads have met, until the node asks for it.
+    damage: Mutex<Option<Damage>>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -77,6 +81,7 @@ impl Pool {
             temporary_folder,
             setup,
             pins: Arc::default(),
+            damage: Mutex::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
         }
@@ -98,8 +103,31 @@ impl Pool {
         self.lock().is_closed
     }
 
+    /// Remembers `damage` for the node. Returns whether there is any.
+    pub(crate) fn record_damage(&self, damage: Option<Damage>, cause: &dyn Display) -> bool {
+        if damage.is_some() {
+            tracing::error!("a read has met damage in {}: {cause}", self.file.display());
+            *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
+        }
+        damage.is_some()
+    }
+
+    pub(crate) fn take_damage(&self) -> Option<Damage> {
+        (self.damage.lock().unwrap_or_else(PoisonError::into_inner)).take()
+    }
+
+    fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        result.inspect_err(|error| {
+            self.record_damage(damage::of_read(error), error);
+        })
+    }
+
     /// Waits for a connection, and begins a read transaction.
-    pub(crate) fn lease(&self) -> rusqlite::Result<Lease<'_>> {
+    pub(crate) fn lease(&self) -> Result<Lease<'_>, Error> {
+        self.watch(self.try_lease().map_err(Error::from))
+    }
+
+    fn try_lease(&self) -> rusqlite::Result<Lease<'_>> {
         let mut state = self.lock();
         loop {
             let pause =
@@ -185,7 +213,7 @@ impl Lease<'_> {
     ) -> Result<T, Error> {
         let (db, _) = self.db.as_mut().ok_or(rusqlite::Error::InvalidQuery)?;
         db.progress_handler(10_000, Some(is_cancelled))?;
-        read(db)
+        self.pool.watch(read(db))
     }
 }
 

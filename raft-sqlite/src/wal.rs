@@ -25,6 +25,9 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use crate::ffi;
 use crate::pool::Pool;
 
+#[cfg(test)]
+mod tests;
+
 /// Both files are synced in parts of this size, because the syncs of the node's log would wait behind a larger part.
 pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 /// The size at which the WAL is copied.
@@ -98,36 +101,7 @@ impl Shared {
 impl WalCopier {
     /// Starts the thread, which replaces the automatic checkpoints of `writer`.
     pub(crate) fn start(writer: &mut Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
-        let db = ffi::open(&pool.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-        db.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-        db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
-        let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
-        db.busy_timeout(Duration::ZERO)?;
-        let (shared, page_bytes) = (Arc::<Shared>::default(), u64::from(page_bytes));
-        let for_hook = Arc::clone(&shared);
-        writer.wal_hook(Some(move |_: &mut Wal, pages| {
-            let (wal, bytes) = (&mut for_hook.lock().wal, pages as u64 * page_bytes);
-            if bytes <= wal.bytes {
-                *wal = Progress::default();
-            }
-            wal.bytes = bytes;
-            Ok(())
-        }))?;
-        // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
-        let wal_file = File::options().write(true).open(&pool.wal)?;
-        // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.
-        if wal_file.metadata()?.len() > 0 && checkpoint(&db, "TRUNCATE")? {
-            wal_file.sync_all()?;
-        }
-        let worker = Worker {
-            wal_file,
-            shared: Arc::clone(&shared),
-            db,
-            pool,
-        };
-        let thread = std::thread::Builder::new().name("raft-sqlite-wal".to_owned());
-        let thread = Some(thread.spawn(move || worker.run())?);
-        Ok(Self { shared, thread })
+        Worker::new(writer, pool)?.spawn()
     }
 
     /// Waits if the thread has to catch up, and fails if the thread has failed.
@@ -170,6 +144,43 @@ struct Worker {
 }
 
 impl Worker {
+    fn new(writer: &mut Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
+        let db = ffi::open(&pool.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+        db.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
+        let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
+        db.busy_timeout(Duration::ZERO)?;
+        let (shared, page_bytes) = (Arc::<Shared>::default(), u64::from(page_bytes));
+        let for_hook = Arc::clone(&shared);
+        writer.wal_hook(Some(move |_: &mut Wal, pages| {
+            let (wal, bytes) = (&mut for_hook.lock().wal, pages as u64 * page_bytes);
+            if bytes <= wal.bytes {
+                *wal = Progress::default();
+            }
+            wal.bytes = bytes;
+            Ok(())
+        }))?;
+        // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
+        let wal_file = File::options().write(true).open(&pool.wal)?;
+        // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.
+        if wal_file.metadata()?.len() > 0 && checkpoint(&db, "TRUNCATE")? {
+            wal_file.sync_all()?;
+        }
+        Ok(Self {
+            db,
+            wal_file,
+            pool,
+            shared,
+        })
+    }
+
+    fn spawn(self) -> Result<WalCopier, Fatal> {
+        let shared = Arc::clone(&self.shared);
+        let thread = std::thread::Builder::new().name("raft-sqlite-wal".to_owned());
+        let thread = Some(thread.spawn(move || self.run())?);
+        Ok(WalCopier { shared, thread })
+    }
+
     fn run(self) {
         ffi::sync_while_writing();
         loop {

@@ -289,7 +289,7 @@ fn run_guarded<T>(
     let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
     let result = guard::run(inputs, code);
     db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
-    Ok(result?)
+    result
 }
 
 /// Checks what only a commit would check, and releases the savepoint.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use raft_actor::DiskStateMachine as _;
+use rusqlite::OpenFlags;
 
 use super::replica::{Command, Machine, Replica};
 use super::rows;
@@ -205,34 +206,44 @@ fn old_violations_of_foreign_keys_block_neither_migrations_nor_commits() {
     );
 }
 
-/// The manual recommends `VACUUM INTO`. A plain `VACUUM` would renumber the rows.
 #[test]
-fn vacuum_into_shrinks_the_file_and_keeps_the_rowids() {
+fn shrinking_changes_nothing_that_a_command_can_see_although_another_program_has_the_file_open() {
     let mut replica = Replica::new();
-    let sql = [
-        "CREATE TABLE a (x)",
-        "INSERT INTO a VALUES (zeroblob(900000)), (2)",
-        "DELETE FROM a WHERE rowid = 1",
-    ];
-    replica.apply(1, &sql.map(Command::sql));
-    let Replica { machine, folder } = replica;
-    drop(machine);
-    let (file, small) = (folder.path().join("db"), folder.path().join("small"));
-    Connection::open(&file)
-        .unwrap()
-        .execute("VACUUM INTO ?1", [small.to_str()])
-        .unwrap();
-    assert!(fs::metadata(&small).unwrap().len() * 10 < fs::metadata(&file).unwrap().len());
-    fs::rename(small, file).unwrap();
-    let machine = Machine::open(folder.path()).unwrap();
-    assert_eq!(machine.records(0).unwrap().len(), 1);
-    assert_eq!(
-        machine
-            .reader()
-            .read(|db| rows(db, "SELECT rowid, x FROM a"))
-            .unwrap(),
-        "2|2"
-    );
+    let schema = "CREATE TABLE gone (id INTEGER PRIMARY KEY AUTOINCREMENT); CREATE TABLE a (x);
+        CREATE VIEW v AS SELECT x FROM a; CREATE TABLE b (x); CREATE INDEX by_x ON b (x); CREATE TABLE c (x);
+        DROP TABLE gone; INSERT INTO a VALUES (zeroblob(900000)), (2); DELETE FROM a WHERE rowid = 1";
+    replica.apply(1, &[Command::Migrations(vec![schema.into()])]);
+    let (file, dump) = (replica.machine.file(), replica.dump());
+    let shell = Connection::open_with_flags(&file, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
+    assert_eq!(rows(&shell, "SELECT rowid, x FROM a").unwrap(), "2|2");
+    // The file keeps its owner and its permissions, because it is not replaced.
+    let link = replica.folder.path().join("link");
+    fs::hard_link(&file, &link).unwrap();
+
+    let mut replica = replica.shrink();
+    assert_eq!(replica.dump(), dump);
+    assert_eq!(replica.machine.records(0).unwrap().len(), 1);
+    let bytes = |file| fs::metadata(file).unwrap().len();
+    assert!(bytes(&file) + replica.machine.pool.wal_bytes() < 90_000);
+    assert_eq!(bytes(&link), bytes(&file));
+    replica.apply(2, &[Command::sql("INSERT INTO a VALUES (3)")]);
+    let all = "SELECT a.rowid, x, integrity_check FROM a, pragma_integrity_check";
+    assert_eq!(rows(&shell, all).unwrap(), "2|2|ok, 3|3|ok");
+    assert_eq!(replica.restart().query(all).unwrap(), "2|2|ok, 3|3|ok");
+}
+
+#[test]
+fn no_file_is_written_beside_the_leftovers_of_another_database() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name| folder.path().join(name);
+    drop(create(&path("app.db"), "CREATE TABLE a (x)"));
+    for leftover in ["first-wal", "first-shm", "first-journal"] {
+        fs::write(path(leftover), "old").unwrap();
+        let error = write_first_state(path("app.db"), path("first"), &[]).unwrap_err();
+        assert!(error.to_string().contains(leftover), "{error}");
+        assert!(!path("first").exists());
+        fs::remove_file(path(leftover)).unwrap();
+    }
 }
 
 #[test]

@@ -150,6 +150,7 @@ fn check(commands: &[Command], mut rng: Rng) -> (usize, usize) {
         0 => After::Restore,
         1..4 => After::Restart,
         4..8 => After::Commit,
+        8 => After::Shrink,
         _ => After::Continue,
     };
     assert_equal(commands, &first, &Replica::run(commands, mixed));

@@ -9,7 +9,7 @@ use super::{Script, rows};
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
 use crate::machine::Batch;
-use crate::{Migration, Sqlite, Statement, schema};
+use crate::{Migration, Options, Sqlite, Statement, schema};
 
 pub(super) type Machine = Sqlite<Script>;
 /// The response, or the replicated text of the refusal.
@@ -83,6 +83,7 @@ pub(super) enum After {
     Commit,
     Restart,
     Restore,
+    Shrink,
 }
 
 pub(super) struct Replica {
@@ -107,7 +108,16 @@ impl Replica {
         Self::open(self.folder)
     }
 
-    fn restore(self) -> Self {
+    pub(super) fn shrink(self) -> Self {
+        let (Self { machine, folder }, options) = (self, Options::new().shrink_at_start(true));
+        drop(machine);
+        let machine = Machine::open_with(folder.path(), &options).unwrap();
+        let replica = Self { machine, folder };
+        assert_eq!(replica.query("PRAGMA freelist_count").unwrap(), "0");
+        replica
+    }
+
+    pub(super) fn restore(self) -> Self {
         let (mut bytes, folder) = (Vec::new(), tempfile::tempdir().unwrap());
         self.machine.snapshot().unwrap()(&mut bytes).unwrap();
         Machine::restore(folder.path(), 0, &mut bytes.as_slice()).unwrap();
@@ -146,6 +156,7 @@ impl Replica {
             replica = match after {
                 After::Restart => replica.restart(),
                 After::Restore => replica.restore(),
+                After::Shrink => replica.shrink(),
                 After::Continue | After::Commit => replica,
             };
         }

@@ -68,8 +68,8 @@ fn run(scenario: &str, is_slow: bool) {
         );
         assert!(found.contains(text), "{sql}: {found}");
     }
-    let others = [After::Restart, After::Commit, After::Restore];
-    for after in &others[..if is_slow { 1 } else { 3 }] {
+    let others = [After::Restart, After::Commit, After::Restore, After::Shrink];
+    for after in &others[..if is_slow { 1 } else { 4 }] {
         let other = Replica::run(&commands, || *after);
         assert_equal(&commands, &first, &other);
     }

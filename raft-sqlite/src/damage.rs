@@ -1,0 +1,91 @@
+//! Finds damage in a database, and converts SQLite's errors into the errors with which a node learns of damage.
+//!
+//! SQLite has no checksums, so a changed value is found only if an index also has that value.
+
+use std::io;
+
+use raft_actor::{Damage, Fatal};
+use rusqlite::ffi::{SQLITE_CORRUPT, SQLITE_CORRUPT_INDEX, SQLITE_CORRUPT_VTAB, SQLITE_NOTADB};
+use rusqlite::{Connection, ErrorCode};
+
+use crate::{Error, ffi, schema};
+
+/// Returns the damage that an extended result code reports.
+pub(crate) fn of_code(code: i32) -> Option<Damage> {
+    match (code, code & 0xff) {
+        // A wrong trigger on a full-text index causes this code on every node.
+        (SQLITE_CORRUPT_VTAB, _) => None,
+        (SQLITE_CORRUPT_INDEX, _) => Some(Damage::Index),
+        (_, SQLITE_CORRUPT | SQLITE_NOTADB) => Some(Damage::Page),
+        _ => None,
+    }
+}
+
+/// Returns the damage that the error of a read reports.
+pub(crate) fn of_read(error: &Error) -> Option<Damage> {
+    error.sqlite_code().and_then(of_code)
+}
+
+/// Returns the error that reports `damage`.
+pub(crate) fn error(damage: Damage, cause: impl std::fmt::Display) -> io::Error {
+    match damage {
+        Damage::Index => damage.error(format_args!("{cause}. `REINDEX` rebuilds the indexes")),
+        _ => damage.error(cause),
+    }
+}
+
+/// Converts an error of SQLite that means damage. Returns all other errors unchanged.
+pub(crate) fn classify(cause: Fatal) -> Fatal {
+    let code = match cause.downcast_ref::<rusqlite::Error>() {
+        Some(error) => crate::error::sqlite_code(error),
+        None => cause.downcast_ref().and_then(Error::sqlite_code),
+    };
+    match code.and_then(of_code) {
+        Some(damage) => error(damage, cause).into(),
+        None => cause,
+    }
+}
+
+/// Checks all pages, and matches each index against its table. `db` must have the application's functions and
+/// collations, and must not be used for anything else afterwards.
+pub(crate) fn check(db: &Connection) -> Result<(), Fatal> {
+    run_check(db, "integrity_check")
+}
+
+/// Like [`check`], but does not need the application's functions, and does not match the indexes.
+pub(crate) fn check_pages(db: &Connection) -> Result<(), Fatal> {
+    run_check(db, "quick_check")
+}
+
+fn run_check(db: &Connection, pragma: &str) -> Result<(), Fatal> {
+    // A statement can make a row or a full-text index inconsistent. Such an inconsistency is the same on all nodes, so
+    // it does not count as damage.
+    ffi::remove_modules(db, &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"]);
+    // The cache has room for the inner pages of large indexes.
+    db.execute_batch("PRAGMA ignore_check_constraints = ON; PRAGMA cache_size = -16384")?;
+    if !check_part(db, &format!("PRAGMA {pragma}(1)"))? {
+        for table in schema::tables(db)? {
+            check_part(db, &format!("PRAGMA {pragma}({})", schema::quote(&table)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs one check. Returns `false` if the expression of a generated column has failed, which is not damage. SQLite has
+/// then checked the pages, but not all rows.
+fn check_part(db: &Connection, sql: &str) -> Result<bool, Fatal> {
+    match db.query_row(sql, [], |row| {
+        Ok(String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?).replace('\n', " "))
+    }) {
+        Ok(result) if result == "ok" => Ok(true),
+        // SQLite has no codes for its findings. It lists malformed pages first, after a line of asterisks.
+        Ok(finding) if !finding.starts_with("***") && finding.contains("index ") => {
+            Err(error(Damage::Index, finding).into())
+        }
+        Ok(finding) => Err(error(Damage::Page, finding).into()),
+        Err(error) => match error.sqlite_error_code() {
+            Some(ErrorCode::Unknown | ErrorCode::TooBig) => Ok(false),
+            _ => Err(classify(error.into())),
+        },
+    }
+}
