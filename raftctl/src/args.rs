@@ -53,7 +53,8 @@ pub(crate) enum Command {
     /// Download a backup from a running node, unpack such a file, or copy a data folder. The node can keep running.
     ///
     /// A download contains every command that was acknowledged before it. FILE must not exist, and appears only when it
-    /// is complete, checked and synced.
+    /// is complete, checked and synced. If a node cannot give a backup, for example because its database is damaged, the
+    /// next listed node is asked.
     ///
     /// Every entry is checked while it is copied. Use the copy to read the data, for `extract` and, as a last
     /// resort, for `recover`. Never start it as the node while other members of the cluster run: it lacks the votes and
@@ -275,7 +276,7 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct ExtractArgs {
     /// A backup file or folder, a data folder, a snapshot file, or an exported snapshot. It is not changed.
     pub(crate) source: PathBuf,
-    /// The file to write. It must not exist.
+    /// The file to write. It must not exist, and neither must FILE-wal, FILE-shm or FILE-journal.
     pub(crate) file: PathBuf,
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::{Buf as _, Bytes};
 use raft_actor::{SnapshotRest, skip_to_state};
 use raft_core::LogId;
-use raft_storage::offline::{self, FileKind, OfflineError};
+use raft_storage::offline::{self, FileKind, OfflineError, SqliteLeftover};
 use raft_storage::{CHUNK_BYTES, SnapshotSource, StateFolders};
 use serde_json::json;
 
@@ -37,6 +37,7 @@ pub(crate) fn extract(args: &ExtractArgs, out: &mut Out) -> anyhow::Result<Exit>
     if args.file.symlink_metadata().is_ok() {
         bail!(Exists(file.to_string()));
     }
+    SqliteLeftover::check(&args.file)?;
     let mut later_commands = 0_u64;
     let count = |entry| {
         later_commands += u64::from(entries::command(&entry).is_some());

@@ -137,6 +137,7 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     if error.is::<cert::Exists>()
         || error.is::<member_arg::UnknownAddress>()
         || error.is::<extract::Exists>()
+        || error.is::<raft_storage::offline::SqliteLeftover>()
         || error.is::<TlsNameError>()
         || error.is::<entries::EmptyRange>()
     {

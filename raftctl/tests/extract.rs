@@ -204,6 +204,17 @@ async fn every_kind_of_source_gives_the_same_bytes() {
 }
 
 #[tokio::test]
+async fn nothing_is_extracted_beside_the_wal_of_another_database() {
+    let node = Node::start().await;
+    node.append("new").await;
+    let backup = node.backup("backup", Consistency::Linearizable).await;
+    fs::write(node.path("app.db-wal"), "old").unwrap();
+    let (code, _, error) = told(&["extract", arg(&backup), arg(&node.path("app.db"))]);
+    assert!(code == 2 && error.contains("app.db-wal"), "{code}: {error}");
+    assert!(!node.path("app.db").exists());
+}
+
+#[tokio::test]
 async fn the_error_for_a_file_of_another_kind_names_the_right_command() {
     let node = Node::start().await;
     node.append("a").await;

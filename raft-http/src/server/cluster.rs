@@ -165,6 +165,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             .chain(node.token_file.as_ref().and_then(|file| file.warning()))
             .collect(),
         replicas_differ: Some(is_tied(report)),
+        damaged: Some((report.members.iter()).any(|it| it.id == status.id && it.is_damaged)),
         log_bytes: resources.log_bytes,
         database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,

@@ -46,6 +46,8 @@ wire_types! {
         pub warnings: Vec<String>,
         /// Whether the node knows of a tie: the replicas differ, and no majority agrees.
         pub replicas_differ: Option<bool>,
+        /// Whether the node's log, snapshot or database is damaged. Earlier releases do not report it.
+        pub damaged: Option<bool>,
         /// The size of the log on disk. It is `null` without a data folder.
         pub log_bytes: Option<u64>,
         /// The size of the state machine's database, if it has one.
@@ -146,7 +148,7 @@ wire_types! {
         pub state: MemberState,
         /// Why the member is not healthy.
         pub reason: Option<String>,
-        /// Whether the member's log or snapshot has damage that the member has not repaired. The member's `warnings`
+        /// Whether the member's log, snapshot or database has damage that is not repaired. The member's `warnings`
         /// say what to do.
         pub damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.

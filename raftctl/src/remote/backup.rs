@@ -3,7 +3,7 @@
 //! Invariant: the file gets its name only when it is complete, checked and synced, and never replaces another file.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Write as _, stderr};
+use std::io::{IsTerminal as _, Seek as _, Write as _, stderr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ use crate::text;
 
 /// A download fails if no data arrives for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// The time in which the nodes learn that one of them has found damage.
+const REPORT_TIME: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn backup(
@@ -82,11 +84,27 @@ async fn download(
     stale: bool,
     partial: &NamedTempFile,
 ) -> anyhow::Result<BackupSummary> {
-    let candidates = Candidates::find(nodes).await?;
-    let node = match stale {
-        true => candidates.newest()?,
-        false => candidates.ready(),
-    };
+    let nodes = Candidates::find(nodes).await?.for_backup(stale)?;
+    let mut result = download_from(nodes[0], stale, partial).await;
+    for (previous, node) in nodes.iter().zip(&nodes[1..]) {
+        let Err(error) = &result else { break };
+        show_progress("");
+        let (previous, next) = (previous.url(), node.url());
+        eprintln!("warning: {previous} has given no backup, so trying {next}: {error:#}");
+        // A damaged node gives a backup only if it knows that the earlier nodes are damaged too.
+        tokio::time::sleep(REPORT_TIME).await;
+        result = download_from(node, stale, partial).await;
+    }
+    result
+}
+
+async fn download_from(
+    node: &Client,
+    stale: bool,
+    partial: &NamedTempFile,
+) -> anyhow::Result<BackupSummary> {
+    partial.as_file().set_len(0)?;
+    partial.as_file().rewind()?;
     // The node reads its whole log before it answers.
     show_progress("Waiting for the node to prepare the backup");
     let (node, path) = (
@@ -97,6 +115,13 @@ async fn download(
     receive(download, partial.as_file()).await?;
 
     let report = node_report(&node.with_timeout(ANSWER_TIMEOUT)).await;
+    if report.as_ref().is_ok_and(|it| it.damaged == Some(true)) {
+        show_progress("");
+        eprintln!(
+            "warning: {} has damaged data, so this backup may contain the damage. Run `raftctl status`, and keep your older backups",
+            node.url()
+        );
+    }
     if report.is_ok_and(|it| it.replicas_differ == Some(true)) {
         show_progress("");
         eprintln!(

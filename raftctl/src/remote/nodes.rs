@@ -121,24 +121,40 @@ impl<'a> Candidates<'a> {
             .0
     }
 
-    /// Returns the node with the newest log (§5.4.1).
-    pub(super) fn newest(&self) -> Result<&'a Client, Failure> {
+    /// Returns the nodes to ask for a backup, the best one first. There is at least one node.
+    ///
+    /// For a `stale` backup, the node with the newest log is best (§5.4.1). Otherwise, a node with a warning comes after
+    /// the other ready nodes, because it may be damaged or differ from them.
+    pub(super) fn for_backup(&self, stale: bool) -> Result<Vec<&'a Client>, Failure> {
         let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());
         let knows_terms = reports.all(|report| report.last_term.is_some());
         let end = |report: &NodeReport| (report.last_term.filter(|_| knows_terms), report.last);
-        match self.best_by(|state| (state.report.as_ref().map(end), state.is_ready)) {
-            (
-                _,
-                State {
-                    report: Some(NodeReport { last: 0, .. }),
-                    ..
-                },
-            ) => Err(Failure::new(
-                Exit::Bad,
-                "no node that answers has data: list the URLs of all nodes",
-            )),
-            (node, _) => Ok(node),
+        let mut nodes = Vec::from_iter(&self.0);
+        nodes.sort_by_key(|(_, state)| {
+            let report = state.report.as_ref();
+            let is_sound = report.is_some_and(|it| it.warnings.is_empty());
+            Reverse((
+                report.filter(|_| stale).map(end),
+                state.is_ready,
+                state.cluster().is_some(),
+                is_sound,
+            ))
+        });
+        let is_empty = |state: &State| state.report.as_ref().is_some_and(|it| it.last == 0);
+        if stale && is_empty(&nodes[0].1) {
+            let message = "no node that answers has data: list the URLs of all nodes";
+            return Err(Failure::new(Exit::Bad, message));
         }
+        let is_usable = |state: &State| match stale {
+            true => state.cluster().is_some() && !is_empty(state),
+            false => state.is_ready,
+        };
+        let others = nodes[1..].iter().filter(|(_, state)| is_usable(state));
+        Ok(nodes[..1]
+            .iter()
+            .chain(others)
+            .map(|(node, _)| *node)
+            .collect())
     }
 
     /// Returns the first of the nodes with the highest rank.

@@ -1,0 +1,430 @@
+//! Flips bits in the SQLite databases of running nodes, and checks that the damage is reported and does not spread.
+//!
+//! `SEED` selects other bits for the sweep, and `ROUNDS` repeats it with the following seeds.
+#![allow(
+    clippy::unwrap_used,
+    reason = "a test may fail by panicking, its helpers too"
+)]
+
+mod common;
+
+use std::fs::{self, File};
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_actor::testing::{Rng, TestCluster};
+use raft_actor::{Config, HealthWarning, NodeId, SnapshotPolicy};
+use raft_http::{Api, Server};
+use raft_sqlite::rusqlite::{self, OpenFlags};
+use raft_sqlite::{Connection, Db, Migration};
+
+const PAGE_BYTES: usize = 4096;
+const SCHEMA: &str = "
+    CREATE TABLE users (id INTEGER PRIMARY KEY, name TEXT NOT NULL, photo BLOB);
+    CREATE UNIQUE INDEX by_name ON users (name);
+    CREATE TABLE visits (x);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600)
+    INSERT INTO users SELECT i, printf('user %04d', i), iif(i % 200 = 0, randomblob(20000), NULL) FROM n;
+    CREATE TABLE gone AS SELECT zeroblob(100000);
+    DROP TABLE gone";
+
+async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    for _ in 0..3000 {
+        if holds().await {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("timed out waiting for {what}");
+}
+
+fn open(file: &Path) -> rusqlite::Result<Connection> {
+    Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)
+}
+
+/// Returns the result of SQLite's check, the schema and the users, or else the error.
+fn content(file: &Path) -> String {
+    let sql = "SELECT (SELECT group_concat(integrity_check) FROM pragma_integrity_check)
+        || (SELECT group_concat(sql) FROM sqlite_schema)
+        || (SELECT group_concat(id || quote(name) || quote(photo)) FROM users NOT INDEXED)";
+    let read = open(file).and_then(|db| db.query_row(sql, [], |row| row.get(0)));
+    read.unwrap_or_else(|error| error.to_string())
+}
+
+struct Node {
+    id: NodeId,
+    db: Db,
+    server: Server,
+    file: PathBuf,
+}
+
+impl Node {
+    async fn start(config: Config) -> Self {
+        let policy = SnapshotPolicy {
+            every_entries: 10,
+            every_bytes: 0,
+            margin_entries: 0,
+        };
+        let config = config
+            .snapshots(policy)
+            .propose_timeout(Duration::from_secs(60));
+        let db = Db::start(config).await.unwrap();
+        let server = raft_http::serve("127.0.0.1:0", db.raft(), Api::new()).await;
+        Self {
+            id: db.raft().status().await.unwrap().id,
+            server: server.unwrap(),
+            file: db.stale().file().await.unwrap(),
+            db,
+        }
+    }
+
+    /// Returns the content of the database when it has all acknowledged writes.
+    async fn content(&self) -> String {
+        let mut file = None;
+        wait_until("a read", async || {
+            file = self.db.file().await.ok();
+            file.is_some()
+        })
+        .await;
+        content(&file.unwrap())
+    }
+
+    /// Returns the node's warning about damage.
+    async fn damage(&self) -> Option<String> {
+        let mut warnings = self.db.raft().health_warnings().await.ok()?.into_iter();
+        let damage = warnings.find(|it| matches!(it, HealthWarning::Damaged { .. }));
+        damage.map(|it| it.to_string())
+    }
+
+    async fn wait_for_damage(&self) -> String {
+        wait_until("the warning", async || self.damage().await.is_some()).await;
+        self.damage().await.unwrap()
+    }
+
+    async fn empty_wal(&self) {
+        self.content().await;
+        let db = Connection::open(&self.file).unwrap();
+        let is_busy = || db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
+        wait_until("an empty WAL", async || is_busy() == Ok(false)).await;
+    }
+
+    /// Returns the bytes of the database, and the places of the selected pages.
+    fn pages(&self, condition: &str) -> (Vec<u8>, Vec<usize>) {
+        let db = open(&self.file).unwrap();
+        let mut select = db
+            .prepare(&format!("SELECT pgoffset FROM dbstat WHERE {condition}"))
+            .unwrap();
+        let places = select.query_map([], |row| row.get::<_, u32>(0)).unwrap();
+        let places = places.map(|it| it.unwrap() as usize).collect();
+        (fs::read(&self.file).unwrap(), places)
+    }
+
+    async fn damage_index(&self) {
+        self.empty_wal().await;
+        let (bytes, pages) = self.pages("name = 'by_name' AND pagetype = 'leaf'");
+        let offset = bytes[pages[0]..]
+            .windows(9)
+            .position(|it| it == b"user 0007");
+        flip(&self.file, pages[0] + offset.unwrap(), 0);
+    }
+
+    async fn damage_page_header(&self) {
+        self.empty_wal().await;
+        let (_, pages) = self.pages("name = 'users' AND pagetype = 'leaf'");
+        flip(&self.file, pages[0], 4);
+    }
+
+    /// Flips a bit in a page of this kind: in its header, or in any of its bytes that are not zero.
+    async fn damage_at_random(&self, kind: &str, rng: &mut Rng) {
+        let condition = match kind {
+            "index" => "name = 'by_name'",
+            "overflow" => "pagetype = 'overflow'",
+            "schema" => "name = 'sqlite_schema'",
+            _ => "name = 'users' AND pagetype != 'overflow'",
+        };
+        if kind != "WAL" {
+            self.empty_wal().await;
+        }
+        let (mut bytes, mut pages) = self.pages(condition);
+        let mut file = self.file.clone();
+        let number = |bytes: &[u8], at: usize| {
+            u32::from_be_bytes(bytes[at..at + 4].try_into().unwrap()) as usize
+        };
+        if kind == "free list" {
+            pages = vec![(number(&bytes, 32) - 1) * PAGE_BYTES];
+        } else if kind == "WAL" {
+            // The WAL has a header of 32 bytes. Each page follows a header of 24 bytes, which begins with its number.
+            file.set_file_name("db-wal");
+            bytes = fs::read(&file).unwrap();
+            let frames = (32..bytes.len()).step_by(24 + PAGE_BYTES);
+            let frames =
+                frames.filter(|at| pages.contains(&((number(&bytes, *at) - 1) * PAGE_BYTES)));
+            pages = frames.map(|at| at + 24).collect();
+        }
+        let page = pages[rng.usize(..pages.len())];
+        let used = |range: Range<usize>| Vec::from_iter(range.filter(|at| bytes[*at] != 0));
+        let header = if page == 0 { 100 } else { page };
+        let places = match rng.bool() {
+            true => Vec::from_iter(header..header + 12),
+            false => used(page..page + PAGE_BYTES),
+        };
+        flip(&file, places[rng.usize(..places.len())], rng.u8(..8));
+    }
+}
+
+fn flip(file: &Path, offset: usize, bit: u8) {
+    println!("flipping bit {bit} of byte {offset} in {}", file.display());
+    let byte = fs::read(file).unwrap()[offset] ^ (1 << bit);
+    let mut file = File::options().write(true).open(file).unwrap();
+    file.seek(SeekFrom::Start(offset as u64)).unwrap();
+    file.write_all(&[byte]).unwrap();
+}
+
+/// Three nodes whose logs are compacted, so that a new node needs a snapshot.
+struct Cluster {
+    /// The first node leads, unless a busy machine has caused an election.
+    nodes: Vec<Node>,
+    places: TestCluster,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let (places, mut nodes) = (TestCluster::new(3).unwrap(), Vec::new());
+        for config in places.configs() {
+            nodes.push(Node::start(config).await);
+        }
+        let mut cluster = Self { nodes, places };
+        let migrations = [Migration::new("users", SCHEMA)];
+        cluster.nodes[0].db.migrate(&migrations).await.unwrap();
+        cluster.wait_for_checkpoints().await;
+        let leader = cluster.nodes[0].db.raft().status().await.unwrap().leader;
+        cluster.nodes.sort_by_key(|it| Some(it.id) != leader);
+        cluster
+    }
+
+    /// Writes until each node has compacted the entries that it has now.
+    async fn wait_for_checkpoints(&self) {
+        let last = self.nodes[0].db.raft().status().await.unwrap().last.index;
+        for node in &self.nodes {
+            wait_until("a checkpoint", async || {
+                node.db
+                    .execute("INSERT INTO visits VALUES (1)", [])
+                    .await
+                    .unwrap();
+                node.db.raft().status().await.unwrap().log_start > last
+            })
+            .await;
+        }
+    }
+
+    async fn join(&self) -> Node {
+        let (id, members) = (
+            NodeId(4),
+            [1, 2, 3].map(|id| self.places.address(NodeId(id))),
+        );
+        let config = Config::at(self.places.address(id)).data_dir(self.places.data_dir(id));
+        Node::start(config.join(members)).await
+    }
+
+    /// Runs `raftctl` with the URLs of all nodes, in their order. Returns its exit code and its output.
+    async fn raftctl(&self, args: &[&str]) -> (i32, String) {
+        let urls = Vec::from_iter(self.nodes.iter().map(|it| it.server.url())).join(",");
+        let args = [&["--node", &urls], args].concat();
+        let (code, out, error) = tokio::task::block_in_place(|| common::told(&args));
+        (code, out + &error)
+    }
+
+    /// Returns the content of a new backup, and the output of `raftctl`.
+    async fn backup(&self) -> (String, String) {
+        let folder = tempfile::tempdir().unwrap();
+        let [backup, file] =
+            ["backup", "db"].map(|name| format!("{}/{name}", folder.path().display()));
+        let mut output = String::new();
+        // An election can fail a backup.
+        for _ in 0..5 {
+            let (code, text) = self.raftctl(&["backup", &backup]).await;
+            output += &text;
+            if code == 0 {
+                break;
+            }
+        }
+        assert_eq!(common::told(&["extract", &backup, &file]).0, 0, "{output}");
+        (content(file.as_ref()), output)
+    }
+
+    async fn compare(&self) {
+        let raft = self.nodes[2].db.raft();
+        wait_until("a comparison", async || raft.compare().await.is_ok()).await;
+    }
+
+    async fn stop(self, joined: Option<Node>) {
+        for node in self.nodes.iter().chain(&joined) {
+            let _ = node.db.raft().shutdown().await;
+        }
+    }
+}
+
+async fn flip_compare_back_up_replace_and_write(kind: &str, victim: usize, rng: &mut Rng) {
+    let mut cluster = Cluster::start().await;
+    cluster.nodes.swap(0, victim);
+    let [victim, intact, other] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+    let expected = intact.content().await;
+    assert!(expected.starts_with("okCREATE") && victim.content().await == expected);
+    victim.damage_at_random(kind, rng).await;
+    let is_harmless = content(&victim.file) == expected;
+
+    cluster.compare().await;
+    wait_until("a warning", async || {
+        let report = victim.db.raft().report().await.ok();
+        is_harmless
+            || report.is_none_or(|it| it.resources.is_some_and(|it| !it.warnings.is_empty()))
+    })
+    .await;
+    assert!(cluster.backup().await.0 == expected);
+    let new = cluster.join().await;
+    assert!(new.content().await == expected);
+
+    for sql in [
+        "DELETE FROM users WHERE id % 2 = 0",
+        "UPDATE users SET name = name || '!', photo = randomblob(500)",
+    ] {
+        wait_until("a write", async || intact.db.execute(sql, []).await.is_ok()).await;
+    }
+    wait_until("the removal", async || {
+        intact.db.raft().remove(victim.id).await.is_ok()
+    })
+    .await;
+    let expected = intact.content().await;
+    assert!(expected.starts_with("okCREATE"));
+    for node in [intact, other, &new] {
+        assert!(node.content().await == expected && node.damage().await.is_none());
+    }
+    cluster.stop(Some(new)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_in_any_kind_of_page_is_harmless_or_reported_and_does_not_spread() {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let first = number("SEED", 1);
+    for seed in first..first + number("ROUNDS", 1) {
+        let mut rng = Rng::with_seed(seed);
+        for kind in ["table", "index", "overflow", "free list", "schema", "WAL"] {
+            for victim in [0, 1] {
+                println!(
+                    "SEED={seed}: {kind}, on the {}",
+                    ["leader", "follower"][victim]
+                );
+                flip_compare_back_up_replace_and_write(kind, victim, &mut rng).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_index_on_the_leader_reaches_no_backup_and_no_new_node() {
+    let cluster = Cluster::start().await;
+    let expected = cluster.nodes[0].content().await;
+    cluster.nodes[0].damage_index().await;
+    let new = cluster.join().await;
+    assert!(new.content().await == expected);
+    assert!(cluster.backup().await.0 == expected);
+    cluster.compare().await;
+    assert!(cluster.nodes[0].wait_for_damage().await.contains("REINDEX"));
+    cluster.stop(Some(new)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_comparison_that_meets_a_malformed_page_makes_the_status_show_it() {
+    let cluster = Cluster::start().await;
+    cluster.nodes[1].damage_page_header().await;
+    cluster.compare().await;
+    assert!(cluster.nodes[1].wait_for_damage().await.contains("--trust"));
+    wait_until("the status", async || {
+        let (code, output) = cluster.raftctl(&["status"]).await;
+        code == 3 && output.contains("has damaged data")
+    })
+    .await;
+    cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
+    let cluster = Cluster::start().await;
+    let expected = cluster.nodes[0].content().await;
+    cluster.nodes[0].damage_page_header().await;
+    let (content, output) = cluster.backup().await;
+    assert!(
+        content == expected && !output.contains("may contain"),
+        "{output}"
+    );
+    cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_and_a_programs_backup_report_the_damage_that_they_meet() {
+    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let [first, second, _] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+    first.damage_page_header().await;
+    let read = first.db.query("SELECT photo FROM users", [], |_| Ok(()));
+    read.await.unwrap_err();
+    first.wait_for_damage().await;
+
+    second.damage_index().await;
+    second
+        .db
+        .backup(folder.path().join("db"))
+        .await
+        .unwrap_err();
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+    second.wait_for_damage().await;
+    cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_index_on_all_nodes_stops_nothing_and_reindex_repairs_it() {
+    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let expected = cluster.nodes[0].content().await;
+    for node in &cluster.nodes {
+        node.damage_index().await;
+    }
+    cluster.compare().await;
+    for node in &cluster.nodes {
+        assert!(node.wait_for_damage().await.contains("REINDEX"));
+    }
+    cluster.wait_for_checkpoints().await;
+    let (content, output) = cluster.backup().await;
+    assert!(
+        content.contains("by_name") && output.contains("may contain the damage"),
+        "{output}"
+    );
+    cluster.nodes[1]
+        .db
+        .backup(folder.path().join("db"))
+        .await
+        .unwrap();
+    let new = cluster.join().await;
+    assert!(new.content().await == content);
+
+    new.db.execute("REINDEX", []).await.unwrap();
+    cluster.compare().await;
+    for node in cluster.nodes.iter().chain([&new]) {
+        wait_until("no warning", async || node.damage().await.is_none()).await;
+        assert!(node.content().await == expected);
+    }
+    cluster.stop(Some(new)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_malformed_page_on_all_nodes_a_backup_and_a_snapshot_go_ahead() {
+    let cluster = Cluster::start().await;
+    for node in &cluster.nodes {
+        node.damage_page_header().await;
+    }
+    let (content, output) = cluster.backup().await;
+    assert!(output.contains("may contain the damage"), "{output}");
+    let new = cluster.join().await;
+    assert_eq!(new.content().await, content);
+    cluster.stop(Some(new)).await;
+}
