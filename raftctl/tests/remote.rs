@@ -797,6 +797,16 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
         "\nThe replicas differ. Node 3 is in the minority",
     );
     cluster.until(&["members"], 0, "  differs  ");
+    let urls = Vec::from_iter(cluster.nodes.iter().rev().map(|(_, server)| server.url()));
+    for (nodes, source) in [(urls.join(","), "2"), (urls[0].clone(), "3")] {
+        let file = cluster.places.data_dir(NodeId(9)).with_extension(source);
+        let (code, output, errors) =
+            common::told(&["--node", &nodes, "backup", file.to_str().unwrap()]);
+        assert!(
+            code == 0 && output.contains(&format!("node {source}")),
+            "{output}{errors}"
+        );
+    }
     cluster.until(&["remove", "3", "--dry-run"], 1, "the only right state");
     cluster.until(&["compare", "--trust", "3"], 2, "from node 3: 1, 2.");
     cluster.until(

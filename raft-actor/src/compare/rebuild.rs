@@ -111,7 +111,7 @@ impl<P: Ports> Group<P> {
         self.ports.deliver(ToDelivery::SetAside(SetAside {
             data_dir: self.view.config.data_folder().map(Into::into),
             snapshot: arrived.message.snapshot.last,
-            is_damaged: self.snapshots.is_database_damaged,
+            is_damaged: self.is_database_damaged(),
         }));
         self.comparer.rebuild.stage = Stage::Preparing(arrived, reply);
     }

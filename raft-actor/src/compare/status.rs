@@ -72,11 +72,12 @@ impl ReplicaStatus {
 
 impl<P: Ports> Group<P> {
     pub(super) fn update_own_status(&mut self) {
+        let is_damaged = self.is_database_damaged();
         let (notes, own) = (self.comparer.notes(), &mut self.comparer.own);
         own.is_halted = self.ports.applied().is_halted;
         own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
         (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
-        own.is_damaged = self.snapshots.is_database_damaged;
+        own.is_damaged = is_damaged;
         self.view.serving.is_outvoted = own.is_outvoted;
         self.comparer
             .outvoted_gauge

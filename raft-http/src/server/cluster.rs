@@ -137,6 +137,7 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
         Role::PreCandidate | Role::Candidate => "candidate",
     };
     let missing_leader = report.missing_leader.as_ref();
+    let own = report.members.iter().find(|it| it.id == status.id);
     wire::NodeReport {
         id: status.id.to_string(),
         cluster: status.cluster.map(|id| id.to_string()),
@@ -165,6 +166,8 @@ fn node_report(node: &Node, report: &ClusterReport) -> wire::NodeReport {
             .chain(node.token_file.as_ref().and_then(|file| file.warning()))
             .collect(),
         replicas_differ: Some(replicas_differ(report)),
+        in_minority: Some(own.is_some_and(|it| it.is_in_minority)),
+        damaged: Some(own.is_some_and(|it| it.is_damaged)),
         log_bytes: resources.log_bytes,
         database_bytes: resources.database_bytes,
         snapshot_bytes: resources.snapshot_bytes,

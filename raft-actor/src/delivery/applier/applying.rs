@@ -36,7 +36,7 @@ impl<P: ApplierPorts> Applier<P> {
             if matches!(failure, NodeFailure::StateMachine { index, .. } if index < last) {
                 self.ports.send_to_node(FromDelivery::BatchFailed(last));
             }
-            if self.replica.borrow().is_outvoted() {
+            if self.report_damage() || self.replica.borrow().is_outvoted() {
                 tracing::error!(
                     "this node applies nothing more until it is rebuilt or restarted: {failure}"
                 );
@@ -71,6 +71,16 @@ impl<P: ApplierPorts> Applier<P> {
             self.metrics.applied(now.saturating_duration_since(began));
             self.compare_digests(now);
         }
+    }
+
+    /// Tells the node about the damage that the database has met since the last call. Returns whether there is any.
+    pub(super) fn report_damage(&mut self) -> bool {
+        let damage = self.replica.borrow_mut().take_damage();
+        if let Some(damage) = damage {
+            self.ports
+                .send_to_node(FromDelivery::DatabaseDamaged(damage));
+        }
+        damage.is_some()
     }
 
     /// Applies the entries of one time slice, and takes a checkpoint before them if one is wanted.
