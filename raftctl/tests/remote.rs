@@ -798,7 +798,7 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
     );
     cluster.until(&["members"], 0, "  differs  ");
     let urls = Vec::from_iter(cluster.nodes.iter().rev().map(|(_, server)| server.url()));
-    for (nodes, source) in [(urls.join(","), "2"), (urls[0].clone(), "3")] {
+    for (nodes, source) in [(urls.join(","), "2"), (urls[0].to_owned(), "3")] {
         let file = cluster.places.data_dir(NodeId(9)).with_extension(source);
         let (code, output, errors) =
             common::told(&["--node", &nodes, "backup", file.to_str().unwrap()]);

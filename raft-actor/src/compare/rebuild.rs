@@ -27,8 +27,9 @@ use crate::view::Lifecycle;
 
 /// How long a leader waits before it sends a snapshot again.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// For how long a node refuses snapshots after one could not be used. Each attempt writes the whole state.
-const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
+/// After a snapshot could not be used, a node refuses snapshots for a while, because each attempt writes the whole state.
+/// The pause begins at [`RETRY_DELAY`], and doubles up to this limit.
+const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Default)]
 pub(super) struct Rebuild {
@@ -37,6 +38,8 @@ pub(super) struct Rebuild {
     applied: LogIndex,
     /// Set after a failed attempt: when the node accepts a snapshot again.
     retry_at: Option<Instant>,
+    /// The pause after the last attempt, or zero if that attempt has succeeded.
+    pause: Duration,
     /// When this leader may next send a snapshot to each outvoted peer.
     next_transfers: BTreeMap<NodeId, Instant>,
 }
@@ -57,7 +60,7 @@ impl Rebuild {
     }
 
     pub(super) fn retry_now(&mut self) {
-        self.retry_at = None;
+        (self.retry_at, self.pause) = Default::default();
     }
 }
 
@@ -122,7 +125,8 @@ impl<P: Ports> Group<P> {
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
             return;
         };
-        rebuild.retry_at = None;
+        let pause = (2 * rebuild.pause).clamp(RETRY_DELAY, MAX_FAILURE_PAUSE);
+        rebuild.retry_now();
         match result {
             Ok(()) => return self.install_snapshot(arrived, reply),
             Err(SetAsideError::Outdated(applied)) => rebuild.applied = applied,
@@ -131,10 +135,8 @@ impl<P: Ports> Group<P> {
                 self.set_note(REBUILD, None);
             }
             Err(error) => {
-                tracing::error!(
-                    "refusing snapshots for {FAILURE_PAUSE:?}, or until a restart: {error}"
-                );
-                rebuild.retry_at = Some(self.view.now.instant + FAILURE_PAUSE);
+                tracing::error!("trying again after {pause:?}: {error}");
+                (rebuild.retry_at, rebuild.pause) = (Some(self.view.now.instant + pause), pause);
             }
         }
         self.remove_if_unused(arrived.message.snapshot.last);

@@ -181,7 +181,8 @@ impl Digests {
         answers
     }
 
-    /// Returns the last entry at which a majority of `voters` has the same digest as this node.
+    /// Returns the last entry at which a majority of `voters` has the same digest as this node. A sole voter does not
+    /// confirm itself.
     pub(crate) fn last_confirmed(&self, voters: &BTreeSet<NodeId>) -> Option<LogIndex> {
         let confirms = |reported| {
             let found = compare_digests(reported, self.own_id, voters, true);
@@ -191,7 +192,7 @@ impl Digests {
             .reported
             .iter()
             .rfind(|(_, reported)| confirms(reported));
-        last.map(|(index, _)| *index)
+        last.map(|(index, _)| *index).filter(|_| voters.len() > 1)
     }
 
     /// Compares the digests of `voters`. If no majority agrees, the node reports the disagreement but keeps running. For
@@ -404,6 +405,7 @@ mod tests {
         assert_eq!(check(false), Ok(Some((LogIndex::ZERO, LogIndex(9)))));
         assert_eq!(check(true).map(drop), DIVERGED_FAILURE);
         assert_eq!(after([9, 9]).last_confirmed(&voters), None);
+        assert_eq!(after([9, 9]).last_confirmed(&[NodeId(1)].into()), None);
         assert_eq!(after([9, 10]).last_confirmed(&voters), Some(LogIndex(9)));
     }
 

@@ -155,7 +155,7 @@ wire_types! {
         pub damaged: Option<bool>,
         /// Whether the member's program is too old for the cluster's version, so that it applies nothing.
         pub too_old: Option<bool>,
-        /// Whether the member's state was found wrong, so that it applies nothing until it has rebuilt that state.
+        /// Whether the member does not serve, because its state differs from the others' or is being rebuilt.
         pub outvoted: Option<bool>,
         /// Whether a majority of the voters has another state than the member.
         pub in_minority: Option<bool>,

@@ -104,7 +104,7 @@ pub(crate) enum ClusterCommand {
     Watch,
     /// Compare the states of all replicas, and name the nodes and the parts that differ.
     ///
-    /// Each node reads its whole state, which can take minutes. A minority that differs rebuilds its state by itself.
+    /// Each node reads its whole state, which can take minutes. Without --trust, no state is changed.
     /// The exit code is 0 if the replicas are equal, and 3 if they differ or not all voters were compared.
     Compare(CompareArgs),
     /// Add a node that was started with `join` and without addresses, and is waiting.

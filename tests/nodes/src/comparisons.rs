@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Checks `state-kept`.
-    fn watch_state(&mut self, at: usize) {
+    pub(crate) fn watch_state(&mut self, at: usize) {
         let (host, planted_at) = (&mut self.hosts[at], self.comparisons.planted_at);
         let (Some(node), watched) = (&mut host.node, &mut host.watched_state) else {
             return;
@@ -170,11 +170,7 @@ impl World {
 
     /// Counts agreements, and checks `no-alarm`, `right-serves` and `state-kept`.
     pub(crate) fn watch_comparisons(&mut self, at: usize) {
-        if self.comparisons.is_difference_planted {
-            self.watch_state(at);
-        } else if let Some(node) = &self.hosts[at].node {
-            self.hosts[at].watched_state.copied_at = node.copied_at();
-        }
+        self.watch_state(at);
         let host = &self.hosts[at];
         let Some(node) = &host.node else { return };
         let (warning, last) = (node.difference(), node.last_comparison());

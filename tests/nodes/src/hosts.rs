@@ -196,6 +196,7 @@ impl World {
 
     /// Kills the process on a host and breaks its connections. The node is restarted later.
     pub(crate) fn kill_node(&mut self, at: usize) {
+        self.watch_state(at);
         let host = &mut self.hosts[at];
         if host.starting.take().is_some() {
             host.process_id += 1;
