@@ -84,7 +84,8 @@ async fn download(
     stale: bool,
     partial: &NamedTempFile,
 ) -> anyhow::Result<BackupSummary> {
-    let nodes = Candidates::find(nodes).await?.for_backup(stale)?;
+    let candidates = Candidates::find(nodes).await?;
+    let nodes = candidates.for_backup(stale)?;
     let mut result = download_from(nodes[0], stale, partial).await;
     for (previous, node) in nodes.iter().zip(&nodes[1..]) {
         let Err(error) = &result else { break };
@@ -94,6 +95,12 @@ async fn download(
         // A damaged node gives a backup only if it knows that the earlier nodes are damaged too.
         tokio::time::sleep(REPORT_TIME).await;
         result = download_from(node, stale, partial).await;
+    }
+    if result.is_ok() && candidates.replicas_differ() {
+        show_progress("");
+        eprintln!(
+            "warning: the replicas differ, so this backup may be wrong. Run `raftctl compare`, and keep your older backups"
+        );
     }
     result
 }
@@ -115,17 +122,11 @@ async fn download_from(
     receive(download, partial.as_file()).await?;
 
     let report = node_report(&node.with_timeout(ANSWER_TIMEOUT)).await;
-    if report.as_ref().is_ok_and(|it| it.damaged == Some(true)) {
+    if report.is_ok_and(|it| it.damaged == Some(true)) {
         show_progress("");
         eprintln!(
             "warning: {} has damaged data, so this backup may contain the damage. Run `raftctl status`, and keep your older backups",
             node.url()
-        );
-    }
-    if report.is_ok_and(|it| it.replicas_differ == Some(true)) {
-        show_progress("");
-        eprintln!(
-            "warning: the replicas differ, so this backup may be wrong. Run `raftctl compare`, and keep your older backups"
         );
     }
     show_progress("Checking the backup");

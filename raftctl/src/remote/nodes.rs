@@ -121,6 +121,12 @@ impl<'a> Candidates<'a> {
             .0
     }
 
+    /// Whether any node knows that the replicas differ.
+    pub(super) fn replicas_differ(&self) -> bool {
+        let mut reports = self.0.iter().filter_map(|(_, state)| state.report.as_ref());
+        reports.any(|it| it.replicas_differ == Some(true))
+    }
+
     /// Returns the nodes to ask for a backup, the best one first. There is at least one node.
     ///
     /// A node in the minority comes last. For a `stale` backup, the node with the newest log is best (§5.4.1).
