@@ -61,7 +61,7 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
     let state = read_state_summary(&slot, marks)?;
     let sequence = match run.release {
         Release::First | Release::Second => FOLDER_OPEN_SEQUENCE,
-        Release::Third | Release::Fourth => SEQUENCE_WITHOUT_SWITCH,
+        Release::Third | Release::Fourth | Release::Fifth => SEQUENCE_WITHOUT_SWITCH,
     };
     for (version, store, is_switched) in sequence {
         if is_switched {
