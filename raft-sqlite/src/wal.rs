@@ -271,21 +271,23 @@ impl Worker {
     }
 }
 
-/// Copies the WAL, and returns whether all pages were copied. A lock or a lack of space only postpones the copy.
+/// Copies the WAL, and returns whether all pages were copied.
 fn checkpoint(db: &Connection, mode: &str) -> rusqlite::Result<bool> {
-    use ErrorCode::{DatabaseBusy, DiskFull, OutOfMemory};
     let sql = format!("PRAGMA wal_checkpoint({mode})");
     match db.query_row(&sql, [], |row| <(bool, i64, i64)>::try_from(row)) {
         Ok((is_busy, pages, copied)) => Ok(!is_busy && copied == pages),
-        Err(error) => match error.sqlite_error_code() {
-            Some(DatabaseBusy) => Ok(false),
-            Some(DiskFull | OutOfMemory) => {
-                tracing::warn!(
-                    "cannot copy the WAL into the database, so the WAL keeps growing: {error}"
-                );
-                Ok(false)
-            }
-            _ => Err(error),
-        },
+        Err(error) => postpone(error).map(|()| false),
     }
+}
+
+/// Returns `error`, unless it is a lock or a lack of space, which only postpones the copy.
+fn postpone(error: rusqlite::Error) -> rusqlite::Result<()> {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::DatabaseBusy) => {}
+        Some(ErrorCode::DiskFull | ErrorCode::OutOfMemory) => tracing::warn!(
+            "cannot copy the WAL into the database, so the WAL keeps growing: {error}"
+        ),
+        _ => return Err(error),
+    }
+    Ok(())
 }

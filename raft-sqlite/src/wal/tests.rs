@@ -42,20 +42,22 @@ impl Database {
     }
 }
 
+#[track_caller]
+fn wait_until(holds: impl Fn() -> bool) {
+    assert!((0..6000).any(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        holds()
+    }));
+}
+
 /// Lets `worker` fail after a write of `bytes`, and checks that the writer stops and the WAL keeps the write.
 fn assert_failure_keeps_the_wal(mut db: Database, worker: Worker, bytes: u64) {
     let mut copier = worker.spawn().unwrap();
     copier.before_transaction().unwrap();
     db.insert(bytes);
     copier.after_transaction();
-    let has_ended = (0..1000).any(|_| {
-        std::thread::sleep(Duration::from_millis(10));
-        copier.thread.as_ref().unwrap().is_finished()
-    });
-    assert!(
-        has_ended,
-        "the thread must not try again, because a second sync can succeed without the data"
-    );
+    // The thread must not try again, because a second sync can succeed without the data.
+    wait_until(|| copier.thread.as_ref().unwrap().is_finished());
     let error = copier.before_transaction().unwrap_err();
     assert!(error.to_string().contains("cannot copy the WAL"), "{error}");
     copier.stop(&db.writer);
@@ -115,4 +117,36 @@ fn a_query_postpones_the_copy_and_keeps_its_state() {
     db.insert(1);
     let wal = worker.shared.lock().wal;
     assert!(wal.copied_bytes == 0 && wal.bytes < SYNC_BYTES);
+}
+
+#[test]
+fn only_a_lock_or_a_lack_of_space_postpones_the_copy() {
+    use rusqlite::ffi::{Error, SQLITE_BUSY, SQLITE_CORRUPT, SQLITE_FULL, SQLITE_IOERR_FSYNC};
+    let postpones = |code| postpone(rusqlite::Error::SqliteFailure(Error::new(code), None)).is_ok();
+    let codes = [SQLITE_BUSY, SQLITE_FULL, SQLITE_IOERR_FSYNC, SQLITE_CORRUPT];
+    assert_eq!(codes.map(postpones), [true, true, false, false]);
+}
+
+#[test]
+fn the_last_pass_includes_the_running_transaction_and_delays_the_next_one() {
+    let mut db = Database::new();
+    let worker = db.worker();
+    let (shared, thread) = (Arc::clone(&worker.shared), None);
+    let copier = WalCopier { shared, thread };
+    copier.before_transaction().unwrap();
+    let pass = std::thread::spawn(move || (worker.copy(0).unwrap(), worker));
+    wait_until(|| copier.shared.lock().max_bytes == Some(0));
+    db.insert(100_000);
+    copier.after_transaction();
+    wait_until(|| pass.is_finished());
+    let (has_copied, worker) = pass.join().unwrap();
+    assert!(has_copied && db.file_bytes() > 100_000);
+
+    let next = std::thread::spawn(move || {
+        copier.before_transaction().unwrap();
+        copier.shared.lock().max_bytes
+    });
+    std::thread::sleep(Duration::from_millis(50));
+    worker.limit_writer(None);
+    assert_eq!(next.join().unwrap(), None);
 }

@@ -158,6 +158,30 @@ fn a_state_from_a_tie_is_the_last_choice_and_causes_a_warning() {
 }
 
 #[test]
+fn the_notes_describe_the_source_that_has_given_the_snapshot() {
+    let (too_new, tied) = (log_after(15), log_after(5));
+    assert_eq!(rewound(14, &[&tied]).unwrap().1.notes, [""; 0]);
+    set_note(&tied, TIE);
+    let notes = rewound(14, &[&too_new, &tied]).unwrap().1.notes.concat();
+    let donor = format!("took the snapshot from {}", tied.path().display());
+    assert!(
+        notes.contains(&donor) && notes.contains("may be wrong"),
+        "{notes}"
+    );
+}
+
+#[test]
+fn a_restored_folder_keeps_the_first_entry_and_not_the_count_of_starts() {
+    let whole = folder_of(1, &[Append(5), Restart, Restart]);
+    for before in [0, 1] {
+        assert_refused(before, &[&whole], "the lowest index is 2");
+    }
+    let (to, _) = rewound(2, &[&whole]).unwrap();
+    assert_eq!(all_entries(to.path()).unwrap().len(), 1);
+    assert_eq!(content(&to).owner.map(|(.., starts)| starts), Some(1));
+}
+
+#[test]
 fn an_outvoted_folder_gives_its_log_but_not_its_state() {
     let (outvoted, temp) = (log_after(15), tempfile::tempdir().unwrap());
     set_note(&outvoted, OUTVOTED);
