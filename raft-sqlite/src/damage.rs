@@ -5,7 +5,9 @@
 use std::io;
 
 use raft_actor::{Damage, Fatal};
-use rusqlite::ffi::{SQLITE_CORRUPT, SQLITE_CORRUPT_INDEX, SQLITE_CORRUPT_VTAB, SQLITE_NOTADB};
+use rusqlite::ffi::{
+    SQLITE_CORRUPT, SQLITE_CORRUPT_INDEX, SQLITE_CORRUPT_VTAB, SQLITE_ERROR, SQLITE_NOTADB,
+};
 use rusqlite::{Connection, ErrorCode};
 
 use crate::{Error, ffi, schema};
@@ -46,6 +48,14 @@ pub(crate) fn classify(cause: Fatal) -> Fatal {
     }
 }
 
+/// Like [`classify`], for a statement that is valid in every intact database.
+pub(crate) fn of_own_statement(cause: rusqlite::Error) -> Fatal {
+    match crate::error::sqlite_code(&cause) {
+        Some(SQLITE_ERROR) => error(Damage::Page, cause).into(),
+        _ => classify(cause.into()),
+    }
+}
+
 /// Checks all pages, and matches each index against its table. `db` must have the application's functions and
 /// collations, and must not be used for anything else afterwards.
 pub(crate) fn check(db: &Connection) -> Result<(), Fatal> {
@@ -63,9 +73,25 @@ fn run_check(db: &Connection, pragma: &str) -> Result<(), Fatal> {
     ffi::remove_modules(db, &[c"fts3", c"fts4", c"fts5", c"rtree", c"rtree_i32"]);
     // The cache has room for the inner pages of large indexes.
     db.execute_batch("PRAGMA ignore_check_constraints = ON; PRAGMA cache_size = -16384")?;
+    check_own_tables(db)?;
     if !check_part(db, &format!("PRAGMA {pragma}(1)"))? {
         for table in schema::tables(db)? {
             check_part(db, &format!("PRAGMA {pragma}({})", schema::quote(&table)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the columns of the crate's own tables, whose definitions the nodes do not compare.
+fn check_own_tables(db: &Connection) -> Result<(), Fatal> {
+    for (table, columns) in [
+        ("raft_records", "key, value"),
+        ("raft_meta", "secret, unix_time_ms, log_time_ms"),
+        ("raft_migrations", "number, name, checksum"),
+    ] {
+        if schema::has_table(db, table)? {
+            let select = db.prepare(&format!("SELECT {columns} FROM {table}"));
+            select.map_err(of_own_statement)?;
         }
     }
     Ok(())

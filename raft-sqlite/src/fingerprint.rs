@@ -36,10 +36,8 @@ const MAX_COLUMNS: usize = 2000;
 /// Pins the current state with connections of its own, so that the pool's reads do not wait for the scan. The returned
 /// function first checks the database, because a damaged database must not have a fingerprint.
 pub(crate) fn pin(pool: Arc<Pool>) -> Result<FingerprintWriter, Fatal> {
-    let (for_check, db) = (
-        copy::open_pinned(&pool.file)?,
-        copy::open_pinned(&pool.file)?,
-    );
+    let open = || copy::open_pinned(&pool.file).map_err(damage::of_own_statement);
+    let (for_check, db) = (open()?, open()?);
     let pin = Arc::clone(&pool.pins);
     let wal = WalLimit {
         first_bytes: pool.wal_bytes(),
@@ -162,7 +160,9 @@ impl<'a> Scan<'a> {
         let mut columns = Vec::new();
         self.db.pragma(None, "table_xinfo", table, |column| {
             if column.get::<_, u8>("hidden")? != VIRTUAL_GENERATED {
-                columns.push(quote(&column.get::<_, String>("name")?));
+                // A damaged name then makes the fingerprint differ, instead of failing it.
+                let name = column.get_ref("name")?.as_bytes()?;
+                columns.push(quote(&String::from_utf8_lossy(name)));
             }
             Ok(())
         })?;

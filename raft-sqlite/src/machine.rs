@@ -20,7 +20,7 @@ use raft_actor::{
 use crate::authorizer::Access;
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
-use crate::damage::classify;
+use crate::damage::{classify, of_own_statement};
 use crate::pool::Pool;
 use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
@@ -360,7 +360,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, Fatal> {
-        let pinned = copy::open_pinned(&self.file()).map_err(|error| classify(error.into()))?;
+        let pinned = copy::open_pinned(&self.file()).map_err(of_own_statement)?;
         let copies = self.folder.join(COPIES);
         Ok(Box::new(move |to| {
             copy::write_snapshot(pinned, A::setup, &copies, to)
@@ -368,9 +368,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn fingerprint(&self) -> Result<Option<FingerprintWriter>, Fatal> {
-        fingerprint::pin(Arc::clone(&self.pool))
-            .map(Some)
-            .map_err(classify)
+        fingerprint::pin(Arc::clone(&self.pool)).map(Some)
     }
 
     fn check_files(&self) -> io::Result<()> {

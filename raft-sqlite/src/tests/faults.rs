@@ -204,3 +204,38 @@ fn deleted_and_replaced_files_are_noticed() {
         );
     }
 }
+
+#[test]
+fn a_flipped_bit_in_a_name_or_in_the_header_is_not_an_ordinary_error() {
+    let mut replica = Replica::new();
+    replica.apply(1, &[Command::Migrations(vec![INDEXED.into()])]);
+    let replica = replica.restart();
+    let (file, intact) = (replica.machine.file(), replica.fingerprint());
+    let bytes = fs::read(&file).unwrap();
+    let find = |text: &str| {
+        bytes
+            .windows(text.len())
+            .position(|it| it == text.as_bytes())
+            .unwrap()
+    };
+    const SCHEMA_FORMAT: usize = 47;
+    for (offset, mask, expected) in [
+        (SCHEMA_FORMAT, 1, Some(Damage::Page)),
+        (find("value BLOB"), 1, Some(Damage::Page)),
+        (find("secret"), 0x80, Some(Damage::Page)),
+        (find("name TEXT"), 0x80, Some(Damage::Page)),
+        (find("id INTEGER"), 0x80, None),
+    ] {
+        let mut damaged = bytes.clone();
+        damaged[offset] ^= mask;
+        fs::write(&file, damaged).unwrap();
+        let found = match replica.machine.fingerprint() {
+            Ok(writer) => Fingerprint::compute(writer.unwrap(), None, None).map_err(|it| it.damage),
+            Err(error) => Err(Damage::of(&*error)),
+        };
+        match expected {
+            Some(_) => assert_eq!(found, Err(expected), "byte {offset}"),
+            None => assert_ne!(found.unwrap(), intact),
+        }
+    }
+}
