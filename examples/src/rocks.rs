@@ -343,10 +343,7 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         let copy = self.link_files()?;
         Ok(Box::new(move |to| {
             let folder = copy.path().join(DATABASE);
-            verify(&folder, &A::options()).map_err(|error| match error.kind() {
-                ErrorKind::Corruption => damaged_database(error),
-                _ => io::Error::other(error),
-            })?;
+            verify(&folder, &A::options()).map_err(read_error)?;
             write_files(&folder, to)
         }))
     }
@@ -355,7 +352,7 @@ impl<A: Application> DiskStateMachine for Rocks<A> {
         let pinned = self.pin();
         Ok(Some(Box::new(move |to| {
             for row in pinned.view().iterator_opt(IteratorMode::Start, full_scan()) {
-                let (key, value) = row.map_err(io::Error::other)?;
+                let (key, value) = row.map_err(read_error)?;
                 let part = format!("keys {}*", key[..key.len().min(1)].escape_ascii());
                 let length = (key.len() as u64).to_be_bytes();
                 to.add(&part, &[&length[..], &key, &value].concat())?;
@@ -493,6 +490,14 @@ fn full_scan() -> ReadOptions {
     read.fill_cache(false);
     read.set_total_order_seek(true);
     read
+}
+
+/// Converts the error of a read, so that the node recognises a wrong checksum as damage.
+fn read_error(error: rocksdb::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::Corruption => damaged_database(error),
+        _ => io::Error::other(error),
+    }
 }
 
 /// Reads the whole database in `folder`, which makes RocksDB verify the checksum of each block.

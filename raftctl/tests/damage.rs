@@ -53,6 +53,16 @@ fn content(file: &Path) -> String {
     read.unwrap_or_else(|error| error.to_string())
 }
 
+/// Returns the content of each database that a node has set aside, as a snapshot or as a folder.
+fn saved_databases(data_dir: &Path) -> Vec<String> {
+    let saved = fs::read_dir(data_dir.join("set-aside"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    saved
+        .map(|it| content(&if it.is_dir() { it.join("db") } else { it }))
+        .collect()
+}
+
 struct Node {
     id: NodeId,
     db: Db,
@@ -374,15 +384,107 @@ async fn trust_rebuilds_a_damaged_database_even_after_a_command_has_failed_on_it
     let expected = intact.content().await;
     for (node, state) in [halted, damaged].into_iter().zip(states) {
         assert!(node.content().await == expected && node.damage().await.is_none());
-        let saved = fs::read_dir(cluster.places.data_dir(node.id).join("set-aside"));
-        let saved = Vec::from_iter(
-            saved
-                .unwrap()
-                .map(|it| content(&it.unwrap().path().join("db"))),
-        );
-        assert!(saved == [state]);
+        assert!(saved_databases(&cluster.places.data_dir(node.id)) == [state]);
     }
     cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuild_waits_for_its_disk_and_continues_after_a_restart_has_forgotten_the_damage() {
+    let mut cluster = Cluster::start().await;
+    let victim = cluster.nodes.remove(2);
+    let (raft, folder) = (
+        cluster.nodes[0].db.raft(),
+        cluster.places.data_dir(victim.id),
+    );
+    victim.damage_index().await;
+    let damaged = content(&victim.file);
+    // The trial of the snapshot cannot create its folder.
+    fs::write(folder.join("state/trial"), "").unwrap();
+    wait_until("a failed attempt", async || {
+        let warnings = victim.db.raft().health_warnings().await.unwrap();
+        let has_failed = |it: &_| {
+            matches!(
+                it,
+                HealthWarning::Outvoted {
+                    is_rebuilding: false,
+                    ..
+                }
+            )
+        };
+        if !warnings
+            .iter()
+            .any(|it| matches!(it, HealthWarning::Outvoted { .. }))
+        {
+            drop(raft.trust(cluster.nodes[0].id).await);
+        }
+        warnings.iter().any(has_failed)
+    })
+    .await;
+    victim.db.raft().shutdown().await.unwrap();
+    assert!(content(&victim.file) == damaged);
+
+    fs::remove_file(folder.join("state/trial")).unwrap();
+    let config = cluster.places.configs().remove(victim.id.0 as usize - 1);
+    let rebuilt = Node::start(config).await;
+    assert!(rebuilt.content().await == cluster.nodes[0].content().await);
+    assert!(saved_databases(&folder) == [damaged]);
+    cluster.stop(Some(rebuilt)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_know_of_their_damage_do_not_outvote_the_intact_one() {
+    let cluster = Cluster::start().await;
+    let [intact, damaged @ ..] = [0, 1, 2].map(|place| &cluster.nodes[place]);
+    for node in damaged {
+        node.damage_index().await;
+    }
+    wait_until("the damage", async || {
+        let found = intact.db.raft().compare().await;
+        found.is_ok_and(|it| {
+            it.members
+                .iter()
+                .filter(|it| {
+                    it.missing
+                        .as_ref()
+                        .is_some_and(|why| why.contains("damaged"))
+                })
+                .count()
+                == 2
+        })
+    })
+    .await;
+    // Only the intact index finds the row.
+    let update = "UPDATE users SET photo = 1 WHERE name = 'user 0007'";
+    intact.db.execute(update, []).await.unwrap();
+    wait_until("the difference", async || {
+        let warnings = intact.db.raft().health_warnings().await.unwrap();
+        warnings
+            .iter()
+            .any(|it| matches!(it, HealthWarning::ReplicasDiffer { .. }))
+    })
+    .await;
+    assert!(intact.content().await.starts_with("okCREATE"));
+    cluster.stop(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_far_behind_saves_its_database_before_it_takes_a_damaged_one() {
+    let mut cluster = Cluster::start().await;
+    let behind = cluster.nodes.remove(2);
+    let intact = behind.content().await;
+    behind.db.raft().shutdown().await.unwrap();
+    for node in &cluster.nodes {
+        node.damage_index().await;
+    }
+    cluster.wait_for_checkpoints().await;
+    let raft = cluster.nodes[0].db.raft();
+    wait_until("a comparison", async || raft.compare().await.is_ok()).await;
+    let config = cluster.places.configs().remove(behind.id.0 as usize - 1);
+    let returned = Node::start(config).await;
+    assert!(returned.content().await != intact);
+    assert!(saved_databases(&cluster.places.data_dir(behind.id)) == [intact]);
+    cluster.stop(Some(returned)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

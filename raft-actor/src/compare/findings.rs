@@ -124,7 +124,9 @@ impl<P: Ports> Group<P> {
                 }
             }
             Verdict::MinorityDiffers => {
-                tracing::error!(%index, "a minority of the replicas differs in {parts}: replace no node, and run `raftctl compare`");
+                let minority = found.compared().filter(|it| it.is_in_minority);
+                let minority = Vec::from_iter(minority.map(|it| it.id.0));
+                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: replace no node, and run `raftctl compare`");
                 self.note_difference(index);
                 let own = found.member(self.view.id);
                 self.set_note(MINORITY, own.filter(|it| it.is_in_minority).map(|_| index));

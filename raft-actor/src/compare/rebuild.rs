@@ -79,7 +79,7 @@ impl<P: Ports> Group<P> {
             )
         } else if !matches!(rebuild.stage, Stage::Idle) {
             Some("the receiving node is busy with an earlier snapshot")
-        } else if self.is_state_disputed() && rebuild.retry_at > Some(self.view.now.instant) {
+        } else if rebuild.retry_at > Some(self.view.now.instant) {
             Some("the receiving node could not use the last snapshot, and its log says why")
         } else {
             None
@@ -206,17 +206,22 @@ impl<P: Ports> Group<P> {
         self.clear_difference();
     }
 
+    /// Whether a peer has an older release, and would replace its outvoted state although no operator has decided that.
+    pub(crate) fn rebuilds_on_its_own(&self, id: NodeId) -> bool {
+        self.is_outvoted(id)
+            && !self.keeps_disputed_state(id)
+            && !self.comparer.requests.declared_wrong.contains(&id)
+    }
+
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
         let (is_in_doubt, now) = (self.comparer.note(TIE).is_some(), self.view.now.instant);
         if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
             return;
         }
-        // An older release also asks on its own judgement.
-        let decided = &self.comparer.requests.declared_wrong;
         let wanted = self
             .live_statuses()
-            .filter(|(id, _)| self.keeps_disputed_state(*id) || decided.contains(id))
+            .filter(|(id, _)| !self.rebuilds_on_its_own(*id))
             .filter_map(|(id, it)| Some((id, it.wants_snapshot_after?.next())));
         for (to, index) in Vec::from_iter(wanted) {
             let next_at = self

@@ -195,13 +195,10 @@ impl<P: Ports> Group<P> {
                 why.unwrap_or("it was removed".into()),
             ));
         };
-        let wrong = found.members.iter().filter(|it| {
-            let status = self.replica_status(it.id);
-            match it.missing {
-                _ if status.is_some_and(|it| it.is_damaged) => true,
-                None => it.parts != right.parts,
-                Some(_) => self.is_outvoted(it.id),
-            }
+        let wrong = found.members.iter().filter(|it| match it.missing {
+            _ if self.has_damaged_database(it.id) => true,
+            None => it.parts != right.parts,
+            Some(_) => self.is_outvoted(it.id),
         });
         self.decide(found.index, trusted, wrong.map(|it| it.id).collect())
     }
@@ -224,7 +221,7 @@ impl<P: Ports> Group<P> {
         trusted: NodeId,
         wrong: Vec<NodeId>,
     ) -> Result<(), CompareError> {
-        if self.replica_status(trusted).is_some_and(|it| it.is_damaged) {
+        if self.has_damaged_database(trusted) {
             return Err(CompareError::CannotTrust(
                 trusted,
                 "its database is damaged".into(),

@@ -34,10 +34,13 @@ pub(crate) enum SetAsideError {
     #[error("the snapshot must end after entry {0}")]
     Outdated(LogIndex),
     #[error(
-        "this node keeps its state, because it cannot restore the leader's snapshot: {0}. Check its disk space, and \
-         that both nodes run the same program"
+        "this node keeps its state, because it cannot restore the leader's snapshot: {0}. Check that both nodes run \
+         the same program"
     )]
     Restore(String),
+    /// Unlike a state in memory, a database usually fails for a reason that passes, such as a full disk.
+    #[error("this node keeps its database, because it cannot restore the leader's snapshot: {0}")]
+    RestoreDatabase(String),
     #[error("this node cannot set its state aside: {0}")]
     Write(#[from] io::Error),
 }

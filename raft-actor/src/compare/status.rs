@@ -117,6 +117,10 @@ impl<P: Ports> Group<P> {
         self.replica_status(id).is_some_and(|it| it.is_outvoted)
     }
 
+    pub(crate) fn has_damaged_database(&self, id: NodeId) -> bool {
+        self.replica_status(id).is_some_and(|it| it.is_damaged)
+    }
+
     pub(crate) fn is_in_minority(&self, id: NodeId) -> bool {
         self.replica_status(id).is_some_and(|it| it.is_in_minority)
     }

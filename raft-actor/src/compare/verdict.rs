@@ -79,21 +79,26 @@ impl Comparison {
             )
         };
         let version = versions.clone().max_by_key(count).flatten();
-        let parts_of =
-            |id: &NodeId| match current(id).and_then(|it| Some((it.version, it.parts.as_ref()?))) {
-                Some((_, Err(why))) => Err(why.as_str()),
-                Some((own, Ok(parts))) if own == version => Ok(parts),
-                Some(_) => Err("its program has another version"),
-                None if status_of(*id).is_some_and(|it| it.is_damaged) => {
-                    Err("its database is damaged")
-                }
-                None if status_of(*id).is_some_and(ReplicaStatus::is_paused) => {
-                    Err("it is outvoted, and applies nothing")
-                }
-                None => {
-                    Err("it is unreachable, is behind, has just restarted, or has an older release")
-                }
-            };
+        let parts_of = |id: &NodeId| match current(id)
+            .and_then(|it| Some((it.version, it.parts.as_ref()?)))
+        {
+            Some((_, Err(why))) => Err(why.as_str()),
+            Some((own, Ok(parts))) if own == version => Ok(parts),
+            Some(_) => Err("its program has another version"),
+            None if status_of(*id).is_some_and(|it| it.is_damaged) => {
+                Err("its database is damaged")
+            }
+            None if status_of(*id).is_some_and(ReplicaStatus::is_paused) => {
+                Err("it is outvoted, and applies nothing")
+            }
+            None if status_of(*id).is_some_and(|it| it.is_outvoted) => Err(
+                "it is outvoted, and is unreachable or behind. If it is too far behind to catch up from the log, \
+                     trust another node, and read this node's state in `set-aside`",
+            ),
+            None => {
+                Err("it is unreachable, is behind, has just restarted, or has an older release")
+            }
+        };
         let is_copy = |id: &NodeId| current(id).is_some_and(|it| it.is_copy);
         let groups = [&configuration.voters, &configuration.voters_outgoing];
         let has_majority = |parts: &&Parts| {

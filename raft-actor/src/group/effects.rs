@@ -160,15 +160,10 @@ impl<P: Ports> Group<P> {
                 index,
                 digest,
                 announced,
-            } => self.forward_digest(
-                from,
-                index,
-                Report {
-                    digest,
-                    is_vote: true,
-                },
-                announced,
-            ),
+            } => {
+                let is_vote = !self.has_damaged_database(from);
+                self.forward_digest(from, index, Report { digest, is_vote }, announced);
+            }
             Frame::Manage { request, data } => self.handle_manage(from, request, &data),
             Frame::Managed { request, data } => self.handle_managed(from, request, &data),
         }

@@ -311,8 +311,8 @@ fn describe_database_damage(is_in_index: bool, can_rebuild: bool) -> String {
              from its snapshot and its log"
         }
         (false, false) => {
-            "keep this node running, and start any voters that are down. If all nodes are damaged, save what you can \
-             still read, and restore a backup"
+            "keep this node running, and start any voters that are down. If all nodes are damaged, follow the manual: \
+             `REINDEX` may repair SQLite, and a backup is the last resort"
         }
     };
     format!(

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use raft_core::{Input, InstallSnapshot, NodeId, Raft};
+use raft_core::{Input, InstallSnapshot, LogIndex, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
 
 use super::file::SnapshotKind;
@@ -62,11 +62,9 @@ impl<P: Ports> Group<P> {
         if is_too_old {
             self.disconnect_old_peer(to);
         }
-        let peer = self
-            .view
-            .peers
-            .get(&to)
-            .filter(|_| !is_too_old && !self.view.serving.is_outvoted);
+        let peer = self.view.peers.get(&to).filter(|_| {
+            !is_too_old && !self.view.serving.is_outvoted && !self.rebuilds_on_its_own(to)
+        });
         let address = peer.map(|peer| peer.link.address());
         self.ports.start(Task::SendSnapshot {
             cluster: self.view.cluster,
@@ -116,7 +114,10 @@ impl<P: Ports> Group<P> {
 
     /// Handles a snapshot that has been received into its own file. The reply says whether this node uses it.
     pub(crate) fn on_snapshot_arrived(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
-        match self.is_state_disputed() && self.accepts_snapshot(&arrived) {
+        // A leader sends a damaged database if no node that is up to date is intact. This node's older state may be.
+        let may_be_better =
+            self.has_damaged_database(arrived.from) && self.ports.applied().index > LogIndex::ZERO;
+        match (self.is_state_disputed() || may_be_better) && self.accepts_snapshot(&arrived) {
             true => self.prepare_for_snapshot(arrived, reply),
             false => self.install_snapshot(arrived, reply),
         }

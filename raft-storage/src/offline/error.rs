@@ -229,7 +229,7 @@ pub enum OfflineError {
     /// The node's state has differed from the other replicas, and has not been replaced since.
     #[error(
         "the state in data folder {} was outvoted at entry {index}, because it differs from the other replicas: use \
-         another node. If this state is the correct one, first run `raftctl compare --trust` with this node", dir.display()
+         another node. If this state is the correct one, start the node, and follow docs/compare.md", dir.display()
     )]
     #[non_exhaustive]
     Outvoted {

@@ -13,7 +13,7 @@ use crate::{
     Batch, Damage, MetadataUpdate, OpenError, SnapshotInfo, SnapshotSource as _, StorageError,
     StoreKind,
     folder::state::set_state_aside,
-    notes::{COPY, OUTVOTED},
+    notes::{COPY, OUTVOTED, TIE},
     open_folder,
     snapshot::{format, reader::SnapshotReader},
 };
@@ -34,7 +34,7 @@ pub struct Import {
     owner: Option<raft_core::NodeId>,
     hard_state: HardState,
     last: LogId,
-    is_outvoted: bool,
+    is_disputed: bool,
 }
 
 /// What an import does to the log.
@@ -116,15 +116,17 @@ impl Import {
             owner: owner.node,
             hard_state,
             last: log_last,
-            is_outvoted: found.records.cursors.contains_key(OUTVOTED),
+            is_disputed: [OUTVOTED, TIE]
+                .iter()
+                .any(|note| found.records.cursors.contains_key(*note)),
         })
     }
 
     /// Carries out the import. The file is copied durably into the folder, and then a single write records the snapshot
     /// and updates the log. After a crash, the import has either happened completely or not at all.
     ///
-    /// In comparisons of the replicas, the node's state then counts as a copy of another node's state. An outvoted
-    /// database moves to `set-aside`.
+    /// In comparisons of the replicas, the node's state then counts as a copy of another node's state. A database that
+    /// has differed from other replicas moves to `set-aside`.
     ///
     /// The folder is opened in the same way as by its node, which increments the number of starts. This is harmless,
     /// because that number only has to increase.
@@ -168,7 +170,7 @@ impl Import {
         // comparisons.
         store.record(&note(COPY, Some(last.index)))?;
         store.write(&batch)?;
-        if self.is_outvoted {
+        if self.is_disputed {
             set_state_aside(&self.dir, last.index)?;
             store.record(&note(OUTVOTED, None))?;
         }

@@ -13,6 +13,7 @@ use crate::compare::Notes;
 use crate::compare::set_aside::{SavedState, SetAside, SetAsideError};
 use crate::delivery::message::FromDelivery;
 use crate::delivery::replica::Replica;
+use crate::machine::disk::damage::Damage;
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
@@ -136,10 +137,8 @@ impl<P: ApplierPorts> Applier<P> {
             return Err(SetAsideError::Outdated(applied));
         }
         let (replica, snapshots) = (Rc::clone(&self.replica), self.snapshots.clone());
-        let check = |replica: &mut Replica| {
-            let checked = replica.check_restore(snapshots.as_ref(), request.snapshot);
-            checked.map_err(SetAsideError::Restore)
-        };
+        let check =
+            |replica: &mut Replica| replica.check_restore(snapshots.as_ref(), request.snapshot);
         if !self.is_on_disk {
             let (replica, mut state) = (&mut *replica.borrow_mut(), Vec::new());
             replica.write_state(&mut state)?;
@@ -154,16 +153,20 @@ impl<P: ApplierPorts> Applier<P> {
                 self.fail(NodeFailure::StateMachine { index, message });
                 return Err(SetAsideError::Restore(why));
             }
-            return checked;
+            return checked.map_err(SetAsideError::Restore);
         }
-        check(&mut replica.borrow_mut())?;
-        if request.is_damaged || replica.borrow().is_halted {
-            self.halt();
-            replica.borrow_mut().close();
-            return self.save(request, SavedState::Files);
+        check(&mut replica.borrow_mut()).map_err(SetAsideError::RestoreDatabase)?;
+        if !request.is_damaged && !replica.borrow().is_halted {
+            let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
+            match self.save(request, SavedState::Snapshot(write)) {
+                // A node forgets damage when it restarts.
+                Err(SetAsideError::Write(error)) if Damage::of(&error).is_some() => {}
+                saved => return saved,
+            }
         }
-        let write = &mut |to: &mut dyn std::io::Write| replica.borrow_mut().write_state(to);
-        self.save(request, SavedState::Snapshot(write))
+        self.halt();
+        replica.borrow_mut().close();
+        self.save(request, SavedState::Files)
     }
 
     /// Saves the state, unless an earlier attempt has saved the same state.

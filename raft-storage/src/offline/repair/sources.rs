@@ -297,6 +297,12 @@ impl<'s> ProvenLog<'s> {
                 if !is_usable {
                     continue;
                 }
+                if number > 0 && source.is_tied() {
+                    let name = source.name.display();
+                    notes.push(format!(
+                        "the replicas differed when {name} last ran, so its state may be wrong"
+                    ));
+                }
                 if number > 0 {
                     self.donor = Some(source);
                     notes.push(format!("took the snapshot from {}", source.name.display()));
