@@ -497,6 +497,8 @@ async fn a_backup_comes_from_the_next_node_if_the_first_one_is_damaged() {
         content == expected && !output.contains("may contain"),
         "{output}"
     );
+    let is_failure = |line: &str| line.contains("damaged") && line.contains("No file was written");
+    assert!(!output.lines().any(is_failure), "{output}");
     cluster.stop(None).await;
 }
 
