@@ -18,6 +18,8 @@ mod rebuild;
 mod request;
 pub(crate) mod set_aside;
 mod status;
+#[cfg(all(test, feature = "simulation"))]
+mod tests;
 mod verdict;
 
 use std::collections::BTreeMap;

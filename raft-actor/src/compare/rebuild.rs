@@ -41,7 +41,7 @@ pub(super) struct Rebuild {
     /// The pause after the last attempt, or zero if that attempt has succeeded.
     pause: Duration,
     /// When this leader may next send a snapshot to each outvoted peer.
-    next_transfers: BTreeMap<NodeId, Instant>,
+    pub(super) next_transfers: BTreeMap<NodeId, Instant>,
 }
 
 #[derive(Default)]

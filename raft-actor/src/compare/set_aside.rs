@@ -95,3 +95,23 @@ fn write_file(
     write(&mut file)?;
     file.into_inner()?.sync_all()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_state_is_never_overwritten_and_an_incomplete_one_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join(FOLDER);
+        fs::create_dir_all(folder.join(PARTIAL_NAME)).unwrap();
+        assert!(!exists(dir.path()));
+        for state in ["first", "second"] {
+            let write = &mut |to: &mut dyn Write| to.write_all(state.as_bytes());
+            save(dir.path(), LogIndex(7), SavedState::Snapshot(write)).unwrap();
+        }
+        let saved =
+            ["entry-7", "entry-7.2"].map(|name| fs::read_to_string(folder.join(name)).unwrap());
+        assert!(exists(dir.path()) && saved == ["first", "second"]);
+    }
+}

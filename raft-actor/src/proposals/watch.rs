@@ -108,3 +108,94 @@ impl Proposal {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{LogIndex, Term};
+
+    use super::*;
+    use crate::SessionId;
+    use crate::ledger::Request;
+    use crate::proposals::{Budget, ReplyTo, Waiter};
+
+    /// The end of the log when the watch begins, and the entry after it.
+    const LAST: LogId = LogId {
+        term: Term(1),
+        index: LogIndex(5),
+    };
+    const NEXT: LogId = LogId {
+        term: Term(1),
+        index: LogIndex(6),
+    };
+
+    /// Returns a proposal that is watched after `sent_before` copies, and whose outcome is then found at `at`.
+    fn found(
+        watches: &Watches,
+        sent_before: u32,
+        at: LogId,
+        is_cancelled: bool,
+        now: Instant,
+    ) -> Proposal {
+        let id = ProposalId {
+            session: SessionId(1),
+            sequence: 1,
+        };
+        let permit = Budget::new(1, 1).try_reserve(1).unwrap();
+        let waiter = Waiter::new(ReplyTo::OwnSession(Box::new(drop)), now, now, permit);
+        let mut proposal = Proposal::new(
+            Request::Cancel {
+                id,
+                lowest_pending: 1,
+            },
+            waiter,
+        );
+        proposal.copy_count = sent_before;
+        watches.add([&mut proposal].into_iter(), LAST);
+        assert!(!watches.has_outcomes() && !proposal.is_settled_locally(false, now));
+        let outcome = match is_cancelled {
+            true => EntryOutcome::Cancelled { cancelled_at: at },
+            false => EntryOutcome::ResponseForgotten { applied_at: at },
+        };
+        proposal
+            .watch
+            .as_ref()
+            .unwrap()
+            .found
+            .get_or_init(|| (Settled { at, outcome }, now));
+        assert!(watches.has_outcomes());
+        proposal
+    }
+
+    #[test]
+    fn an_outcome_belongs_to_an_earlier_call_only_if_it_is_older_than_every_copy() {
+        let watches = Watches::default();
+        for (sent_before, at, is_cancelled, expected) in [
+            (0, LAST, false, true),
+            (0, NEXT, false, false),
+            (0, LAST, true, false),
+            (1, LAST, false, false),
+        ] {
+            let proposal = found(&watches, sent_before, at, is_cancelled, Instant::now());
+            let (settled, is_earlier) = proposal.watch.as_ref().unwrap().outcome().unwrap();
+            assert_eq!((settled.at, is_earlier), (at, expected));
+        }
+    }
+
+    #[test]
+    fn only_a_single_copy_that_a_leader_still_has_to_answer_waits() {
+        let (watches, now) = (Watches::default(), Instant::now());
+        for (copies, at, is_sent, at_once, later) in [
+            (0, LAST, false, false, false),
+            (1, NEXT, true, false, true),
+            (1, NEXT, false, true, true),
+            (1, LAST, true, true, true),
+            (2, NEXT, true, true, true),
+        ] {
+            let mut proposal = found(&watches, 0, at, false, now);
+            proposal.copy_count = copies;
+            let settled = [now, now + LEADER_ANSWER_TIMEOUT]
+                .map(|at| proposal.is_settled_locally(is_sent, at));
+            assert_eq!(settled, [at_once, later], "{copies} copies, found at {at}");
+        }
+    }
+}
