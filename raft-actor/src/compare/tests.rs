@@ -109,6 +109,15 @@ async fn a_late_result_changes_the_verdict_but_a_forgotten_one_does_not() {
 }
 
 #[actix::test]
+async fn each_late_result_becomes_part_of_the_comparison() {
+    let (mut node, ids) = leader();
+    for (count, states) in (1..).zip([[1, 0, 0], [1, 2, 0], [1, 2, 3]]) {
+        differs_after(&mut node, ids, MARKER, states);
+        assert_eq!(node.last_comparison().unwrap().compared().count(), count);
+    }
+}
+
+#[actix::test]
 async fn a_verdict_does_not_count_without_this_node_or_against_a_decision() {
     let (mut node, ids) = leader();
     // The node may not have the marker's entry, so its next start must not take that entry as committed.
@@ -170,6 +179,7 @@ async fn notes_that_an_older_release_or_a_repair_has_left_cause_no_rebuild() {
 async fn a_decision_counts_once_and_only_for_the_state_that_it_is_about() {
     let (mut node, ids) = leader();
     node.group().set_note(COPY, Some(MARKER));
+    node.group().snapshots.snapshot_index = MARKER;
     assert!(!follow(&mut node, MARKER.prev(), ids[1], &[ids[0]]).is_rebuilding);
     assert!(follow(&mut node, MARKER, ids[1], &[ids[0]]).is_rebuilding);
     assert!(node.group().ignores_digests());

@@ -218,6 +218,7 @@ mod tests {
             ("b b* a", Tie, &[]),
             ("a b -", Tie, &[]),
             ("a b c", Tie, &[]),
+            ("a b c+", Tie, &[]),
             ("a a b - -", Tie, &[]),
             ("a b - a~", Tie, &[]),
             ("b a~", Tie, &[]),
