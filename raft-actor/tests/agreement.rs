@@ -121,7 +121,9 @@ async fn each_node_reports_when_all_replicas_differ() {
         propose(&nodes[0]).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let errors = errors.lines();
+    let mut errors = errors.lines();
+    // The difference also causes comparisons of the fingerprints, which log their own verdicts.
+    errors.retain(|line| !line.contains("no majority agrees"));
     assert_eq!(errors.len(), 3, "one line for each node: {errors:#?}");
     for line in &errors {
         for part in [
@@ -133,7 +135,7 @@ async fn each_node_reports_when_all_replicas_differ() {
         }
     }
 
-    // Follow the repair procedure in docs/operations.md: fix the state machine, and then replace the nodes one by one.
+    // The warning also ends if the state machine is corrected, and the nodes are replaced one by one.
     is_broken.store(false, Ordering::SeqCst);
     for (at, member) in [(1, 0), (2, 0), (0, 1)] {
         // The last node to be replaced now disagrees with a majority, and may already have stopped itself.

@@ -270,6 +270,9 @@ impl<P: Ports> Group<P> {
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
             tracing::warn!(%index, "an operator has decided that this node's state is right");
             self.end_outvoting();
+        } else if !wrong.is_empty() {
+            // This node may differ too, so as the leader it must not pass its state on before the next comparison.
+            self.note_difference(self.ports.applied().index);
         }
     }
 

@@ -211,6 +211,16 @@ async fn a_decision_clears_only_a_node_that_has_the_trusted_fingerprint() {
 }
 
 #[actix::test]
+async fn a_leader_that_the_decision_has_missed_is_in_doubt() {
+    for (states, is_in_doubt) in [([1, 1, 2], false), ([0, 1, 2], true)] {
+        let (mut node, ids) = leader();
+        report(&mut node, ids, MARKER, states);
+        let notes = follow(&mut node, MARKER, ids[1], &[ids[2]]);
+        assert_eq!(notes.differs_at.is_some(), is_in_doubt);
+    }
+}
+
+#[actix::test]
 async fn trust_waits_for_a_new_comparison_and_spares_a_node_that_was_not_compared() {
     let (mut node, ids) = leader();
     differs_after(&mut node, ids, MARKER, [1, 2, 3]);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use raft_actor::{
     ApplyError, Compare, CompareError, EntryContext, Fatal, FingerprintWriter, GetHealth,
-    GetHealthWarnings, HealthWarning, NodeFailure, NodeId, Propose, SimpleStateMachine,
-    TakeSnapshot, Verdict, WaitForEnd,
+    GetHealthWarnings, HealthWarning, NodeFailure, Propose, SimpleStateMachine, TakeSnapshot,
+    Verdict, WaitForEnd,
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -157,12 +157,7 @@ async fn an_operator_can_trust_the_minority_and_each_rebuilt_node_is_a_copy() {
     add(&cluster[1], &[9, 9, 1]).await;
     // The wrong leader has a snapshot that it must not send.
     cluster[1].ask_ok(TakeSnapshot).await;
-    let decided = cluster[2].ask_ok(Compare::trusting(NodeId(3))).await;
-    for id in [1, 2] {
-        cluster[id]
-            .wait_for("the snapshot", |it| it.snapshot > decided.index)
-            .await;
-    }
+    trust(&cluster[2], 3).await;
     assert_all_reach(&cluster, 1).await;
     assert_eq!(
         [1, 2, 3].map(|id| set_aside(&folder, id)),

@@ -4,8 +4,9 @@ use std::io;
 
 use bytes::Bytes;
 use raft_actor::{
-    ApplyError, BytesStateMachine, Compare, Comparison, EntryContext, Fatal, FingerprintWriter,
-    GetHealthWarnings, HealthWarning, NodeId, Propose, Read, SnapshotWriter, TakeSnapshot, Verdict,
+    ApplyError, BytesStateMachine, Compare, ComparedMember, Comparison, EntryContext, Fatal,
+    FingerprintWriter, GetHealthWarnings, HealthWarning, NodeId, Propose, Read, SnapshotWriter,
+    TakeSnapshot, Verdict,
 };
 use tempfile::TempDir;
 
@@ -132,11 +133,23 @@ pub(crate) async fn wait_until_outvoted(node: &Node) {
     .await;
 }
 
-pub(crate) async fn trust(node: &Node, id: u64) {
-    wait_until("the decision", async || {
-        node.ask(Compare::trusting(NodeId(id))).await.is_ok()
+/// Trusts node `id`, and returns the comparison. On a busy machine, a comparison can miss a node that differs, so this
+/// repeats the decision until all nodes that serve were compared.
+pub(crate) async fn trust(node: &Node, id: u64) -> Comparison {
+    wait_for("the decision", async || {
+        let found = node.ask(Compare::trusting(NodeId(id))).await.ok()?;
+        let members = node.status().await.members;
+        let is_connected = |id| members.iter().any(|it| it.id == id && it.connected);
+        let is_missed = |it: &ComparedMember| {
+            is_connected(it.id)
+                && it
+                    .missing
+                    .as_ref()
+                    .is_some_and(|why| !why.contains("outvoted"))
+        };
+        (!found.members.iter().any(is_missed)).then_some(found)
     })
-    .await;
+    .await
 }
 
 /// Waits until the node has no warning about a difference.
