@@ -1,7 +1,7 @@
 //! One replica's state machine corrupts one bit of one response. That replica must report its divergence within a
 //! second and stop serving, while the others continue. The test runs on both the leader and a follower.
 //!
-//! After a restart, the replica must keep its state and serve nothing, until an operator trusts another node.
+//! After a restart, the replica computes the right response from its log, and must serve again without a rebuild.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::create_replicas;
 use crate::replicas::client::{RequestError, propose};
 use crate::replicas::cluster::{RECOVERY_TIMEOUT, Replicas};
-use crate::replicas::comparisons::{states_set_aside, trust, wait_rebuilt};
+use crate::replicas::comparisons::states_set_aside;
 use crate::replicas::load::{Workload, with_load};
 use crate::replicas::machine::Command;
 use crate::replicas::protocol::{ProposalKey, Request};
@@ -91,7 +91,7 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
             Ok(()) => report.record_fault("another node failed too"),
             Err(error) => report.record_fault(&format!("{error:#}")),
         }
-        expect_rebuild_after_trust(&replicas, victim, others[0])?;
+        expect_return(&replicas, victim, others[0])?;
     }
     let figures = &mut report.metrics;
     figures.add_exactly("diverged_named", detected, "count", rounds);
@@ -107,29 +107,25 @@ pub(crate) fn test_divergence(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Restarts a node that has diverged, and then trusts the node `right`.
-fn expect_rebuild_after_trust(replicas: &Replicas, victim: u64, right: u64) -> Result<()> {
+/// Restarts a node that has diverged, and compares its state with that of the node `right`.
+fn expect_return(replicas: &Replicas, victim: u64, right: u64) -> Result<()> {
     let slot = replicas.replica(victim);
     slot.kill()?;
     replicas.start_and_wait(&slot)?;
-    let stale_read = slot.link.call(Request::Counter { stale: true }, TIMEOUT);
+    let counter =
+        |id| replicas.retry_request(&replicas.replica(id), &Request::Counter { stale: false });
     ensure!(
-        stale_read.is_err(),
-        "{slot} is outvoted but answers {stale_read:?}"
+        counter(victim)? == counter(right)?,
+        "{slot} has a wrong state"
+    );
+    ensure!(
+        slot.read_log().contains("serves again"),
+        "{slot} has forgotten that it diverged"
     );
     let files = states_set_aside(&slot);
     ensure!(
         files.is_empty(),
         "without an operator, {slot} has set aside {files:?}"
-    );
-
-    trust(replicas, &replicas.replica(right))?;
-    wait_rebuilt(replicas, &slot)?;
-    let counter =
-        |id| replicas.retry_request(&replicas.replica(id), &Request::Counter { stale: false });
-    ensure!(
-        counter(victim)? == counter(right)?,
-        "{slot} has rebuilt a wrong state"
     );
     Ok(())
 }

@@ -132,12 +132,7 @@ fn edit_and_find(
 /// Checks that the difference is reported and changes no state, and ends it with one command.
 fn end_difference(report: &Report, replicas: &Replicas, right: &Slot, copy: &Slot) -> Result<()> {
     let copy_id = replicas.wait_voter(copy)?;
-    report.print_progress(&repeat_raftctl(
-        replicas,
-        "status",
-        3,
-        "differ in `accounts`",
-    )?);
+    report.print_progress(&repeat_raftctl(replicas, "status", 3, " in `accounts`: ")?);
     report.print_progress(&raftctl(
         replicas,
         "compare",
