@@ -17,7 +17,8 @@ use crate::events::Event;
 use crate::machine::{CountingMachine, read_numbers, read_state};
 use crate::simulation::{TIMEOUT, World, trace};
 
-const REQUEST: (&str, Duration) = ("a comparison", Duration::from_secs(20));
+/// A caller can wait for a running comparison and for its own, and each waits 10 seconds for a node that is behind.
+const REQUEST: (&str, Duration) = ("a comparison", Duration::from_secs(30));
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the operator acts while a difference exists.
 const OPERATOR_INTERVAL: Duration = Duration::from_secs(4);
