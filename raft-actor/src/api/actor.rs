@@ -129,8 +129,6 @@ impl Handler<Propose> for RaftActor {
         if self.has_database {
             message.escape_prefix();
         }
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::propose(self.last_status.id, &message);
         let reply = self.queue.propose(message, Instant::now);
         notify_node_of_proposal(self, reply)
     }

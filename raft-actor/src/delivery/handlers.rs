@@ -2,8 +2,6 @@
 
 use super::*;
 use crate::report::resources::GetSubscribers;
-#[cfg(feature = "simulation")]
-use crate::simulation::{Work, recording};
 use crate::{GetHealthWarnings, SubscriberReport};
 
 impl Actor for Delivery {
@@ -40,8 +38,6 @@ impl Handler<ToDelivery<PeerSender>> for Delivery {
     type Result = ();
 
     fn handle(&mut self, message: ToDelivery<PeerSender>, ctx: &mut Self::Context) {
-        #[cfg(feature = "simulation")]
-        recording::record_applier_work(self.applier.ports.id, Work::Apply);
         self.applier.handle(message);
         self.run_deferred(ctx);
     }
@@ -51,8 +47,6 @@ impl Handler<ResumeApplying> for Delivery {
     type Result = ();
 
     fn handle(&mut self, _: ResumeApplying, ctx: &mut Self::Context) {
-        #[cfg(feature = "simulation")]
-        recording::record_applier_work(self.applier.ports.id, Work::ApplyMore);
         self.applier.resume();
         self.run_deferred(ctx);
     }

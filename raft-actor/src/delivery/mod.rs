@@ -113,8 +113,6 @@ pub(crate) struct Delivery {
 
 /// The [`ApplierPorts`] of a running node.
 struct ActorPorts {
-    #[cfg(feature = "simulation")]
-    id: NodeId,
     log: Rc<SubscriptionLog>,
     progress: watch::Sender<ApplyProgress>,
     node: Recipient<FromDelivery>,
@@ -135,10 +133,6 @@ impl ApplierPorts for ActorPorts {
     type Link = PeerSender;
 
     fn now(&self) -> Instant {
-        #[cfg(feature = "simulation")]
-        if let Some(now) = crate::simulation::recording::applier_time(self.id) {
-            return now;
-        }
         Instant::now()
     }
 
@@ -147,8 +141,6 @@ impl ApplierPorts for ActorPorts {
     }
 
     fn send(&mut self, to: &PeerSender, frame: Frame) -> Result<(), SendFailure> {
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_sent_frame(self.id, to.peer(), &frame);
         send_frame(&mut self.encoder, to, frame, Urgency::Batched)
     }
 
@@ -198,8 +190,6 @@ impl Delivery {
             log_read_permits: Semaphore::new(MAX_LOG_READS),
         };
         let actors = ActorPorts {
-            #[cfg(feature = "simulation")]
-            id: parts.id,
             log: Rc::new(log),
             progress: parts.progress,
             node: parts.node,
@@ -259,8 +249,6 @@ impl Delivery {
     }
 
     fn run_periodic_tasks(&mut self, ctx: &mut Context<Self>) {
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_deadline_check(self.applier.ports.id);
         self.applier.run_periodic_tasks();
         self.run_deferred(ctx);
         if !self.applier.has_ended {

@@ -68,8 +68,6 @@ pub(crate) struct LeaveWithChannel(pub(crate) tokio::sync::oneshot::Sender<Leave
 impl Node {
     fn handle_event(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Now::read();
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_event(self.group.view.id, now, &event);
         self.group.handle(now, event);
         self.run_context_actions(ctx);
     }

@@ -88,8 +88,6 @@ impl Ports for Shell {
     }
 
     fn send(&mut self, to: &PeerSender, frame: Frame, urgency: Urgency) -> Result<(), SendFailure> {
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_sent_frame(self.local_node.node(), to.peer(), &frame);
         send_frame(&mut self.encoder, to, frame, urgency)
     }
 

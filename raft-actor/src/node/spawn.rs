@@ -461,8 +461,6 @@ fn create_actors(
         pending_actions: ContextActions::default(),
     };
     let now = Now::read();
-    #[cfg(feature = "simulation")]
-    crate::simulation::recording::record_creation(id, now);
     let group = start.into_group(shell, &shared, now);
     RaftActor {
         last_status: group.status(),

@@ -126,8 +126,6 @@ impl WriteReport {
 impl WriteListener for WriteReporter {
     fn hear(&mut self, WriteResult(result): WriteResult) {
         let now = Instant::now();
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_sync(self.own_id, now);
         let mut state = self.shared.lock_state();
         let messages = match result {
             Ok(DurableWrites { through, messages }) => {
@@ -162,8 +160,6 @@ impl WriteReporter {
             return;
         };
         let frame = Frame::Raft(message.into());
-        #[cfg(feature = "simulation")]
-        crate::simulation::recording::record_sent_frame(self.own_id, to, &frame);
         match self.encoder.encode_for(&sender, frame) {
             // The error can be ignored, because the connection itself counts dropped frames.
             Ok(frame) => drop(sender.try_send_now(frame)),

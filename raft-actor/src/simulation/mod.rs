@@ -12,7 +12,6 @@ mod compare;
 mod disk;
 pub mod joining;
 mod ports;
-pub(crate) mod recording;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -29,7 +28,7 @@ use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, LogId, LogIndex, NodeId};
 use raft_net::{
-    Abilities, DialError, Frame, Inbound, LocalNode, PeerEvent, SnapshotArrived, SnapshotOffer,
+    DialError, Frame, Inbound, LocalNode, PeerEvent, SnapshotArrived, SnapshotOffer,
     SnapshotReceiver, SnapshotSent, TransferError,
 };
 use raft_storage::{LogReader, MemoryDisk, Snapshots};
@@ -57,7 +56,6 @@ use crate::{
 };
 
 pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
-pub use recording::Tape;
 pub use subscribers::{Received, SubscriberKind};
 
 use disk::SimDisk;
@@ -199,7 +197,6 @@ pub struct Node {
     reader: Arc<dyn LogReader>,
     snapshots: Arc<dyn Snapshots>,
     published_state: Rc<PublishedState>,
-    abilities: Abilities,
     base: Instant,
 }
 
@@ -265,7 +262,6 @@ impl Node {
                 false,
                 applier_ports,
             ),
-            abilities: start.abilities(),
             group: start.into_group(ports, &shared, now),
             queue: shared.queue,
             read_limiter,
@@ -445,14 +441,6 @@ impl Node {
         message: Propose,
     ) -> Receiver<Result<Committed, ProposeError>> {
         let now = self.set_time(now).instant;
-        self.propose_at(now, message)
-    }
-
-    fn propose_at(
-        &mut self,
-        now: Instant,
-        message: Propose,
-    ) -> Receiver<Result<Committed, ProposeError>> {
         let (caller, answer) = oneshot::channel();
         let (reply, must_notify) = self.queue.propose(message, || now);
         reply.enqueue(Some(caller));

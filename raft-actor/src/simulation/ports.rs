@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use raft_core::{EntryKind, LogId, LogIndex, NodeId, Persist};
-use raft_net::{Abilities, Claim, Frame, LocalNode, PeerStats};
+use raft_net::{Frame, LocalNode, PeerStats};
 use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
@@ -80,8 +80,6 @@ pub(crate) struct SimPorts {
     pub(super) batch_delay: Option<Duration>,
     pub(super) connected_peers: BTreeSet<NodeId>,
     pub(super) local_node: LocalNode,
-    /// The features and versions that all peers are assumed to support during a replay, which has no handshakes.
-    pub(super) replay_abilities: Option<Abilities>,
     /// Whether the node has stopped sending frames.
     pub(super) is_muted: bool,
     pub(super) injected_bug: Option<Bug>,
@@ -101,7 +99,6 @@ impl SimPorts {
             batch_delay: None,
             connected_peers: BTreeSet::new(),
             local_node,
-            replay_abilities: None,
             is_muted: false,
             injected_bug: None,
             backlog: None,
@@ -147,15 +144,6 @@ impl Ports for SimPorts {
 
     fn local(&self) -> &LocalNode {
         &self.local_node
-    }
-
-    fn abilities_of(&self, peer: NodeId) -> Option<Abilities> {
-        self.replay_abilities
-            .or_else(|| self.local_node.abilities_of(peer))
-    }
-
-    fn record_disk_claim(&mut self, peer: NodeId, starts: u64, claim: Option<Claim>) -> bool {
-        self.replay_abilities.is_some() || self.local_node.witness(peer, starts, claim)
     }
 
     fn write(&mut self, writes: Vec<Persist>) {
