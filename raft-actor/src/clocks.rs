@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use crate::group::view::Now;
 use crate::platform::time_since_boot;
-use crate::view::Now;
 
 impl Now {
     /// Returns the current time of each clock.

@@ -76,39 +76,25 @@
 
 mod api;
 mod clocks;
-mod compare;
 mod config;
-mod damage;
 mod delivery;
 mod deprecated;
 mod error;
-mod formation;
 mod group;
-mod labels;
 mod ledger;
 mod machine;
-mod membership;
 mod message;
 pub mod metrics;
 mod node;
 mod platform;
-mod proposals;
-mod reads;
-mod report;
 mod serialized;
 #[cfg(feature = "cli")]
 pub mod service;
-mod serving;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
-mod snapshots;
-mod space;
 pub mod store;
 pub mod testing;
-mod timer;
-mod upgrade;
-mod view;
 
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
@@ -121,10 +107,19 @@ pub use config::step::Step;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{ProposeError, ReadError, StartError};
+pub use group::report::ClusterReport;
+#[doc(hidden)]
+pub use group::snapshots::file::{SnapshotRest, skip_to_state};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
+#[doc(hidden)]
+pub use machine::disk::damage::{Damage, StateError};
+#[doc(hidden)]
+pub use machine::disk::prefix::split as split_prefix;
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
+#[doc(hidden)]
+pub use machine::fingerprint::Pacer;
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,
@@ -134,19 +129,12 @@ pub use message::{Committed, Delivered, Propose, ReadValue, Subscribe};
 pub use raft_core::{LogId, LogIndex, NodeId, Term};
 #[doc(hidden)]
 pub use raft_net::LogRateLimiter;
+#[doc(hidden)]
+pub use raft_storage::offline::SqliteLeftover;
 /// The version of the crate `rocksdb` that this crate uses. Cargo allows only one version of `rocksdb` in a binary, so
 /// use this re-export if your application also stores data in RocksDB.
 #[cfg(feature = "rocksdb")]
 pub use raft_storage::rocksdb;
-pub use report::ClusterReport;
-#[doc(hidden)]
-pub use {
-    machine::disk::damage::{Damage, StateError},
-    machine::disk::prefix::split as split_prefix,
-    machine::fingerprint::Pacer,
-    raft_storage::offline::SqliteLeftover,
-    snapshots::file::{SnapshotRest, skip_to_state},
-};
 
 // The items of these modules can also be imported from the root, but are not listed there.
 #[doc(no_inline)]
@@ -164,7 +152,7 @@ pub mod backup {
 
 /// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
 pub mod comparison {
-    pub use crate::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
+    pub use crate::group::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
     pub use crate::machine::fingerprint::{
         Fingerprint, FingerprintWriter, PartHash, fingerprint_of,
     };
@@ -194,13 +182,13 @@ pub mod members {
 
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
     pub use crate::api::handle::{Leadership, WatchLeadership};
-    pub use crate::formation::ClusterFormation;
-    pub use crate::labels::{ClusterLabels, LabelError, SetLabel, WatchLabels};
+    pub use crate::group::formation::ClusterFormation;
+    pub use crate::group::labels::{ClusterLabels, LabelError, SetLabel, WatchLabels};
+    pub use crate::group::upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
     pub use crate::message::change::{
         ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
     };
     pub use crate::message::status::{MemberRole, MemberStatus, Members};
-    pub use crate::upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
 }
 
 /// Further messages for [`RaftActor`]. The methods of [`Raft`] send them for you.
@@ -226,12 +214,12 @@ pub mod members {
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
     pub use crate::group::leaderless::GetMissingLeader;
+    pub use crate::group::report::{AdvertiseUrl, GetReport};
     pub use crate::message::health::{GetHealth, GetHealthWarnings};
     pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
     pub use crate::message::{
         Consistency, GetStatus, ProposeBatch, Read, ReadIndex, Shutdown, TakeSnapshot, WaitForEnd,
     };
-    pub use crate::report::{AdvertiseUrl, GetReport};
 }
 
 /// The parts of a [`ClusterReport`], and other views of a node's state.
@@ -240,13 +228,13 @@ pub mod monitoring {
     pub use raft_net::{PeerStats, RoundTrip};
 
     pub use crate::group::leaderless::{MissingLeader, MissingVoter};
-    pub use crate::membership::tolerance::{FailureTolerance, UnhealthyReason};
+    pub use crate::group::membership::tolerance::{FailureTolerance, UnhealthyReason};
+    pub use crate::group::report::history::{HistoryEvent, HistoryKind};
+    pub use crate::group::report::resources::{NodeResources, SubscriberReport};
+    pub use crate::group::report::{MemberDetails, MemberReport};
     pub use crate::message::health::{Health, HealthWarning, NotReady};
     pub use crate::message::status::{NodeStatus, Phase, ReplicationProgress};
     pub use crate::message::watch::NodeView;
-    pub use crate::report::history::{HistoryEvent, HistoryKind};
-    pub use crate::report::resources::{NodeResources, SubscriberReport};
-    pub use crate::report::{MemberDetails, MemberReport};
 }
 
 /// Sessions, in which a command is applied at most once even if its client crashes.

@@ -19,8 +19,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 
+use crate::group::serving::LeaderState;
 use crate::node::Node;
-use crate::serving::LeaderState;
 use crate::{
     BytesStateMachine, Config, NodeFailure, NodeId, Raft, RaftActor, ReadIndex, StartError,
     WatchLeadership, block_on,

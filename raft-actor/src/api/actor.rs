@@ -19,13 +19,13 @@ use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::delivery::{Delivery, ReadJob};
 use crate::group::StopResult;
 use crate::group::observer::PublishedState;
+use crate::group::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
+use crate::group::reads::ReadLimiter;
 use crate::message::StopNodeActors;
 use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::{Components, actor_died_error};
 use crate::node::{LeaveWithChannel, Node, QueueRead};
-use crate::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
-use crate::reads::ReadLimiter;
 use crate::{
     AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetHealth, GetHealthWarnings,
     GetMissingLeader, GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure,

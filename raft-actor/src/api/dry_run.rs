@@ -12,8 +12,8 @@ use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_core::NodeId;
 use raft_core::membership::{Change, ChangeError, Configuration, Member, MemberChange, apply};
 
-use crate::membership::changes::begin::{healthy_majority_error, validate_steps};
-use crate::membership::tolerance::compute_tolerance;
+use crate::group::membership::changes::begin::{healthy_majority_error, validate_steps};
+use crate::group::membership::tolerance::compute_tolerance;
 use crate::message::change::DEFAULT_TIMEOUT;
 use crate::{
     ChangeMembership, FailureTolerance, GetMembers, GetStatus, Invite, MemberStatus,

@@ -7,8 +7,10 @@ use raft_core::NodeId;
 use raft_net::{Answer, ForwardOutcome};
 
 use super::message::Returned;
+use crate::group::proposals::{
+    BatchClock, DUPLICATE_BIT, Proposal, ProposalOutcome, ReplyTo, Settled,
+};
 use crate::ledger::EntryOutcome;
-use crate::proposals::{BatchClock, DUPLICATE_BIT, Proposal, ProposalOutcome, ReplyTo, Settled};
 use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.

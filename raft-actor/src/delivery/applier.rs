@@ -35,14 +35,14 @@ use super::message::{Apply, FromDelivery, ToDelivery};
 use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
-use crate::compare::set_aside::{self, SavedState, SetAside};
 use crate::delivery::lag::BacklogCounters;
+use crate::group::compare::set_aside::{self, SavedState, SetAside};
+use crate::group::proposals::Settled;
+use crate::group::proposals::router::AnswerSender;
+use crate::group::snapshots::file::SnapshotKind;
+use crate::group::view::SendFailure;
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::metrics::{DeliveryMetrics, Registry};
-use crate::proposals::Settled;
-use crate::proposals::router::AnswerSender;
-use crate::snapshots::file::SnapshotKind;
-use crate::view::SendFailure;
 use crate::{NodeFailure, UnknownCause};
 
 /// How long the applier applies entries before it yields to other messages.
@@ -65,7 +65,7 @@ pub(crate) trait ApplierPorts {
     type Link;
 
     fn now(&self) -> Instant;
-    /// The current time, on the same clock as [`Now::since_boot`](crate::view::Now::since_boot).
+    /// The current time, on the same clock as [`Now::since_boot`](crate::group::view::Now::since_boot).
     fn time_since_boot(&self) -> Duration;
     fn send(&mut self, to: &Self::Link, frame: Frame) -> Result<(), SendFailure>;
     fn send_to_node(&mut self, message: FromDelivery);
@@ -129,7 +129,7 @@ pub(crate) struct Applier<P: ApplierPorts> {
     digest_announced_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
     idle_since: (LogIndex, Instant),
-    /// Whether the current batch has reached a [marker](crate::compare), and therefore ends.
+    /// Whether the current batch has reached a [marker](crate::group::compare), and therefore ends.
     is_at_marker: bool,
     /// The last entry of the state that this process has set aside most recently.
     set_aside_at: Option<LogIndex>,
@@ -369,7 +369,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
-    /// Finds the outcomes of the proposals that the node [watches](crate::proposals::watch).
+    /// Finds the outcomes of the proposals that the node [watches](crate::group::proposals::watch).
     fn look_up_watched(&self, now: Instant) {
         // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
         if !self.has_ended && !self.replica.borrow().is_outvoted() {

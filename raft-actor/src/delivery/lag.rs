@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::waiting::SharedProposals;
-use crate::proposals::watch::Watches;
-use crate::snapshots::sizes::{LogSizes, MIB};
+use crate::group::proposals::watch::Watches;
+use crate::group::snapshots::sizes::{LogSizes, MIB};
 
 /// The counters of committed entries that wait to be applied. The node adds entries, and the
 /// [`Applier`](crate::delivery::Applier) removes them once they are applied.

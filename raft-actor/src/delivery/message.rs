@@ -9,12 +9,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::digests::Report;
 use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
-use crate::compare::set_aside::{SetAside, SetAsideError};
-use crate::compare::{Notes, PinnedState};
+use crate::group::compare::set_aside::{SetAside, SetAsideError};
+use crate::group::compare::{Notes, PinnedState};
+use crate::group::proposals::{Proposal, Settled};
+use crate::group::snapshots::NewLogStart;
+use crate::group::snapshots::file::{CapturedState, SnapshotKind};
 use crate::machine::disk::damage::Damage;
-use crate::proposals::{Proposal, Settled};
-use crate::snapshots::NewLogStart;
-use crate::snapshots::file::{CapturedState, SnapshotKind};
 
 /// A message that reports that a component of the node has failed.
 #[derive(Message)]

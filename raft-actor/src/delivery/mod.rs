@@ -35,12 +35,12 @@ use tokio::task::yield_now;
 use crate::delivery::lag::BacklogCounters;
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
+use crate::group::view::link::send_frame;
+use crate::group::view::{SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::message::{Destination, StopNodeActors, Subscribe};
 use crate::metrics::Registry;
 use crate::platform::time_since_boot;
-use crate::view::link::send_frame;
-use crate::view::{SendFailure, Urgency};
 use crate::{ForgetCursor, NodeFailure, Position, SubscribeError};
 
 pub(crate) use applier::{Applier, ApplierPorts};

@@ -11,8 +11,8 @@ use super::Replica;
 use super::applier::MAX_TIME_SLICE;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
+use crate::group::proposals::Permit;
 use crate::message::Consistency;
-use crate::proposals::Permit;
 
 /// A closure that runs a read against the replica, or handles the read's error, and answers the caller.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
@@ -48,7 +48,7 @@ pub(crate) struct ConfirmedReads {
     pub(crate) index: LogIndex,
     /// The log time on this node's clock when the reads were confirmed.
     pub(crate) log_time_ms: u64,
-    /// When the lease that the reads rely on expires, on the clock of [`Now::since_boot`](crate::view::Now::since_boot).
+    /// When the lease that the reads rely on expires, on the clock of [`Now::since_boot`](crate::group::view::Now::since_boot).
     pub(crate) until: Option<Duration>,
     jobs: Arc<Mutex<VecDeque<ReadJob>>>,
 }
@@ -146,8 +146,8 @@ mod tests {
 
     use super::*;
     use crate::MemoryDisk;
+    use crate::group::proposals::Budget;
     use crate::ledger::Versions;
-    use crate::proposals::Budget;
 
     #[test]
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
 
+use crate::group::snapshots::file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
@@ -22,7 +23,6 @@ use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
-use crate::snapshots::file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::{ApplyError, NodeFailure};
 
 pub(super) use journal::Batch;
@@ -41,7 +41,7 @@ pub(crate) struct Replica {
     /// The highest versions that the application supports.
     supported: Versions,
     upgrade_stall: Stall,
-    pub(crate) notes: crate::compare::Notes,
+    pub(crate) notes: crate::group::compare::Notes,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
     pub(super) is_halted: bool,
     /// The last entry of the log when this process started.
@@ -260,7 +260,7 @@ impl Replica {
     }
 
     /// If the state is in a database, returns the function that computes how much disk space a snapshot needs.
-    pub(crate) fn snapshot_space(&mut self) -> Option<crate::space::SnapshotSpaceFn> {
+    pub(crate) fn snapshot_space(&mut self) -> Option<crate::group::space::SnapshotSpaceFn> {
         Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
     }
 

@@ -32,15 +32,15 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::damage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, to_update_batch};
+use crate::group::damage::{READ_RETRY_DELAY, is_damage, is_unreadable};
+use crate::group::proposals::Permit;
 use crate::ledger::ApplyProgress;
 use crate::message::ending::SubscriptionControl;
 use crate::message::{Compacted, Destination, Subscriber, SubscriptionEnd};
-use crate::proposals::Permit;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.

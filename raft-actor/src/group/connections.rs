@@ -8,10 +8,10 @@ use raft_net::{Abilities, DisconnectReason, PeerEvent, Refusal};
 use super::{Group, Lifecycle};
 use crate::NodeFailure;
 use crate::group::ports::Ports;
-use crate::view::Link;
-use crate::view::Peer;
-use crate::view::departure::PeerExitDetector;
-use crate::view::members::ConfigurationStatus;
+use crate::group::view::Link;
+use crate::group::view::Peer;
+use crate::group::view::departure::PeerExitDetector;
+use crate::group::view::members::ConfigurationStatus;
 
 impl<P: Ports> Group<P> {
     /// Handles a connection that was opened, lost or refused.

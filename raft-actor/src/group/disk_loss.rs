@@ -21,7 +21,7 @@ use raft_net::{Claim, Frame, Refusal};
 use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::view::Lifecycle;
+use crate::group::view::Lifecycle;
 
 /// The peers that have not yet checked whether this node's disk has lost anything.
 ///

@@ -20,11 +20,11 @@ use crate::delivery::digests::Report;
 use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
 use crate::group::ports::{Ports, Task, ToDelivery, WakeReason};
-use crate::proposals::Proposed;
-use crate::upgrade::has_version_switch;
-use crate::view::Lifecycle;
-use crate::view::Urgency;
-use crate::view::log_clock::LogTime;
+use crate::group::proposals::Proposed;
+use crate::group::upgrade::has_version_switch;
+use crate::group::view::Lifecycle;
+use crate::group::view::Urgency;
+use crate::group::view::log_clock::LogTime;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the protocol's answer if the input is a

@@ -9,17 +9,17 @@ use raft_net::{
 };
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::damage::DamagedPart;
-use crate::damage::watch::CheckPosition;
 use crate::delivery::FromDelivery;
+use crate::group::damage::DamagedPart;
+use crate::group::damage::watch::CheckPosition;
+use crate::group::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
+use crate::group::membership::leaving::LeaveResult;
+use crate::group::membership::requests::{Op, Requester};
 use crate::group::ports::AfterMetadataWrite;
+use crate::group::report::exchange::ReportCaller;
+use crate::group::snapshots::file::WrittenSnapshot;
 use crate::machine::disk::damage::StateError;
-use crate::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
-use crate::membership::leaving::LeaveResult;
-use crate::membership::requests::{Op, Requester};
 use crate::message::reply::Reply;
-use crate::report::exchange::ReportCaller;
-use crate::snapshots::file::WrittenSnapshot;
 use crate::{
     GetReport, Invite, Leave, MembershipError, NodeFailure, NodeResources, ProposeError, SessionId,
     SnapshotError,
@@ -98,7 +98,7 @@ pub(crate) enum Event {
     /// The application has asked this node to leave the cluster.
     Leave(Leave, Reply<LeaveResult>),
     /// The application has asked for a comparison of the replicas.
-    Compare(crate::Compare, crate::compare::CompareReply),
+    Compare(crate::Compare, crate::group::compare::CompareReply),
     /// The application has asked for a report.
     Report(GetReport, ReportCaller),
     /// The application has set the URL that reports show for this node.

@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 
-use crate::view::{GroupView, Lifecycle, Link, Peer};
+use crate::group::view::{GroupView, Lifecycle, Link, Peer};
 
 /// How long a node must be without a leader before it logs that fact. Elections usually take less time.
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(5);

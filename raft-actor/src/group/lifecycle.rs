@@ -5,9 +5,9 @@ use std::time::Duration;
 use raft_core::Input;
 
 use crate::group::ports::{Ports, Task};
+use crate::group::view::Lifecycle;
 use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
-use crate::view::Lifecycle;
 use crate::{MembershipError, NodeFailure, ProposeError, ReadError};
 
 /// How long a shutdown waits for earlier proposals to be committed.

@@ -7,7 +7,7 @@ use raft_core::NodeId;
 use super::Group;
 use super::ports::Ports;
 
-/// The kinds 1 to 5 are [requests to the leader](crate::membership::requests) and their answers.
+/// The kinds 1 to 5 are [requests to the leader](crate::group::membership::requests) and their answers.
 pub(crate) const STATUS_REPORT_TAG: [u8; 2] = [1, 6];
 pub(crate) const SUMMARY_TAG: [u8; 2] = [1, 16];
 pub(crate) const COMPARISON_TAG: [u8; 2] = [1, 17];

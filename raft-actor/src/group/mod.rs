@@ -18,19 +18,33 @@
 //! - Everything that is logged while an event is handled is in the tracing span of the node.
 
 pub(crate) mod clock;
+pub(crate) mod compare;
 mod connections;
+pub(crate) mod damage;
 pub(crate) mod disk_loss;
 pub(crate) mod effects;
 pub(crate) mod event;
+pub(crate) mod formation;
+pub(crate) mod labels;
 pub(crate) mod leaderless;
 pub(crate) mod lifecycle;
 pub(crate) mod manage;
+pub(crate) mod membership;
 pub(crate) mod observer;
 pub(crate) mod only_voter;
 pub(crate) mod ports;
+pub(crate) mod proposals;
+pub(crate) mod reads;
 pub(crate) mod refused;
+pub(crate) mod report;
+pub(crate) mod serving;
+pub(crate) mod snapshots;
+pub(crate) mod space;
 pub(crate) mod start;
+pub(crate) mod timer;
 pub(crate) mod turn;
+pub(crate) mod upgrade;
+pub(crate) mod view;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,31 +54,31 @@ use raft_net::{Frame, Inbound};
 use raft_storage::StorageError;
 
 use crate::NodeFailure;
-use crate::damage::Healing;
 use crate::delivery::FromDelivery;
 use crate::delivery::lag::Backlog;
 use crate::group::clock::TickClock;
+use crate::group::damage::Healing;
 use crate::group::disk_loss::DiskLossCheck;
 use crate::group::event::Event;
 use crate::group::lifecycle::StopWaiters;
+use crate::group::membership::changes::Changes;
+use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
+use crate::group::membership::leaving::LeaveState;
+use crate::group::membership::requests::PendingRequests;
 use crate::group::observer::StatusPublisher;
 use crate::group::ports::Ports;
+use crate::group::proposals::queue::ProposalQueue;
+use crate::group::proposals::router::ProposalRouter;
+use crate::group::reads::PendingReads;
 use crate::group::refused::RefusalTracker;
+use crate::group::report::exchange::Reporter;
+use crate::group::serving::handover::HandoverState;
+use crate::group::snapshots::SnapshotSchedule;
+use crate::group::snapshots::file::IncomingSnapshots;
+use crate::group::timer::TimerState;
 use crate::group::turn::PendingOutput;
-use crate::membership::changes::Changes;
-use crate::membership::joining::{Admissions, Invitations, MemberSearch};
-use crate::membership::leaving::LeaveState;
-use crate::membership::requests::PendingRequests;
-use crate::proposals::queue::ProposalQueue;
-use crate::proposals::router::ProposalRouter;
-use crate::reads::PendingReads;
-use crate::report::exchange::Reporter;
-use crate::serving::handover::HandoverState;
-use crate::snapshots::SnapshotSchedule;
-use crate::snapshots::file::IncomingSnapshots;
-use crate::timer::TimerState;
-use crate::upgrade::UpgradeState;
-use crate::view::{GroupView, Lifecycle};
+use crate::group::upgrade::UpgradeState;
+use crate::group::view::{GroupView, Lifecycle};
 
 /// One member of a Raft group. See the [module documentation](self).
 pub(crate) struct Group<P: Ports> {
@@ -93,11 +107,11 @@ pub(crate) struct Group<P: Ports> {
     /// The state of incoming snapshot transfers, which is shared with the threads that receive them.
     pub(crate) incoming_snapshots: Arc<IncomingSnapshots>,
     pub(crate) healing: Healing,
-    pub(crate) comparer: crate::compare::Comparer,
+    pub(crate) comparer: crate::group::compare::Comparer,
     pub(crate) version_upgrade: UpgradeState,
     pub(crate) timer: TimerState,
     pub(crate) leader_handover: HandoverState,
-    pub(crate) slow_disk: crate::serving::slow_disk::SlowDisk,
+    pub(crate) slow_disk: crate::group::serving::slow_disk::SlowDisk,
     pub(crate) disk_loss_check: DiskLossCheck,
     pub(crate) observer: StatusPublisher,
     pub(crate) reporter: Reporter,

@@ -14,12 +14,12 @@ use tracing::Span;
 
 use crate::group::Group;
 use crate::group::leaderless::{LeaderlessMonitor, MissingLeader};
+use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::group::ports::{Ports, Task};
-use crate::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
+use crate::group::serving::LeaderState;
+use crate::group::view::Lifecycle;
+use crate::group::view::Link;
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
-use crate::serving::LeaderState;
-use crate::view::Lifecycle;
-use crate::view::Link;
 use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, Phase};
 
 /// How often gauges are updated.

@@ -19,7 +19,7 @@ use crate::NodeFailure;
 use crate::config::Config;
 use crate::group::Group;
 use crate::group::ports::Ports;
-use crate::view::Lifecycle;
+use crate::group::view::Lifecycle;
 
 /// How long a node waits for incoming connections before it creates a new cluster. The members of an existing cluster
 /// try to connect at least once a second; the remaining time is a margin for busy machines.

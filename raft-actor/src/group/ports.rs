@@ -18,13 +18,13 @@ use raft_core::{
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-use crate::damage::watch::CheckPosition;
 pub(crate) use crate::delivery::ToDelivery;
+use crate::group::damage::watch::CheckPosition;
+use crate::group::membership::joining::{Invitation, JoinRequest};
+use crate::group::proposals::OwnSessionReply;
+use crate::group::snapshots::file::CapturedState;
+use crate::group::view::{Link, SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
-use crate::membership::joining::{Invitation, JoinRequest};
-use crate::proposals::OwnSessionReply;
-use crate::snapshots::file::CapturedState;
-use crate::view::{Link, SendFailure, Urgency};
 
 /// The interface between a group and the outside world. See the [module documentation](self).
 pub(crate) trait Ports: Sized + 'static {
@@ -114,7 +114,7 @@ pub(crate) enum Task {
         cluster: Option<ClusterId>,
         to: NodeId,
         address: Option<String>,
-        /// The id of the file to send. It differs from the snapshot's id if the file is a [substitute](crate::damage).
+        /// The id of the file to send. It differs from the snapshot's id if the file is a [substitute](crate::group::damage).
         file: LogId,
         message: InstallSnapshot,
     },

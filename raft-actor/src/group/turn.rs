@@ -8,8 +8,8 @@ use crate::delivery::Apply;
 use crate::group::clock::ElapsedTicks;
 use crate::group::event::Event;
 use crate::group::ports::{Ports, ToDelivery, WriteResults};
-use crate::snapshots::file::SnapshotFilter;
-use crate::view::Now;
+use crate::group::snapshots::file::SnapshotFilter;
+use crate::group::view::Now;
 
 /// The writes and messages that are collected while one event is handled, and sent afterwards.
 #[derive(Default)]

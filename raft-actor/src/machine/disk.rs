@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::{ApplyError, EntryContext, SnapshotWriter};
 use crate::FingerprintWriter;
-use crate::space::Space;
+use crate::group::space::Space;
 use damage::Damage;
 pub use damage::damaged_database;
 

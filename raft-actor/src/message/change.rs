@@ -9,7 +9,7 @@ use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
 use crate::group::event::Event;
-use crate::membership::requests::{Op, Requester, Response};
+use crate::group::membership::requests::{Op, Requester, Response};
 use crate::message::reply::Reply;
 use crate::{Members, MembershipError, Raft, RaftActor};
 

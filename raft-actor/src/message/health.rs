@@ -233,7 +233,7 @@ pub enum HealthWarning {
     #[error(
         "this node {} too little disk space for a snapshot, which {}",
         if free_bytes < needed_bytes { "has" } else { "will soon have" },
-        crate::space::describe(*.needed_bytes, *.free_bytes)
+        crate::group::space::describe(*.needed_bytes, *.free_bytes)
     )]
     #[non_exhaustive]
     LowDiskSpace {
@@ -245,7 +245,7 @@ pub enum HealthWarning {
     /// This node can only catch up with a snapshot, which does not fit on its disk. The leader keeps offering it.
     #[error(
         "this node refuses the leader's snapshot, which {}",
-        crate::space::describe(*.needed_bytes, *.free_bytes)
+        crate::group::space::describe(*.needed_bytes, *.free_bytes)
     )]
     #[non_exhaustive]
     SnapshotRefused {

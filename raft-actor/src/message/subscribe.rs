@@ -9,10 +9,10 @@ use raft_core::{LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
+use crate::group::snapshots::file::SnapshotContentReader;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
 use crate::message::ending::SubscriptionControl;
-use crate::snapshots::file::SnapshotContentReader;
 use crate::{CodecError, Position, RaftActor, SubscribeError, UpdateBatch};
 
 /// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,

@@ -12,7 +12,7 @@ use raft_net::{PeerStats, TlsStats};
 use super::registry::{Counter, Gauge, Histogram, Registry};
 use super::table::{NodeSeries, PeerSeries};
 use crate::FailureTolerance;
-use crate::space::Space;
+use crate::group::space::Space;
 
 /// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]

@@ -15,9 +15,9 @@ use raft_storage::offline::FileKind;
 
 use super::spawn::{PreparedNode, random_cluster_id};
 use crate::config::wording::SettingSyntax;
+use crate::group::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::ledger::Ledger;
 use crate::machine::stack::DropOnLargeStack;
-use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
 
 pub(crate) const FIRST_ENTRY: LogId = LogId {

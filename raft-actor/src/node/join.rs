@@ -18,11 +18,11 @@ use tokio::time::timeout;
 use self::request::{JoinAttempt, JoinListener, answer_inquiry};
 use crate::config::step::Step;
 use crate::error::join::ANSWER_ABOUT_TO_LEAD;
-use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
-use crate::machine::{BytesStateMachine, Machine};
-use crate::membership::joining::message::{
+use crate::group::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
 };
+use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
+use crate::machine::{BytesStateMachine, Machine};
 use crate::node::spawn::PreparedNode;
 use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
 

@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep};
 use super::join::request::{JoinAttempt, JoinListener, NextStep, RETRY_PAUSE, answer_inquiry};
 use super::join::{prepare_node, record_admission};
 use super::spawn::PreparedNode;
-use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
-use crate::machine::Machine;
-use crate::membership::joining::list_start::{ListStart, StartDecision};
-use crate::membership::joining::message::{
+use crate::group::membership::joining::list_start::{ListStart, StartDecision};
+use crate::group::membership::joining::message::{
     InquiryAnswer, InquiryRequest, MAX_ADDRESSES, check_cluster_name,
 };
+use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
+use crate::machine::Machine;
 use crate::{Config, JoinError, RaftActor, StartError};
 
 /// How often a node repeats in its log for which nodes it waits.

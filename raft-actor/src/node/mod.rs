@@ -5,7 +5,7 @@
 //! - Each handler turns a message into an [`Event`], and never waits.
 //! - A flood of requests does not delay the timers. The mailbox contains only reads, whose number is limited, and
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
-//!   [`ProposalQueue`](crate::proposals::queue::ProposalQueue).
+//!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
 
 pub(crate) mod first_state;
 mod join;
@@ -24,17 +24,17 @@ use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 use crate::config::TICK;
 use crate::delivery::{ComponentFailed, FromDelivery, ReadJob};
 use crate::group::event::Event;
+use crate::group::membership::leaving::LeaveResult;
+use crate::group::proposals::queue::ProposalsQueued;
+use crate::group::report::exchange::ReportCaller;
+use crate::group::view::Now;
 use crate::group::{Group, StopResult};
-use crate::membership::leaving::LeaveResult;
 use crate::message::StopNodeActors;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::node::parts::actor_died_error;
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::StorageProgress;
-use crate::proposals::queue::ProposalsQueued;
-use crate::report::exchange::ReportCaller;
-use crate::view::Now;
 use crate::{
     AdvertiseUrl, AllowUpgrade, ClusterReport, Compare, CompareError, Comparison, GetReport,
     GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, Shutdown, SnapshotError,

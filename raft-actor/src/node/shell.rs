@@ -18,23 +18,23 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use crate::RaftActor;
-use crate::damage::is_unreadable;
-use crate::damage::watch::WatchedStore;
+use crate::group::damage::is_unreadable;
+use crate::group::damage::watch::WatchedStore;
 use crate::group::event::Event;
-use crate::group::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
-use crate::ledger::ApplyProgress;
-use crate::machine::call_catching_panic;
-use crate::membership::joining::{
+use crate::group::membership::joining::{
     InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
+use crate::group::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
+use crate::group::proposals::OwnSessionReply;
+use crate::group::snapshots::file::{CapturedState, OutgoingSnapshot};
+use crate::group::view::link::send_frame;
+use crate::group::view::{SendFailure, Urgency};
+use crate::ledger::ApplyProgress;
+use crate::machine::call_catching_panic;
 use crate::node::Node;
 use crate::node::join::{LOOKUP_TIMEOUT, ask_for_nodes, resolve_addresses};
 use crate::node::parts::Components;
 use crate::node::write_report::WriteReport;
-use crate::proposals::OwnSessionReply;
-use crate::snapshots::file::{CapturedState, OutgoingSnapshot};
-use crate::view::link::send_frame;
-use crate::view::{SendFailure, Urgency};
 
 /// How long a leader tries to reach a node that wants to join, after the lookup of its name.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(2);

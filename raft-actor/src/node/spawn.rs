@@ -16,9 +16,14 @@ use tokio::sync::watch;
 use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::config::{StartMode, Store};
-use crate::damage::watch::WatchedStore;
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
+use crate::group::damage::watch::WatchedStore;
+use crate::group::reads::ReadLimiter;
+use crate::group::report::resources::CountingReceiver;
+use crate::group::snapshots::sizes::LogSizes;
 use crate::group::start::{RecoveredGroup, RecoveredNode, recover_replica};
+use crate::group::view::Now;
+use crate::group::view::members::add_configured_addresses;
 use crate::machine::{BytesStateMachine, Machine};
 use crate::node::Node;
 use crate::node::join::{join_cluster, start_as_first_node};
@@ -26,11 +31,6 @@ use crate::node::list_start::start_from_list;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::WriteReport;
-use crate::reads::ReadLimiter;
-use crate::report::resources::CountingReceiver;
-use crate::snapshots::sizes::LogSizes;
-use crate::view::Now;
-use crate::view::members::add_configured_addresses;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
 impl RaftActor {

@@ -13,8 +13,8 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::Node;
 use crate::group::event::Event;
-use crate::membership::joining::list_start::{ListStart, StartDecision};
-use crate::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
+use crate::group::membership::joining::list_start::{ListStart, StartDecision};
+use crate::group::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
 use crate::{Config, NodeFailure, StartError};
 
 /// A pending check in which the leader tests whether it can connect to a node that wants to join.

@@ -38,16 +38,16 @@ use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
 use crate::group::event::Event;
 use crate::group::observer::PublishedState;
+use crate::group::proposals::queue::ProposalQueue;
+use crate::group::reads::ReadLimiter;
+use crate::group::serving::LeaderState;
+use crate::group::snapshots::file::{self, SnapshotKind};
 use crate::group::start::RecoveredGroup;
+use crate::group::view::Lifecycle;
+use crate::group::view::Now;
+use crate::group::view::members::add_configured_addresses;
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
-use crate::proposals::queue::ProposalQueue;
-use crate::reads::ReadLimiter;
-use crate::serving::LeaderState;
-use crate::snapshots::file::{self, SnapshotKind};
-use crate::view::Lifecycle;
-use crate::view::Now;
-use crate::view::members::add_configured_addresses;
 use crate::{
     BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
     MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,

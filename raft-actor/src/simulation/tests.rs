@@ -4,8 +4,8 @@ use std::io;
 
 use super::*;
 use crate::group::ports::{AfterMetadataWrite, Ports, Task};
-use crate::view::Peer;
-use crate::view::tests::{VOTERS, View};
+use crate::group::view::Peer;
+use crate::group::view::tests::{VOTERS, View};
 use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};
 
 struct EmptyMachine;

@@ -8,11 +8,11 @@ use raft_storage::{DurableWrites, StorageError, WriteResult};
 
 use crate::NodeFailure;
 use crate::group::event::Event;
+use crate::group::membership::joining::InquiryRequest;
 use crate::group::ports::Task;
-use crate::membership::joining::InquiryRequest;
+use crate::group::snapshots::file::OutgoingSnapshot;
+use crate::group::view::Now;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
-use crate::snapshots::file::OutgoingSnapshot;
-use crate::view::Now;
 
 impl Node {
     pub(crate) fn run_work_at(&mut self, work: Work, now: Now) {

@@ -13,7 +13,7 @@ use raft_core::Term;
 use tokio::sync::watch;
 
 use super::Raft;
-use crate::serving::LeaderState;
+use crate::group::serving::LeaderState;
 use crate::{NodeFailure, RaftActor};
 
 impl Raft {

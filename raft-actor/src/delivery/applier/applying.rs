@@ -7,17 +7,17 @@ use std::time::Instant;
 use raft_core::{Entry, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::damage::is_unreadable;
 use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
     SLOW_TIME_SLICE,
 };
 use crate::delivery::message::FromDelivery;
 use crate::delivery::replica::{Batch, Replica};
+use crate::group::damage::is_unreadable;
+use crate::group::proposals::Settled;
+use crate::group::snapshots::file;
 use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::stack;
-use crate::proposals::Settled;
-use crate::snapshots::file;
 use crate::{NodeFailure, UnknownCause};
 
 /// The applied entries, each with the outcome for its proposer.
@@ -197,7 +197,7 @@ impl<P: ApplierPorts> Applier<P> {
             if has_callers {
                 settled.push((entry.id, settlement));
             }
-            self.is_at_marker = crate::compare::is_marker(entry);
+            self.is_at_marker = crate::group::compare::is_marker(entry);
             if self.is_at_marker || entry.id.index <= replica.notes.failed_batch {
                 break;
             }

@@ -9,10 +9,10 @@ use raft_net::Frame;
 
 use super::{Applier, ApplierPorts};
 use crate::NodeFailure;
-use crate::compare::Notes;
-use crate::compare::set_aside::{SavedState, SetAside, SetAsideError};
 use crate::delivery::message::FromDelivery;
 use crate::delivery::replica::Replica;
+use crate::group::compare::Notes;
+use crate::group::compare::set_aside::{SavedState, SetAside, SetAsideError};
 use crate::machine::disk::damage::Damage;
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.

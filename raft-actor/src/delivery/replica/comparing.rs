@@ -1,4 +1,4 @@
-//! What [comparisons](crate::compare) and rebuilds need from the state machine.
+//! What [comparisons](crate::group::compare) and rebuilds need from the state machine.
 
 use std::io;
 
@@ -6,9 +6,9 @@ use raft_core::LogId;
 use raft_storage::Snapshots;
 
 use super::{Replica, Stall};
-use crate::compare::PinnedState;
+use crate::group::compare::PinnedState;
+use crate::group::snapshots::file;
 use crate::machine::stack::{DropOnLargeStack, with_large_stack};
-use crate::snapshots::file;
 
 impl Replica {
     /// Pins the state for its fingerprint.

@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::Replica;
+use crate::group::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::disk::copy_file;
 use crate::machine::disk::damage::{Damage, damaged_database};
 use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{Machine, call_catching_panic, codec};
-use crate::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::{ApplyError, Fatal, NodeFailure, Record, SnapshotCheck, SnapshotWriter};
 
 /// The first byte of a record. A [`BatchRecord`] follows, as MessagePack.

@@ -8,9 +8,9 @@ use raft_storage::{LogReader, OpenedStore};
 
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
+use crate::group::snapshots::file;
 use crate::ledger::Ledger;
 use crate::machine::stack;
-use crate::snapshots::file;
 
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
     store.recovered.log_start.index == LogIndex::ZERO

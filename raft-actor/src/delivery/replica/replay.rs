@@ -16,9 +16,9 @@ use super::journal::{Batch, BatchRecord, read_records};
 use super::rebuild::{can_replace_damaged_snapshot, has_whole_log};
 use super::{RecoverError, Replica, Stall};
 use crate::Fatal;
+use crate::group::snapshots::file::{self, SnapshotKind};
 use crate::ledger::{EntryOutcome, Ledger};
 use crate::machine::disk::hook::DiskHook;
-use crate::snapshots::file::{self, SnapshotKind};
 
 /// The maximum number of bytes to read from the log at a time.
 pub(super) const MAX_READ_BYTES: usize = 1 << 20;

@@ -8,9 +8,9 @@ use actix::MailboxError;
 use tokio::time::sleep;
 
 use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
-use crate::damage::READ_RETRY_DELAY;
+use crate::group::damage::READ_RETRY_DELAY;
+use crate::group::snapshots::file::{self, SnapshotKind};
 use crate::message::Destination;
-use crate::snapshots::file::{self, SnapshotKind};
 use crate::{Compacted, SnapshotReader, SubscriptionEnd, UpdateBatch};
 
 impl Subscription {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::resolve_addresses;
 use crate::config::step::{Step, StepHook};
 use crate::error::join::{ANSWER_JOINING, LEADER_AT_PREFIX, NO_LEADER_ADVICE, all_wait_to_join};
-use crate::membership::joining::message::{
+use crate::group::membership::joining::message::{
     self, InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome, check_cluster_name,
     decode_incarnation as incarnation_of, unknown_request_refusal,
 };

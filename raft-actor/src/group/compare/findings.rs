@@ -1,0 +1,212 @@
+//! What a node does when fingerprints or responses differ, and when they agree again.
+//!
+//! Invariants:
+//! - A difference stays noted until a comparison no longer finds it, or an operator has decided it.
+//! - An outvoted node keeps applying entries and keeps its whole log, so its state is still there to be trusted. It
+//!   serves again when a majority has the same responses.
+
+use std::time::{Duration, Instant};
+
+use raft_core::LogIndex;
+use raft_storage::notes::{COPY, MINORITY, OUTVOTED, REBUILD, TIE};
+
+use super::{ComparedMember, Comparison, Verdict};
+use crate::group::Group;
+use crate::group::ports::{Ports, ToDelivery};
+use crate::group::serving::successor::Reason;
+use crate::{HealthWarning, HistoryKind};
+
+/// The minimum time between two transfers of the leadership. An older release returns the leadership at once to a node
+/// with a higher priority.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
+/// An outvoted node logs the growth of its log at this size, and again each time the growth has doubled.
+const FIRST_LOGGED_GROWTH_BYTES: u64 = 1 << 20;
+
+pub(super) struct Findings {
+    /// The last entry at which this process has seen the replicas agree.
+    agreed: LogIndex,
+    /// When the current difference was found, or when this process started.
+    pub(super) differs_since: Instant,
+    next_handover_at: Instant,
+    next_logged_growth_bytes: u64,
+}
+
+impl Findings {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            agreed: LogIndex::ZERO,
+            differs_since: now,
+            next_handover_at: now,
+            next_logged_growth_bytes: FIRST_LOGGED_GROWTH_BYTES,
+        }
+    }
+}
+
+impl<P: Ports> Group<P> {
+    pub(crate) fn comparison_warning(&self) -> Option<HealthWarning> {
+        let notes = self.comparer.notes();
+        let outvoted = notes.outvoted_at.map(|index| HealthWarning::Outvoted {
+            index,
+            is_rebuilding: notes.is_rebuilding && self.comparer.rebuild.is_active(),
+            log_bytes: self.log_growth_bytes(),
+        });
+        outvoted.or(notes.differs_at.map(|index| HealthWarning::ReplicasDiffer {
+            agreed: self.comparer.findings.agreed,
+            index,
+            is_in_minority: notes.is_in_minority,
+        }))
+    }
+
+    /// Acts on the verdict for the newest marker. A late result or a membership change can still change that verdict.
+    pub(super) fn conclude_comparison(&mut self) {
+        if let Some(found) = self.new_verdict() {
+            if self.counts_here(&found) {
+                self.record_verdict(&found);
+            }
+            self.comparer.last = Some(found);
+        }
+    }
+
+    /// Returns the result for the newest marker, unless this node has already acted on the same result.
+    fn new_verdict(&self) -> Option<Comparison> {
+        let (index, configuration) = (
+            self.comparer.marker.0,
+            self.view.life.running()?.configuration(),
+        );
+        if index == LogIndex::ZERO || !configuration.contains(self.view.id) {
+            return None;
+        }
+        let found = Comparison::of(index, configuration, |id| self.replica_status(id));
+        // A member forgets its result when it restarts, which must not change the verdict.
+        let has_lost = |old: &ComparedMember| {
+            let mut members = found.members.iter();
+            members.any(|it| it.id == old.id && it.missing.is_some())
+        };
+        let is_known = self.comparer.last.as_ref().is_some_and(|last| {
+            let is_same = last.compared().eq(found.compared()) && last.verdict == found.verdict;
+            last.index == index && (is_same || last.compared().any(has_lost))
+        });
+        (!is_known).then_some(found)
+    }
+
+    /// Whether a result is about this node's current state, and no operator has overruled it.
+    fn counts_here(&self, found: &Comparison) -> bool {
+        let decided_at = self.comparer.requests.decided_at;
+        found.member(self.view.id).is_some()
+            && (found.index > decided_at
+                || found.index == decided_at && found.verdict == Verdict::Equal)
+    }
+
+    fn record_verdict(&mut self, found: &Comparison) {
+        let (index, parts) = (found.index, found.describe_parts());
+        match found.verdict {
+            Verdict::Equal => {
+                tracing::info!(%index, "the replicas are equal");
+                self.comparer.findings.agreed = index;
+                self.end_decision();
+                self.ports.deliver(ToDelivery::Agreed(index));
+                self.comparer.agreement_gauge.set_to_current_time();
+                self.set_note(COPY, None);
+                self.clear_difference();
+            }
+            Verdict::Incomplete => {
+                tracing::info!(%index, "no replica differs, but not all voters were compared");
+                // Outvoted nodes have a warning of their own. They may also wait for a snapshot, which a leader does
+                // not send while it knows of a difference.
+                let votes = |id| {
+                    self.view
+                        .raft()
+                        .is_some_and(|it| it.configuration().votes(id))
+                };
+                let mut missing = found.members.iter().filter(|it| it.missing.is_some());
+                if missing.all(|it| self.is_outvoted(it.id) || !votes(it.id)) {
+                    self.clear_difference();
+                }
+            }
+            Verdict::MinorityDiffers => {
+                let minority = found.compared().filter(|it| it.is_in_minority);
+                let minority = Vec::from_iter(minority.map(|it| it.id.0));
+                tracing::error!(%index, ?minority, "a minority of the replicas differs in {parts}: replace no node, and run `raftctl compare`");
+                self.note_difference(index);
+                let own = found.member(self.view.id);
+                self.set_note(MINORITY, own.filter(|it| it.is_in_minority).map(|_| index));
+            }
+            Verdict::Tie => {
+                tracing::error!(%index, "the replicas differ in {parts}, and no majority agrees: replace no node, and run `raftctl compare`");
+                self.note_difference(index);
+            }
+        }
+    }
+
+    /// Notes a difference at `index`, which this node must have applied.
+    pub(super) fn note_difference(&mut self, index: LogIndex) {
+        let before = self.comparer.note(TIE);
+        if before.is_none() {
+            self.comparer.findings.differs_since = self.view.now.instant;
+        }
+        self.set_note(TIE, before.max(Some(index)));
+    }
+
+    /// Forgets the difference, unless this node is outvoted: a restart must still bring back the state that differed.
+    pub(super) fn clear_difference(&mut self) {
+        if self.comparer.note(OUTVOTED).is_none() {
+            self.set_note(MINORITY, None);
+            self.set_note(TIE, None);
+        }
+    }
+
+    /// Notes that the responses differ between the entries `agreed` and `index`, and that no majority agrees.
+    pub(crate) fn on_responses_tied(&mut self, agreed: LogIndex, index: LogIndex) {
+        if self.incoming_snapshots.has_machine && index > self.comparer.requests.decided_at {
+            let findings = &mut self.comparer.findings;
+            findings.agreed = findings.agreed.max(agreed);
+            self.note_difference(index);
+        }
+    }
+
+    /// Takes this node out of service, because its state differs at `index`, which it must have applied.
+    pub(crate) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
+        if self.incoming_snapshots.has_machine && self.comparer.note(OUTVOTED).is_none() {
+            tracing::error!(%index, "this node no longer serves, because {why}");
+            self.record(HistoryKind::Outvoted, self.view.id, why, None);
+            // An older release does not delete this note when it finishes a rebuild.
+            self.set_note(REBUILD, None);
+            self.note_difference(index);
+            self.set_note(OUTVOTED, Some(index));
+        }
+    }
+
+    /// Lets an outvoted node serve again, unless an operator has decided in the meantime that its state is wrong.
+    pub(crate) fn on_responses_agree(&mut self, index: LogIndex) {
+        let notes = self.comparer.notes();
+        if notes.outvoted_at.is_some_and(|at| at <= index) && !notes.is_rebuilding {
+            tracing::warn!(%index, "this node serves again, because a majority has the same responses");
+            self.set_note(OUTVOTED, None);
+        }
+    }
+
+    /// A leader in the minority would give its state to every node that needs a snapshot.
+    pub(super) fn hand_over_if_in_minority(&mut self) {
+        let now = self.view.now.instant;
+        if self.comparer.own.is_in_minority
+            && now >= self.comparer.findings.next_handover_at
+            && self.hand_over(Reason::InMinority)
+        {
+            self.comparer.findings.next_handover_at = now + HANDOVER_INTERVAL;
+        }
+    }
+
+    fn log_growth_bytes(&self) -> u64 {
+        self.snapshots.growth_bytes(self.backlog.applied_bytes())
+    }
+
+    pub(super) fn log_growth_while_outvoted(&mut self) {
+        let bytes = self.log_growth_bytes();
+        if let Some(warning @ HealthWarning::Outvoted { .. }) = self.comparison_warning()
+            && bytes >= self.comparer.findings.next_logged_growth_bytes
+        {
+            self.comparer.findings.next_logged_growth_bytes = bytes.saturating_mul(2);
+            tracing::warn!("{warning}");
+        }
+    }
+}

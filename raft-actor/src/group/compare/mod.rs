@@ -1,0 +1,218 @@
+//! Compares the states of the replicas.
+//!
+//! The leader appends a *marker*, an entry without effect. Each node pins its state at that entry, hashes it on another
+//! thread, and sends the fingerprint to all peers ([`status`]). Every node then reaches the same [`verdict`], and keeps
+//! it as a [finding](findings). An operator can [trust](request) one node, and the others then [rebuild] their states.
+//!
+//! Invariants:
+//! - A majority can be wrong, so no node discards its state on its own judgement.
+//! - A fingerprint that differs or fails only causes a warning. Only different [responses](crate::delivery::digests)
+//!   and an operator's decision take a node out of service. Such a node is *outvoted*.
+//! - A node whose state came from another node's snapshot is a *copy* until all voters agree. A copy has no vote in
+//!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
+
+mod findings;
+mod markers;
+mod notes;
+mod rebuild;
+mod request;
+pub(crate) mod set_aside;
+mod status;
+#[cfg(all(test, feature = "simulation"))]
+mod tests;
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raft_core::{LogId, LogIndex};
+use raft_storage::notes::{COPY, FAILED_BATCH};
+
+pub(crate) use self::markers::is_marker;
+pub(crate) use self::notes::Notes;
+pub(crate) use self::request::CompareReply;
+pub use self::request::{Compare, CompareError};
+pub(crate) use self::status::ReplicaStatus;
+pub use self::verdict::{ComparedMember, Comparison, Verdict};
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::group::report::summary::clean_text;
+use crate::machine::fingerprint::Parts;
+use crate::machine::stack::DropOnLargeStack;
+use crate::metrics::{Gauge, Registry};
+use crate::{FingerprintWriter, PartHash};
+
+/// The name of the fingerprint's part that holds the ledger's digest.
+const RESPONSES: &str = "(responses)";
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a node repeats its status to its peers. This is also the shortest time between two comparisons, so that
+/// every node sees all results of one comparison before the next comparison replaces them.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state at a marker.
+pub(crate) struct PinnedState {
+    pub(crate) index: LogIndex,
+    pub(crate) log_time_ms: u64,
+    pub(crate) digest: u128,
+    /// The function that hashes the state. The wrapper holds `None` if the state machine has no fingerprints.
+    pub(crate) writer: Result<DropOnLargeStack<FingerprintWriter>, String>,
+}
+
+/// A node's part in comparisons. See the [module documentation](self).
+pub(crate) struct Comparer {
+    notes: BTreeMap<String, LogIndex>,
+    has_fingerprints: bool,
+    /// The markers up to this index are from before this node's current state.
+    ignored_through: LogIndex,
+    own: ReplicaStatus,
+    /// The status that the peers have received last, and when.
+    sent: (ReplicaStatus, Instant),
+    /// The digest for the fingerprint that is being computed. Dropping the `Arc` cancels the work.
+    hashing: Option<(u128, Arc<()>)>,
+    /// The newest marker that this node knows, and when this node learned of it.
+    marker: (LogIndex, Instant),
+    /// The log time of the last marker, or of the state with which this process has started.
+    marker_time_ms: u64,
+    /// The last marker that this node has appended.
+    written: Option<LogId>,
+    /// When a comparison was last seen running.
+    busy_at: Option<Instant>,
+    updated_at: Instant,
+    /// The last finished comparison.
+    pub(crate) last: Option<Comparison>,
+    findings: findings::Findings,
+    requests: request::Requests,
+    rebuild: rebuild::Rebuild,
+    outvoted_gauge: Gauge,
+    agreement_gauge: Gauge,
+}
+
+impl Comparer {
+    pub(crate) fn new<L>(
+        view: &crate::group::view::GroupView<L>,
+        notes: BTreeMap<String, LogIndex>,
+        has_fingerprints: bool,
+        metrics: &Registry,
+    ) -> Self {
+        let (now, is_scheduled) = (
+            view.now.instant,
+            has_fingerprints && view.config.compare_every.is_some(),
+        );
+        let agreement_gauge = metrics.gauge("raft_last_agreement_timestamp_seconds", &[]);
+        agreement_gauge.set(if is_scheduled { 0.0 } else { -1.0 });
+        Self {
+            notes,
+            has_fingerprints,
+            ignored_through: LogIndex::ZERO,
+            own: ReplicaStatus::default(),
+            sent: (ReplicaStatus::default(), now),
+            hashing: None,
+            marker: (LogIndex::ZERO, now),
+            marker_time_ms: view.serving.progress.log_time_ms,
+            written: None,
+            busy_at: None,
+            updated_at: now,
+            last: None,
+            findings: findings::Findings::new(now),
+            requests: request::Requests::default(),
+            rebuild: rebuild::Rebuild::default(),
+            outvoted_gauge: metrics.gauge("raft_outvoted", &[]),
+            agreement_gauge,
+        }
+    }
+
+    fn record_marker(&mut self, index: LogIndex, now: Instant) {
+        if index > self.marker.0 {
+            self.own.newest_marker = index;
+            (self.marker, self.busy_at) = ((index, now), Some(now));
+        }
+    }
+
+    /// Records the log time of a marker that this node has applied.
+    pub(crate) fn record_marker_time(&mut self, log_time_ms: u64) {
+        self.marker_time_ms = self.marker_time_ms.max(log_time_ms);
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Starts to hash the state at a marker, and cancels the work for an earlier one.
+    pub(crate) fn on_state_pinned(&mut self, pinned: PinnedState) {
+        let (comparer, index) = (&mut self.comparer, pinned.index);
+        comparer.record_marker_time(pinned.log_time_ms);
+        if index <= comparer.ignored_through {
+            return;
+        }
+        comparer.record_marker(index, self.view.now.instant);
+        comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
+        comparer.own.is_copy = comparer.note(COPY).is_some();
+        comparer.own.version = comparer
+            .has_fingerprints
+            .then_some(self.ports.applied().supported.machine);
+        (comparer.own.marker, comparer.own.parts) = (index, None);
+        let requester = Arc::downgrade(&comparer.hashing.insert((pinned.digest, Arc::default())).1);
+        let bytes_per_second = self.view.config.max_snapshot_bytes_per_second;
+        match pinned.writer.map(|mut it| it.0.take()) {
+            Ok(Some(writer)) => self.ports.start(Task::Fingerprint {
+                index,
+                writer,
+                bytes_per_second,
+                requester,
+            }),
+            other => self.on_fingerprint(index, other.map(|_| Parts::new())),
+        }
+    }
+
+    pub(crate) fn on_fingerprint(&mut self, index: LogIndex, mut parts: Result<Parts, String>) {
+        let comparer = &mut self.comparer;
+        let Some((hash, _)) = comparer.hashing.take_if(|_| comparer.own.marker == index) else {
+            return;
+        };
+        match &mut parts {
+            Ok(parts) => drop(parts.insert(RESPONSES.to_owned(), PartHash { rows: 1, hash })),
+            Err(why) => {
+                tracing::warn!(%index, "cannot compare this node's state with the other replicas: {why}");
+                *why = clean_text(&format!("its fingerprint has failed: {why}"));
+            }
+        }
+        comparer.own.parts = Some(parts);
+    }
+
+    /// Cancels the fingerprint and answers the callers, because the node is stopping.
+    pub(crate) fn cancel_comparison(&mut self) {
+        (self.comparer.hashing, self.comparer.requests) = Default::default();
+    }
+
+    /// Advances comparisons and rebuilds. Called on every tick.
+    pub(crate) fn compare_replicas(&mut self) {
+        let now = self.view.now.instant;
+        if !self.incoming_snapshots.has_machine || now < self.comparer.updated_at + UPDATE_INTERVAL
+        {
+            return;
+        }
+        self.comparer.updated_at = now;
+        if self
+            .comparer
+            .note(FAILED_BATCH)
+            .is_some_and(|last| last <= self.ports.applied().index)
+        {
+            self.set_note(FAILED_BATCH, None);
+        }
+        self.update_own_status();
+        if self.is_comparing() {
+            self.comparer.busy_at = Some(now);
+        } else {
+            self.conclude_comparison();
+        }
+        self.answer_compare_requests();
+        if self.view.life.running().is_some() {
+            self.comparer.own.wants_marker_after = self.wanted_marker();
+            self.write_due_marker();
+            self.hand_over_if_in_minority();
+            self.log_growth_while_outvoted();
+            self.continue_rebuild();
+            self.serve_rebuilds();
+            self.send_replica_status();
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Replaces a disputed state with a snapshot from the leader.
+//!
+//! That happens in two cases: an operator has trusted another node, or a node that still serves is so far behind that it
+//! needs a snapshot. In a *rebuild*, the first case, the node keeps its id, its vote and its log. It asks for a snapshot,
+//! records that snapshot as if it had taken it, and restores it.
+//!
+//! Invariants:
+//! - An outvoted node accepts no snapshot without an operator's decision.
+//! - Nothing is replaced before the state is durably [set aside](super::set_aside), and the state machine has shown that
+//!   it can restore the snapshot.
+//! - A leader whose own state is in doubt sends no snapshot for a rebuild.
+//! - After a crash before the snapshot is recorded, the rebuild begins again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
+use raft_net::SnapshotArrived;
+use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
+
+use super::set_aside::{SetAside, SetAsideError};
+use crate::delivery::Apply;
+use crate::group::Group;
+use crate::group::ports::{Ports, ToDelivery};
+use crate::group::view::Lifecycle;
+use crate::message::reply::Reply;
+
+/// How long a leader waits before it sends a snapshot again.
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+/// After a snapshot could not be used, a node refuses snapshots for a while, because each attempt writes the whole state.
+/// The pause begins at [`RETRY_DELAY`], and doubles up to this limit.
+const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Default)]
+pub(super) struct Rebuild {
+    stage: Stage,
+    /// The last entry that the applier has reported as applied.
+    applied: LogIndex,
+    /// Set after a failed attempt: when the node accepts a snapshot again.
+    retry_at: Option<Instant>,
+    /// The pause after the last attempt, or zero if that attempt has succeeded.
+    pause: Duration,
+    /// When this leader may next send a snapshot to each outvoted peer.
+    pub(super) next_transfers: BTreeMap<NodeId, Instant>,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// The applier tries the snapshot, and sets the state aside. The sender waits for the reply.
+    Preparing(SnapshotArrived, Reply<bool>),
+    Recording(SnapshotMeta),
+}
+
+impl Rebuild {
+    /// Whether the last attempt, if there was one, has succeeded.
+    pub(super) fn is_active(&self) -> bool {
+        self.retry_at.is_none()
+    }
+
+    pub(super) fn retry_now(&mut self) {
+        (self.retry_at, self.pause) = Default::default();
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Whether this node's state may be the only one of its kind, so that a snapshot must not simply replace it.
+    pub(crate) fn is_state_disputed(&self) -> bool {
+        self.comparer.note(TIE).is_some() || self.view.serving.is_outvoted
+    }
+
+    /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
+    pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
+        let (notes, rebuild) = (self.comparer.notes(), &self.comparer.rebuild);
+        if notes.outvoted_at.is_some() && !notes.is_rebuilding {
+            Some(
+                "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",
+            )
+        } else if !matches!(rebuild.stage, Stage::Idle) {
+            Some("the receiving node is busy with an earlier snapshot")
+        } else if rebuild.retry_at > Some(self.view.now.instant) {
+            Some("the receiving node could not use the last snapshot, and its log says why")
+        } else {
+            None
+        }
+    }
+
+    /// Whether the applier works with the received snapshot that ends at `last`.
+    pub(crate) fn is_preparing_for(&self, last: LogId) -> bool {
+        matches!(&self.comparer.rebuild.stage, Stage::Preparing(it, _) if it.message.snapshot.last == last)
+    }
+
+    /// Whether this node has accepted the snapshot for its rebuild.
+    pub(super) fn has_rebuild_snapshot(&self) -> bool {
+        let copied_at = self.comparer.note(COPY);
+        self.comparer.notes().is_rebuilding
+            && copied_at > self.comparer.note(REBUILD)
+            && copied_at.is_some_and(|index| !self.snapshots.is_older_than(index))
+    }
+
+    /// Returns the index after which a snapshot for a rebuild must end. The node accepts that snapshot even if it has
+    /// already committed the snapshot's entries.
+    pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
+        let is_wanted = self.view.serving.is_outvoted
+            && self.comparer.notes().is_rebuilding
+            && !self.has_rebuild_snapshot();
+        let decided = self.comparer.note(REBUILD).filter(|_| is_wanted)?;
+        Some(decided.max(self.comparer.rebuild.applied))
+    }
+
+    /// Has the applier prepare for a snapshot that would replace a disputed state.
+    pub(crate) fn prepare_for_snapshot(&mut self, arrived: SnapshotArrived, reply: Reply<bool>) {
+        self.ports.deliver(ToDelivery::SetAside(SetAside {
+            data_dir: self.view.config.data_folder().map(Into::into),
+            snapshot: arrived.message.snapshot.last,
+            is_damaged: self.is_database_damaged(),
+        }));
+        self.comparer.rebuild.stage = Stage::Preparing(arrived, reply);
+    }
+
+    pub(crate) fn on_state_set_aside(&mut self, result: Result<(), SetAsideError>) {
+        let is_rebuilding = self.comparer.notes().is_rebuilding;
+        let rebuild = &mut self.comparer.rebuild;
+        let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
+            return;
+        };
+        let pause = (2 * rebuild.pause).clamp(RETRY_DELAY, MAX_FAILURE_PAUSE);
+        rebuild.retry_now();
+        match result {
+            Ok(()) => return self.install_snapshot(arrived, reply),
+            Err(SetAsideError::Outdated(applied)) => rebuild.applied = applied,
+            Err(error @ SetAsideError::Restore(_)) if is_rebuilding => {
+                tracing::error!("gave up the rebuild: {error}. Then trust the node again");
+                self.set_note(REBUILD, None);
+            }
+            Err(error) => {
+                tracing::error!("trying again after {pause:?}: {error}");
+                (rebuild.retry_at, rebuild.pause) = (Some(self.view.now.instant + pause), pause);
+            }
+        }
+        self.remove_if_unused(arrived.message.snapshot.last);
+        reply.send(false);
+    }
+
+    /// Records a received snapshot without replacing the log. Does so only if this node waits for a snapshot to rebuild
+    /// its state, and has committed the snapshot's entries.
+    pub(crate) fn record_snapshot_for_rebuild(&mut self, last: LogId) -> bool {
+        let is_wanted = self
+            .wanted_snapshot()
+            .is_some_and(|after| last.index > after);
+        let meta = self
+            .view
+            .life
+            .running()
+            .and_then(|raft| raft.snapshot_at(last.index));
+        let Some(meta) = meta.filter(|meta| is_wanted && meta.last == last) else {
+            return false;
+        };
+        // The snapshot's ledger may have forgotten which earlier commands were duplicates, so subscribers must not
+        // receive those entries from this node's log.
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(0, 0);
+        }
+        self.step(Input::SnapshotTaken(meta.clone()));
+        self.comparer.rebuild.stage = Stage::Recording(meta);
+        true
+    }
+
+    /// Called when a peer's snapshot is about to replace this node's state.
+    pub(crate) fn become_copy(&mut self, last: LogIndex) {
+        let is_copy = self.comparer.has_fingerprints || self.is_state_disputed();
+        let comparer = &mut self.comparer;
+        (comparer.own.marker, comparer.own.parts) = Default::default();
+        (comparer.ignored_through, comparer.hashing) = (last, None);
+        if comparer.notes().is_rebuilding {
+            // A node that is far behind also accepts a snapshot from before the decision.
+            self.set_note(REBUILD, Some(last.prev()));
+        }
+        if is_copy {
+            self.set_note(COPY, Some(last));
+        }
+    }
+
+    pub(super) fn continue_rebuild(&mut self) {
+        // A database must never be ahead of the snapshot that the log records.
+        if let Stage::Recording(meta) = &self.comparer.rebuild.stage
+            && !self.snapshots.has_pending_write()
+        {
+            self.outbox.applies.push(Apply::Restore(meta.clone()));
+            self.comparer.rebuild.stage = Stage::Idle;
+        }
+        let applied = self.ports.applied().index;
+        if self.has_rebuild_snapshot() && self.comparer.note(COPY) <= Some(applied) {
+            tracing::warn!("this node has rebuilt its state from the leader's snapshot");
+            self.end_outvoting();
+        }
+        self.comparer.rebuild.applied = self.comparer.rebuild.applied.max(applied);
+        self.comparer.own.wants_snapshot_after = self.wanted_snapshot();
+    }
+
+    /// Returns this node to service with the state that it has now.
+    pub(super) fn end_outvoting(&mut self) {
+        self.set_note(OUTVOTED, None);
+        self.set_note(REBUILD, None);
+        self.clear_difference();
+    }
+
+    /// Whether a peer has an older release, and would replace its outvoted state although no operator has decided that.
+    pub(crate) fn rebuilds_on_its_own(&self, id: NodeId) -> bool {
+        self.is_outvoted(id)
+            && !self.keeps_disputed_state(id)
+            && !self.comparer.requests.declared_wrong.contains(&id)
+    }
+
+    /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
+    pub(super) fn serve_rebuilds(&mut self) {
+        let (is_in_doubt, now) = (self.comparer.note(TIE).is_some(), self.view.now.instant);
+        if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
+            return;
+        }
+        let wanted = self
+            .live_statuses()
+            .filter(|(id, _)| !self.rebuilds_on_its_own(*id))
+            .filter_map(|(id, it)| Some((id, it.wants_snapshot_after?.next())));
+        for (to, index) in Vec::from_iter(wanted) {
+            let next_at = self
+                .comparer
+                .rebuild
+                .next_transfers
+                .entry(to)
+                .or_insert(now);
+            if self.snapshots.is_sending_to(to) {
+                *next_at = now + RETRY_DELAY;
+            } else if self.ports.applied().index < index {
+                self.propose_empty_entry();
+            } else if !self.snapshots.is_full_through(index) {
+                self.request_full_snapshot(index, None);
+            } else if *next_at <= now
+                && let Some(raft) = self.view.raft()
+                && let Some(snapshot) = raft.snapshot().cloned()
+            {
+                *next_at = now + RETRY_DELAY;
+                self.send_snapshot(
+                    to,
+                    InstallSnapshot {
+                        term: raft.term(),
+                        snapshot,
+                    },
+                );
+            }
+        }
+    }
+}

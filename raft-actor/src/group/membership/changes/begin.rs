@@ -1,0 +1,244 @@
+//! Begins the first queued membership change or leadership transfer: validates the request, and passes it to Raft.
+
+use std::time::Instant;
+
+use raft_core::membership::{Change, ChangeError, Configuration, MemberChange, apply};
+use raft_core::quorum::majority;
+use raft_core::{Input, NodeId, Raft, Rejection};
+
+use super::{Action, InProgress, change_response};
+use crate::MembershipError;
+use crate::config::step::Step;
+use crate::group::Group;
+use crate::group::membership::requests::Response;
+use crate::group::ports::Ports;
+use crate::group::proposals::Proposed;
+
+/// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later event.
+type BeginResult = Result<bool, MembershipError>;
+
+impl<P: Ports> Group<P> {
+    /// Begins or ends the first request of the queue. Returns `false` if there is none, or if it has to wait.
+    pub(crate) fn begin_first_request(&mut self) -> bool {
+        let (Some(first), Some(raft)) = (self.changes.queue.front(), self.view.raft()) else {
+            return false;
+        };
+        let is_changing = raft.change_is_under_way() || raft.configuration().is_joint();
+        if is_changing || self.changes.in_progress.is_some() || !self.view.leads() {
+            return false;
+        }
+        let (forced, skip_handover) = (
+            matches!(first.action, Action::Change { forced: true, .. }),
+            first.skip_handover,
+        );
+        let result = match &first.action {
+            Action::Transfer { target } => self.begin_transfer(*target, first.queued_at),
+            Action::Change { steps, .. } => validate_steps(steps, raft.configuration())
+                .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
+            Action::Maintenance(steps) => self.begin_change(steps.clone(), forced, skip_handover),
+            Action::Admit(request, certificate) => self
+                .admissions
+                .admission_steps(request, certificate.as_ref(), &self.view, |id| {
+                    self.addresses_of(id)
+                })
+                .and_then(|steps| self.begin_change(steps, forced, skip_handover)),
+        };
+        result.unwrap_or_else(|error| {
+            self.changes.end_first_request(Err(error.into()));
+            true
+        })
+    }
+
+    /// Begins a change. With `skip_handover`, this leader gives up its vote without transferring the leadership first.
+    fn begin_change(
+        &mut self,
+        steps: Vec<MemberChange>,
+        forced: bool,
+        skip_handover: bool,
+    ) -> BeginResult {
+        let (view, change) = (&self.view, Change::Auto(steps));
+        let Some(raft) = view.raft() else {
+            return Ok(false);
+        };
+        let current = raft.configuration();
+        // A learner replaces a voter that is removed, but a new leader does not know yet which learners are up to date.
+        let learners_unknown =
+            !view.knows_peer_health() && current.joining.iter().any(|id| !raft.has_caught_up(*id));
+        let target = match apply(current, &change) {
+            Ok(target) if learners_unknown && target.voters.len() < current.voters.len() => {
+                return Ok(false);
+            }
+            Err(ChangeError::NoVoters) if learners_unknown => return Ok(false),
+            Err(ChangeError::NoVoters) if current.voters.len() == 1 => {
+                if let Some(promotion) = replace_only_voter(raft)? {
+                    self.step(Input::ChangeMembership(promotion));
+                }
+                return Ok(false);
+            }
+            target => target?,
+        };
+        if target == *current {
+            // The configuration does not change, so no log entry is needed. Raft must still record that a learner is to
+            // be promoted.
+            let answer = self.step(Input::ChangeMembership(change));
+            let (Some(Proposed::Appended { .. }), Some(raft)) = (answer, self.view.raft()) else {
+                return Ok(false);
+            };
+            self.changes
+                .end_first_request(Ok(change_response(None, &target, raft)));
+            return Ok(true);
+        }
+        let status = raft.status();
+        let is_healthy = |id| view.unhealthy_reason(id, &status).is_none();
+        if !forced && let Some(error) = healthy_majority_error(current, &target, is_healthy) {
+            if !view.knows_peer_health() {
+                return Ok(false);
+            }
+            tracing::warn!("refused to change the membership to {target}: {error}");
+            return Err(error);
+        }
+        let loses_vote = current.votes(view.id) && !target.voters.contains(&view.id);
+        if loses_vote
+            && !skip_handover
+            && let Some(to) = view.best_successor(raft, |id| target.voters.contains(&id))
+        {
+            return Ok(self.transfer_before_change(to));
+        }
+        let removes = current.members().iter().any(|id| !target.contains(*id));
+        match self.step(Input::ChangeMembership(change)) {
+            Some(Proposed::Appended {
+                first_index, term, ..
+            }) => {
+                if removes {
+                    self.view.config.steps.reach(Step::LeaveAppended);
+                }
+                let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
+                self.changes.in_progress = origin.map(|origin| InProgress::Change {
+                    origin,
+                    first_index,
+                    term,
+                });
+                Ok(true)
+            }
+            Some(Proposed::Rejected(Rejection::Change(error))) => Err(error.into()),
+            // The request has to wait, for example because a transfer is in progress.
+            _ => Ok(false),
+        }
+    }
+
+    /// Transfers the leadership before a change that removes this leader as a voter. Returns `false` if the change must
+    /// wait.
+    fn transfer_before_change(&mut self, to: NodeId) -> bool {
+        tracing::info!(%to, "transferring the leadership to node {to}, because this node will no longer be a voter");
+        let answer = self.step(Input::TransferLeadership { to: Some(to) });
+        match (answer, self.changes.queue.front_mut()) {
+            (None, Some(_)) => self.changes.in_progress = Some(InProgress::TransferBeforeChange),
+            (Some(Proposed::Rejected(Rejection::NoCandidate(_))), Some(first)) => {
+                first.skip_handover = true
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Begins a transfer that was requested at `since`. If the target is still catching up, it gets some time to
+    /// finish.
+    fn begin_transfer(&mut self, to: Option<NodeId>, since: Instant) -> BeginResult {
+        let view = &self.view;
+        let Some(raft) = view.raft() else {
+            return Ok(false);
+        };
+        let voters = &raft.configuration().voters;
+        let may_wait = voters.len() > 1 && view.now.instant < since + view.offline_timeout();
+        let wait_or_fail = |error| if may_wait { Ok(false) } else { Err(error) };
+        let Some(to) = to.or_else(|| view.best_successor(raft, |_| true)) else {
+            return wait_or_fail(MembershipError::NoCandidate);
+        };
+        if to == view.id {
+            self.changes
+                .end_first_request(Ok(Response::Transferred(to)));
+            return Ok(true);
+        }
+        let is_connected = view.peers.get(&to).is_some_and(|peer| peer.connected);
+        if voters.contains(&to) && is_connected && !view.can_serve(to) {
+            return wait_or_fail(MembershipError::NotTransferred { to });
+        }
+        match self.step(Input::TransferLeadership { to: Some(to) }) {
+            None => {
+                let origin = self.changes.queue.pop_front().map(|pending| pending.origin);
+                self.changes.in_progress = origin.map(|origin| InProgress::Transfer { origin });
+                Ok(true)
+            }
+            Some(Proposed::Rejected(Rejection::NoCandidate(_))) => {
+                Err(MembershipError::NoCandidate)
+            }
+            Some(_) => Ok(false),
+        }
+    }
+}
+
+/// Returns an error if the voters change, and less than a majority of those in `target` is healthy.
+pub(crate) fn healthy_majority_error(
+    current: &Configuration,
+    target: &Configuration,
+    is_healthy: impl Fn(NodeId) -> bool,
+) -> Option<MembershipError> {
+    if target.voters == current.voters && target.voters_outgoing == current.voters_outgoing {
+        return None;
+    }
+    for voters in [&target.voters, &target.voters_outgoing] {
+        let voters: Vec<NodeId> = voters.iter().copied().collect();
+        let mut healthy = voters.clone();
+        healthy.retain(|id| is_healthy(*id));
+        if !voters.is_empty() && healthy.len() < majority(voters.len()) {
+            return Some(MembershipError::NoHealthyQuorum { voters, healthy });
+        }
+    }
+    None
+}
+
+/// The change that promotes a learner, so that the only voter can leave. `None` while the learners are catching up.
+fn replace_only_voter(raft: &Raft) -> Result<Option<Change>, MembershipError> {
+    let joining = &raft.configuration().joining;
+    if let Some(id) = joining.iter().copied().find(|id| raft.has_caught_up(*id)) {
+        tracing::info!(peer = %id, "node {id} becomes a voter, because the only voter is about to leave");
+        return Ok(Some(Change::Simple(vec![MemberChange::AddVoter(id)])));
+    }
+    let peers = raft.status().peers;
+    match peers
+        .iter()
+        .any(|peer| peer.active && joining.contains(&peer.id))
+    {
+        true => Ok(None),
+        false => Err(MembershipError::LastVoter),
+    }
+}
+
+/// Returns the membership changes unchanged if each one refers to a member or removes a former member, and an error
+/// otherwise.
+pub(crate) fn validate_steps(
+    steps: &[MemberChange],
+    configuration: &Configuration,
+) -> Result<Vec<MemberChange>, MembershipError> {
+    for step in steps {
+        let (MemberChange::AddVoter(id)
+        | MemberChange::AddLearner(id)
+        | MemberChange::Join(id)
+        | MemberChange::Remove(id)
+        | MemberChange::SetPriority(id, _)
+        | MemberChange::Describe(id, _)) = step;
+        if *id == NodeId(0) {
+            return Err(ChangeError::NodeIdZero.into());
+        }
+        if configuration.contains(*id) {
+            continue;
+        }
+        if !configuration.has_departed(*id) {
+            return Err(MembershipError::NotAMember(*id));
+        }
+        if !matches!(step, MemberChange::Remove(_)) {
+            return Err(MembershipError::IdUsed(*id));
+        }
+    }
+    Ok(steps.to_vec())
+}

@@ -1,0 +1,137 @@
+//! Invitations: a new node waits at an address, and a member sends it the addresses of the cluster to join.
+
+use std::time::{Duration, Instant};
+
+use raft_core::{Incarnation, NodeId};
+use raft_net::{DialError, DisconnectReason, InquiryError};
+
+use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::group::proposals::queue::MAX_TIMEOUT;
+use crate::group::view::GroupView;
+use crate::message::reply::Reply;
+use crate::{Invite, MembershipError};
+
+/// The maximum number of invited nodes that this node waits for at the same time.
+const MAX_INVITATIONS: usize = 64;
+
+/// The nodes that this node has invited and that are not members yet.
+#[derive(Default)]
+pub(crate) struct Invitations(Vec<Invitation>);
+
+/// A node that was invited, and the caller that waits until it is a member.
+pub(crate) struct Invitation {
+    incarnation: Incarnation,
+    invited_at: Instant,
+    pub(crate) deadline: Instant,
+    reply: Reply<Result<NodeId, MembershipError>>,
+}
+
+impl Invitation {
+    pub(crate) fn new(
+        timeout: Duration,
+        reply: Reply<Result<NodeId, MembershipError>>,
+        now: Instant,
+    ) -> Self {
+        Self {
+            // This is a placeholder until the invited node answers with the id of its data folder.
+            incarnation: Incarnation(0),
+            invited_at: now,
+            deadline: now + timeout.min(MAX_TIMEOUT),
+            reply,
+        }
+    }
+
+    /// Whether a node may have received an invitation that has failed with `error`. A paused node reads it when it
+    /// resumes, even if the connection was closed meanwhile.
+    pub(crate) fn may_have_arrived(error: &InquiryError) -> bool {
+        let InquiryError::Unreachable(DialError::Handshake { source, .. }) = error else {
+            return false;
+        };
+        !matches!(
+            source,
+            DisconnectReason::Malformed(_) | DisconnectReason::NotTls
+        )
+    }
+
+    /// Tells the caller that the node is not a member yet, but may still join.
+    pub(crate) fn time_out(self, now: Instant) {
+        let waited = now.saturating_duration_since(self.invited_at);
+        self.reply.send(Err(MembershipError::TimedOut { waited }));
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Invites the node that is waiting at the given address to join the cluster.
+    pub(crate) fn invite(&mut self, invite: Invite, reply: Reply<Result<NodeId, MembershipError>>) {
+        if self.view.raft().is_none() {
+            return reply.send(Err(MembershipError::NodeEnded));
+        }
+        if self.invitations.0.len() >= MAX_INVITATIONS {
+            return reply.send(Err(MembershipError::Busy));
+        }
+        let Some(cluster) = self.view.cluster else {
+            let waited = Duration::ZERO;
+            return reply.send(Err(MembershipError::NoLeader { waited }));
+        };
+        let mut addresses = vec![self.view.own_address.clone()];
+        addresses.extend(self.view.peers.keys().filter_map(|id| self.address_of(*id)));
+        addresses.retain(|address| !address.is_empty());
+        addresses.truncate(MAX_ADDRESSES);
+        let question = InquiryRequest::Invite {
+            cluster: message::encode_id(cluster.0),
+            addresses,
+            learner: invite.stays_learner,
+            replacing: invite.replaced_member.unwrap_or_default().0,
+        };
+        self.ports.start(Task::Invite {
+            encoded_request: question.encode(),
+            invitation: Invitation::new(invite.timeout, reply, self.view.now.instant),
+            address: invite.address,
+        });
+    }
+}
+
+impl Invitations {
+    /// Handles the invited node's answer, or the reason why no node can have received the invitation.
+    pub(crate) fn on_answer(
+        &mut self,
+        address: String,
+        answer: Result<InquiryAnswer, String>,
+        invitation: Invitation,
+    ) {
+        let why = match answer {
+            Ok(InquiryAnswer::Here(number)) => {
+                return self.0.push(Invitation {
+                    incarnation: message::decode_incarnation(&number),
+                    ..invitation
+                });
+            }
+            Ok(InquiryAnswer::NotHere) => {
+                "the node at this address already belongs to a cluster, or is no longer waiting"
+                    .to_owned()
+            }
+            Ok(_) => "its answer does not match the request".to_owned(),
+            Err(why) => why,
+        };
+        let error = MembershipError::Unreachable { address, why };
+        invitation.reply.send(Err(error));
+    }
+
+    /// Answers the callers whose nodes have become members, or whose invitations have timed out.
+    pub(crate) fn answer_finished<L>(&mut self, view: &GroupView<L>) {
+        let committed = view.raft().map(|raft| raft.committed_configuration());
+        let now = view.now.instant;
+        for invitation in std::mem::take(&mut self.0) {
+            let folder = invitation.incarnation;
+            if let Some(id) = committed.and_then(|members| super::member_with(folder, members)) {
+                invitation.reply.send(Ok(id));
+            } else if now >= invitation.deadline {
+                invitation.time_out(now);
+            } else {
+                self.0.push(invitation);
+            }
+        }
+    }
+}

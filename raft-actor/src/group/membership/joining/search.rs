@@ -1,0 +1,236 @@
+//! A node that cannot reach a member asks other nodes for the current addresses.
+//!
+//! The node asks at the addresses that were passed to `join`. If it cannot reach a leader either, it also asks its
+//! peers: all nodes may have moved while it was offline, and the current leader may have joined since. An unknown node
+//! is a provisional peer until it appears in the log. New addresses of members are tried in addition to the known ones.
+//!
+//! The node also keeps asking at listed addresses that belong to no member. The answers reveal a second cluster, such
+//! as an empty cluster that was founded before a backup was restored.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use raft_core::{ClusterId, NodeId};
+
+use super::message::{InquiryAnswer, MAX_ADDRESSES};
+use crate::group::Group;
+use crate::group::ports::{Ports, Task};
+use crate::group::view::{GroupView, Lifecycle};
+use crate::{Config, HealthWarning};
+
+/// How often a node asks for addresses while it cannot reach all members.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of peers to ask at the same time. Also the maximum number of unknown nodes to dial.
+const MAX_SEARCHED_NODES: usize = 16;
+/// After a node has answered that it belongs to another cluster, that answer counts for this long.
+const OTHER_CLUSTER_EXPIRY: Duration = Duration::from_secs(7);
+
+/// The state of the search for the current addresses of members that this node cannot reach.
+pub(crate) struct MemberSearch {
+    join_addresses: Vec<String>,
+    last_search: Option<Instant>,
+    /// The unknown nodes that are dialled because a peer has reported their addresses.
+    dialled_nodes: Vec<NodeId>,
+    /// The listed addresses that belong to another cluster, each with the time of its last answer.
+    in_other_cluster: BTreeMap<String, Instant>,
+    /// The number of these addresses in the last warning in the log.
+    logged_count: usize,
+}
+
+impl<P: Ports> Group<P> {
+    /// The addresses of a peer, beginning with the one at which it is connected.
+    pub(crate) fn addresses_of(&self, id: NodeId) -> Vec<String> {
+        self.view
+            .peer_addresses(id, self.ports.local().addresses(id))
+    }
+
+    pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
+        self.addresses_of(id).into_iter().next()
+    }
+
+    /// Answers a node of `cluster` that asks for the addresses of the members.
+    pub(super) fn member_addresses(&self, cluster: ClusterId) -> InquiryAnswer {
+        match self.view.cluster {
+            Some(own_cluster) if own_cluster == cluster => {
+                let peers = self.view.peers.keys().take(MAX_ADDRESSES);
+                let peers = peers.filter_map(|id| Some((id.0, self.address_of(*id)?)));
+                let own = (self.view.id.0, self.view.own_address.clone());
+                InquiryAnswer::Nodes(peers.chain([own]).collect())
+            }
+            Some(_) => InquiryAnswer::Other,
+            None => InquiryAnswer::retry_after(500, "its cluster has not formed yet"),
+        }
+    }
+
+    /// Asks other nodes for the members' addresses, if this node cannot reach all members.
+    pub(super) fn search_members(&mut self) {
+        self.search.warn_of_other_cluster(&self.view);
+        let (Lifecycle::Running(_), Some(cluster)) = (&self.view.life, self.view.cluster) else {
+            return;
+        };
+        for id in self.search.take_unreached(&self.view) {
+            self.disconnect_from(id);
+        }
+        let peer_addresses = |id| {
+            self.view
+                .peer_addresses(id, self.ports.local().addresses(id))
+        };
+        let address_of = |id| peer_addresses(id).into_iter().next();
+        for address in self.search.addresses_to_ask(&self.view, address_of) {
+            self.ports.start(Task::FindNodes { address, cluster });
+        }
+    }
+
+    /// Dials the nodes and addresses that a peer has reported, if they are new.
+    pub(crate) fn on_nodes_found(&mut self, nodes: Vec<(u64, String)>) {
+        for (id, address) in nodes.into_iter().take(MAX_ADDRESSES) {
+            let id = NodeId(id);
+            let Some(is_new) = self.search.check_reported_address(id, &address, &self.view) else {
+                continue;
+            };
+            if !self.ports.local().addresses(id).contains(&address) {
+                tracing::info!(peer = %id, "another node has reported the address of node {id}: {address}");
+                self.ports.local().list(id, address);
+            }
+            if is_new {
+                self.add_provisional_peer(id);
+            }
+        }
+    }
+}
+
+impl MemberSearch {
+    pub(crate) fn new(config: &Config) -> Self {
+        let own = config.advertised_address();
+        let others = config.join_addresses.iter();
+        let others = others.filter(|at| Some(*at) != own.as_ref());
+        Self {
+            join_addresses: others.take(MAX_ADDRESSES).cloned().collect(),
+            last_search: None,
+            dialled_nodes: Vec::new(),
+            in_other_cluster: BTreeMap::new(),
+            logged_count: 0,
+        }
+    }
+
+    /// Records that the node at `address` has answered that it belongs to another cluster.
+    pub(crate) fn on_other_cluster(&mut self, address: String, now: Instant) {
+        if self.join_addresses.contains(&address) {
+            self.in_other_cluster.insert(address, now);
+        }
+    }
+
+    pub(crate) fn warning(&self) -> Option<HealthWarning> {
+        let nodes = self.in_other_cluster.len();
+        (nodes > 0).then_some(HealthWarning::OtherCluster { nodes })
+    }
+
+    /// Whether this node is the only member, and most of the listed nodes belong to another cluster.
+    pub(crate) fn is_outnumbered<L>(&self, view: &GroupView<L>) -> bool {
+        2 * self.in_other_cluster.len() > self.join_addresses.len() + 1 && is_only_member(view)
+    }
+
+    /// Forgets old answers, and logs the addresses of another cluster when their number has changed.
+    fn warn_of_other_cluster<L>(&mut self, view: &GroupView<L>) {
+        let addresses = &mut self.in_other_cluster;
+        addresses.retain(|_, at| view.now.instant < *at + OTHER_CLUSTER_EXPIRY);
+        let count = addresses.len();
+        if std::mem::replace(&mut self.logged_count, count) == count || count == 0 {
+            return;
+        }
+        let addresses = Vec::from_iter(addresses.keys().cloned()).join(", ");
+        if self.is_outnumbered(view) {
+            tracing::error!(
+                "this node is not ready, because the listed nodes {addresses} belong to another cluster. If this node \
+                 should run beside that cluster, list only its own address. If you have restored this node from a backup \
+                 to replace that cluster, stop those nodes, empty their data folders, and start them again. If \
+                 they have the data that you need, empty this node's folder instead. Keep a copy of each folder"
+            );
+        } else {
+            tracing::warn!(
+                "another cluster has the listed nodes {addresses}: correct the list, or compare the clusters with \
+                 `raftctl status`"
+            );
+        }
+    }
+
+    /// Once the leader is reachable, returns the nodes that were dialled during the search and are not connected.
+    pub(crate) fn take_unreached<L>(&mut self, view: &GroupView<L>) -> Vec<NodeId> {
+        if !reaches_leader(view) {
+            return Vec::new();
+        }
+        let mut unreached = std::mem::take(&mut self.dialled_nodes);
+        unreached.retain(|id| {
+            let peer = view.peers.get(id);
+            peer.is_some_and(|peer| peer.is_provisional && !peer.connected)
+        });
+        unreached
+    }
+
+    /// Returns the addresses of the nodes to ask now for the members' current addresses.
+    pub(crate) fn addresses_to_ask<L>(
+        &mut self,
+        view: &GroupView<L>,
+        address_of: impl Fn(NodeId) -> Option<String>,
+    ) -> Vec<String> {
+        let mut addresses = self.join_addresses.clone();
+        if reaches_leader(view) && view.peers.values().all(|peer| peer.connected) {
+            let of_peers = Vec::from_iter(view.peers.keys().filter_map(|id| address_of(*id)));
+            addresses.retain(|address| !of_peers.contains(address));
+            if addresses.is_empty() {
+                self.last_search = None;
+                return addresses;
+            }
+        }
+        // Wait one interval before searching, because an election usually ends sooner. An only member asks at once, so
+        // that it has the answers before it leads.
+        let now = view.now.instant;
+        let asks_at_once = self.last_search.is_none() && is_only_member(view);
+        let last_search = self.last_search.get_or_insert(now);
+        if now - *last_search < SEARCH_INTERVAL && !asks_at_once {
+            return Vec::new();
+        }
+        *last_search = now;
+        if !reaches_leader(view) {
+            let peers = view.peers.keys().copied().take(MAX_SEARCHED_NODES);
+            addresses.extend(peers.filter_map(address_of));
+        }
+        addresses
+    }
+
+    /// Checks the address of a node that a peer has reported. Returns `None` if the address is not needed, and
+    /// otherwise whether the node was unknown.
+    pub(crate) fn check_reported_address<L>(
+        &mut self,
+        id: NodeId,
+        address: &str,
+        view: &GroupView<L>,
+    ) -> Option<bool> {
+        let raft = view.raft()?;
+        let is_listed = view.known_members.configured_addresses.contains_key(&id);
+        if id == view.id || is_listed || address.is_empty() || !raft_net::is_address(address) {
+            return None;
+        }
+        if let Some(peer) = view.peers.get(&id) {
+            return (!peer.connected).then_some(false);
+        }
+        let highest = raft.committed_configuration().highest_id();
+        if reaches_leader(view) || id <= highest || self.dialled_nodes.len() >= MAX_SEARCHED_NODES {
+            return None;
+        }
+        self.dialled_nodes.push(id);
+        Some(true)
+    }
+}
+
+fn is_only_member<L>(view: &GroupView<L>) -> bool {
+    let members = view.raft().map(|raft| raft.configuration().members());
+    members == Some([view.id].into())
+}
+
+/// Whether this node leads, or is connected to its leader.
+fn reaches_leader<L>(view: &GroupView<L>) -> bool {
+    let is_connected = |id| view.peers.get(&id).is_some_and(|peer| peer.connected);
+    let leader = view.raft().and_then(|raft| raft.leader());
+    leader.is_some_and(|id| id == view.id || is_connected(id))
+}

@@ -1,0 +1,238 @@
+//! Moves proposals into the log of the leader, and refuses commands that are too long for a member of the cluster.
+//!
+//! Each node sends its peers its [`Config::max_command_bytes`](crate::Config::max_command_bytes). A leader refuses
+//! commands that exceed its own limit or that of any connected member. So raising the limit takes effect once every
+//! member has the new value, and lowering it takes effect as soon as one member does.
+//!
+//! A member that runs the first release does not send its limit. In that release, all nodes had to have the same limit,
+//! so such a member is assumed to have the same limit as this node.
+//!
+//! The limits are for new commands only. Every node accepts the entries that are in the log, whatever their length, so
+//! that nodes with different limits can lead and follow each other.
+
+use std::collections::BTreeSet;
+
+use raft_core::{Input, Raft, Rejection};
+use raft_net::Abilities;
+
+use super::*;
+use crate::delivery::AppendedProposals;
+use crate::group::proposals::Proposed;
+
+impl<P: Ports> Group<P> {
+    /// Appends all queued proposals to the log, or forwards them to the leader, unless they are held back for batching.
+    pub(crate) fn flush_proposals(&mut self) {
+        let now = self.view.now.instant;
+        if self.should_hold_proposals() {
+            return;
+        }
+        let mut gathered = self.queue.take_all();
+        let library = self.encoding_version();
+        self.router.assign_ids(&mut gathered, library, now);
+        // An id that the caller has chosen may already be in the log, from an earlier call.
+        let named = gathered.iter_mut().filter(|it| it.ticket.is_none());
+        self.backlog.watches().add(named, self.view.last_entry());
+        if matches!(self.view.life, Lifecycle::Running(_)) && self.router.begin_opening_session() {
+            let to = ReplyTo::OwnSession(self.ports.own_session_reply());
+            gathered.extend(self.queue.own_session_proposal(to, now));
+        }
+        gathered.append(&mut self.router.from_peers);
+        if self.view.leads() && !self.router.is_backing_off_from(self.view.id, now) {
+            self.router.sort_waiting();
+            move_to_front(&mut self.router.waiting, &mut gathered);
+            if !gathered.is_empty() {
+                self.router.begin_run();
+                self.append_proposals(gathered);
+            }
+            return;
+        }
+        let leader = self.view.life.running().and_then(Raft::leader);
+        let refused = self.router.wait_or_refuse(gathered, leader);
+        self.answer_peers(refused);
+        if let Some(leader) = leader {
+            self.forward_proposals(leader);
+        }
+    }
+
+    /// Appends `proposals` to this node's log. The node must be the leader.
+    fn append_proposals(&mut self, proposals: Vec<Proposal>) {
+        let mut proposals = self.refuse_too_large(proposals);
+        if proposals.is_empty() {
+            return;
+        }
+        // The queue accepts proposals that wait even while too many committed entries are not applied.
+        let waits = |proposal: &Proposal| proposal.on_busy != OnBusy::Fail;
+        let proposed = if self.queue.is_lagging() && proposals.iter().any(waits) {
+            Some(Proposed::Rejected(Rejection::Busy))
+        } else {
+            let commands = encode_proposals(proposals.iter_mut(), [self.log_time_ms(); 2]);
+            self.step(Input::Propose(commands))
+        };
+        match proposed {
+            Some(Proposed::Appended {
+                first_index,
+                term,
+                entry_count,
+            }) => {
+                debug_assert_eq!(entry_count, proposals.len());
+                for proposal in &mut proposals {
+                    proposal.copy_count += 1;
+                }
+                self.backlog.proposals().add(AppendedProposals {
+                    first_index,
+                    term,
+                    proposals,
+                });
+            }
+            Some(Proposed::Rejected(Rejection::Busy)) => {
+                let (id, now) = (self.view.id, self.view.now.instant);
+                let refuse = |proposal| self.router.refuse_as_busy(proposal, id, now);
+                let answers = proposals.into_iter().filter_map(refuse).collect();
+                self.answer_peers(answers);
+            }
+            // The proposals are not in the log. They wait until the leadership transfer has ended.
+            Some(Proposed::Rejected(Rejection::Transferring { .. })) => {
+                self.router
+                    .back_off_from(self.view.id, self.view.now.instant);
+                let refused = self.router.wait_or_refuse(proposals, None);
+                self.answer_peers(refused);
+            }
+            // `None` means that the node failed in this step, so nothing that it appended was sent. The listed
+            // rejections cannot occur: `flush_proposals` calls this function only on a leader, and the other rejections
+            // do not apply to proposals.
+            Some(Proposed::Rejected(
+                Rejection::NotLeader { .. }
+                | Rejection::ReadTimedOut
+                | Rejection::ReadsRefused
+                | Rejection::NotReady
+                | Rejection::ChangeUnderWay
+                | Rejection::Change(_)
+                | Rejection::NoCandidate(_),
+            ))
+            | None => {
+                for proposal in proposals {
+                    proposal.answer_unknown(UnknownCause::NodeEnded, self.view.now.instant);
+                }
+            }
+        }
+    }
+
+    /// Answers the proposals in this node's log that are [due](Proposal::is_due).
+    fn answer_due_appended(&mut self, has_outcomes: bool) {
+        let now = self.view.now.instant;
+        let Some(mut waiting) = self.backlog.proposals().try_lock() else {
+            return;
+        };
+        let late = waiting.take_due(now, has_outcomes);
+        drop(waiting);
+        let time_out = |proposal: Proposal| proposal.answer_unknown(UnknownCause::TimedOut, now);
+        let answers = late.into_iter().filter_map(time_out);
+        // Call this even without any answers, because it also notifies peers of earlier answers that were dropped.
+        self.answer_peers(answers.collect());
+    }
+
+    /// Answers the proposals that are [due](Proposal::is_due), and retries sending those that still wait.
+    pub(crate) fn expire_proposals(&mut self) {
+        let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
+        let (now, has_outcomes) = (self.view.now.instant, self.backlog.watches().has_outcomes());
+        self.router.answer_due(now, is_forming, has_outcomes);
+        self.answer_due_appended(has_outcomes);
+        // The flush also releases proposals that were held back for batching, if no other event has released them.
+        if self.queued_count() > 0 {
+            self.flush_proposals();
+        }
+    }
+
+    /// Refuses commands that are too long for a member, and returns the others.
+    fn refuse_too_large(&mut self, proposals: Vec<Proposal>) -> Vec<Proposal> {
+        let (max, member) = self.cluster_max_command_bytes();
+        let fits = |proposal: &Proposal| proposal.command_len() <= max;
+        if proposals.iter().all(fits) {
+            return proposals;
+        }
+        if let Some(member) = member
+            && let Some(suppressed) = self.refusals.allow_log_line(self.view.now.instant)
+        {
+            tracing::warn!(
+                suppressed,
+                "refused a command: node {member} accepts at most {max} bytes. Set the same max_command_bytes on all nodes"
+            );
+        }
+        let (mut fitting, mut answers) = (Vec::new(), Vec::new());
+        let mut refused_peers = BTreeSet::new();
+        for proposal in proposals {
+            let len = proposal.command_len();
+            match proposal.waiter.to {
+                // If the answer is lost, the peer repeats the command, and it may fit then. So its successors must
+                // wait.
+                ReplyTo::Peer { node, request } if len > max || refused_peers.contains(&node) => {
+                    refused_peers.insert(node);
+                    let outcome = match len > max {
+                        true => ForwardOutcome::TooLarge { max: max as u64 },
+                        false => ForwardOutcome::NotLeader { leader: None },
+                    };
+                    answers.push(self.router.refuse_peer(node, request, outcome));
+                }
+                _ if len > max => {
+                    let error = ProposeError::TooLarge { len, max };
+                    proposal.refuse(error, UnknownCause::OtherCopy, self.view.now.instant);
+                }
+                _ => fitting.push(proposal),
+            }
+        }
+        self.answer_peers(answers);
+        fitting
+    }
+
+    /// The smallest limit for commands among this node and the connected members, in bytes. Also returns the member
+    /// that has this limit, if it is lower than this node's.
+    fn cluster_max_command_bytes(&self) -> (usize, Option<NodeId>) {
+        let members = self.view.peers.iter();
+        let members = members.filter(|(_, peer)| peer.connected && !peer.is_provisional);
+        let limits = members.map(|(id, _)| {
+            (
+                max_command_bytes_of(self.ports.abilities_of(*id)),
+                Some(*id),
+            )
+        });
+        let own = (self.router.max_command_bytes, None);
+        // `None` sorts first, so a member with the same limit as this node is not returned.
+        limits.fold(own, Ord::min)
+    }
+}
+
+/// The size of the longest command that a member accepts, in bytes. Unlimited if the member has not sent a limit.
+fn max_command_bytes_of(abilities: Option<Abilities>) -> usize {
+    match abilities.unwrap_or_default().max_command_bytes {
+        0 => usize::MAX,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_net::Limits;
+
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn a_member_without_a_limit_uses_the_local_limit() {
+        let mut abilities = Abilities::default();
+        assert_eq!(max_command_bytes_of(Some(abilities)), usize::MAX);
+        assert_eq!(max_command_bytes_of(None), usize::MAX);
+        abilities.max_command_bytes = 9;
+        assert_eq!(max_command_bytes_of(Some(abilities)), 9);
+    }
+
+    #[test]
+    fn every_entry_fits_a_frame() {
+        let config = Config::new(NodeId(1)).peers([(NodeId(1), "127.0.0.1:7001")]);
+        let config = config.memory(crate::MemoryDisk::new());
+        let longest = config.max_command_bytes(4 << 20);
+        let append_bytes_max = longest.to_core_config(NodeId(1), []).append_bytes_max;
+        assert!(longest.max_frame_bytes(append_bytes_max) <= Limits::default().frame_len_max);
+        assert!(longest.validate().is_ok());
+        assert!(longest.max_command_bytes((4 << 20) + 1).validate().is_err());
+    }
+}

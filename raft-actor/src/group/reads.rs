@@ -1,0 +1,362 @@
+//! Reads that wait to be confirmed. They are linearizable on every node, and need no log entry (thesis §6.4).
+//!
+//! A read is passed to Raft repeatedly until it is confirmed or times out. A confirmed read then waits in the
+//! [`Applier`](crate::delivery::Applier) until this node has applied the log up to the read index.
+//!
+//! Limit: each node holds at most [`MAX_READS`] pending reads. Further reads fail with `Busy`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
+
+use crate::config::TICK;
+use crate::delivery::{ConfirmedReads, ReadJob, ReadTimeoutHandle, Replica, ToDelivery};
+use crate::error::ReadTimeoutReason;
+use crate::group::Group;
+use crate::group::ports::{Ports, WakeReason};
+use crate::group::proposals::queue::MAX_TIMEOUT;
+use crate::group::proposals::{Budget, Settled, node_ended, to_committed};
+use crate::group::view::Lifecycle;
+use crate::ledger::Lookup;
+use crate::machine::call_catching_panic;
+use crate::message::reply::{DeferredReply, deferred_reply};
+use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
+use crate::{Committed, ProposeError, ReadError, UnknownCause};
+
+/// The maximum number of pending reads on one node.
+const MAX_READS: usize = 10_000;
+
+/// The reply for the caller of a read, and the job to pass to the node. There is no job if the read was refused.
+type AcceptedRead<T, E = ReadError> = (DeferredReply<Result<T, E>>, Option<ReadJob>);
+
+/// Turns read requests into jobs, and limits their number.
+pub(crate) struct ReadLimiter {
+    budget: Arc<Budget>,
+    pub(crate) timeout: Duration,
+}
+
+impl ReadLimiter {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self {
+            budget: Budget::new(MAX_READS, usize::MAX),
+            timeout,
+        }
+    }
+
+    /// Creates a read job. `run` computes the answer. If the node ends first, the caller receives `on_drop` instead.
+    fn new_job<T: Send + 'static, E: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        timeout: Option<Duration>,
+        requested_at: Instant,
+        on_drop: fn() -> Result<T, E>,
+        run: impl FnOnce(Result<&Replica, ReadError>) -> Result<T, E> + Send + 'static,
+    ) -> AcceptedRead<T, E> {
+        let Some(permit) = self.budget.try_reserve(0) else {
+            return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
+        };
+        let (reply, answer) = deferred_reply(on_drop);
+        let job = ReadJob {
+            timeout_starts_after_formation: timeout.is_none(),
+            consistency,
+            requested_at,
+            deadline: requested_at + timeout.unwrap_or(self.timeout).min(MAX_TIMEOUT),
+            timeout_reason: ReadTimeoutReason::NoLeader,
+            callback: Box::new(move |replica| answer.send(run(replica))),
+            _permit: permit,
+        };
+        (reply, Some(job))
+    }
+
+    pub(crate) fn read<S: 'static, R: Send + 'static>(
+        &self,
+        message: Read<S, R>,
+        now: Instant,
+    ) -> AcceptedRead<ReadValue<R>> {
+        let (read, ended) = (message.read_fn, || Err(ReadError::NodeEnded));
+        self.new_job(
+            message.consistency,
+            message.timeout,
+            now,
+            ended,
+            |replica| {
+                let replica = replica?;
+                let machine = replica.machine::<S>().ok_or(ReadError::NoSuchMachine)?;
+                let value = call_catching_panic(|| read(machine, replica.read_time_ms()))
+                    .map_err(ReadError::Panicked)?;
+                let index = replica.last_applied().index;
+                Ok(ReadValue { value, index })
+            },
+        )
+    }
+
+    pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
+        let ended = || Err(ReadError::NodeEnded);
+        self.new_job(read.consistency, read.timeout, now, ended, |replica| {
+            Ok(replica?.last_applied().index)
+        })
+    }
+
+    pub(crate) fn resolve(
+        &self,
+        Resolve(id): Resolve,
+        now: Instant,
+    ) -> AcceptedRead<Option<Committed>, ProposeError> {
+        if id.sequence == 0 {
+            return (DeferredReply::ready(Err(ProposeError::SequenceZero)), None);
+        }
+        let look_up = move |replica: Result<&Replica, ReadError>| match replica {
+            Ok(replica) => match replica.ledger.lookup(id) {
+                Lookup::NoOutcomeYet => Ok(None),
+                Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
+                Lookup::Found(outcome) => {
+                    let at = replica.last_applied();
+                    to_committed(Settled { at, outcome }, Some(id)).map(Some)
+                }
+            },
+            Err(ReadError::Busy) => Err(ProposeError::Busy),
+            Err(ReadError::Failed(failure)) => Err(ProposeError::Failed(failure)),
+            Err(_) => Err(ProposeError::Unknown {
+                cause: UnknownCause::TimedOut,
+                id: Some(id),
+            }),
+        };
+        self.new_job(Consistency::Linearizable, None, now, node_ended, look_up)
+    }
+}
+
+/// The linearizable reads that have not been answered yet.
+#[derive(Default)]
+pub(crate) struct PendingReads {
+    /// Reads that have arrived since the last `ReadIndex` request. They are confirmed together.
+    queued: Vec<ReadJob>,
+    /// Reads that Raft is confirming. Reads that arrived together share one id.
+    confirming: BTreeMap<ReadId, Vec<ReadJob>>,
+    /// Reads that Raft could not confirm. They are retried at the next tick.
+    awaiting_retry: Vec<ReadJob>,
+    /// The timeouts of confirmed reads that wait until the log has been applied up to their read index.
+    awaiting_apply: Vec<ReadTimeoutHandle>,
+    last_read_id: u64,
+}
+
+impl PendingReads {
+    /// Assigns one id to `jobs`, under which Raft confirms them.
+    fn begin_confirming(&mut self, jobs: Vec<ReadJob>) -> ReadId {
+        self.last_read_id += 1;
+        let read = ReadId(self.last_read_id);
+        self.confirming.insert(read, jobs);
+        read
+    }
+
+    /// Removes and returns the reads with the given ids. Reads that have already timed out are skipped.
+    fn take_confirmed(&mut self, reads: Vec<ReadId>) -> Vec<ReadJob> {
+        let confirming = &mut self.confirming;
+        reads
+            .into_iter()
+            .filter_map(|read| confirming.remove(&read))
+            .flatten()
+            .collect()
+    }
+
+    /// Schedules a retry for reads that Raft cannot confirm at the moment.
+    pub(crate) fn on_failed(&mut self, reads: Vec<ReadId>, reason: &Rejection) {
+        for mut job in self.take_confirmed(reads) {
+            job.timeout_reason = match reason {
+                Rejection::ReadTimedOut => ReadTimeoutReason::NotConfirmed,
+                _ => ReadTimeoutReason::NoLeader,
+            };
+            self.awaiting_retry.push(job);
+        }
+    }
+
+    /// Fails the reads whose deadline has passed, and returns those to retry. While the cluster forms, reads without a
+    /// timeout of their own continue to wait.
+    fn fail_expired(&mut self, now: Instant, is_forming: bool) -> Vec<ReadJob> {
+        let is_late = |job: &mut ReadJob| {
+            job.deadline <= now && !(is_forming && job.timeout_starts_after_formation)
+        };
+        let mut late: Vec<_> = self.awaiting_retry.extract_if(.., is_late).collect();
+        self.confirming.retain(|_, jobs| {
+            late.extend(jobs.extract_if(.., is_late));
+            !jobs.is_empty()
+        });
+        self.awaiting_apply.retain(|reads| reads.expire(now));
+        for job in late {
+            job.time_out(now);
+        }
+        match is_forming {
+            true => Vec::new(),
+            false => std::mem::take(&mut self.awaiting_retry),
+        }
+    }
+
+    /// Restarts the default timeouts, because the time until a new cluster has formed does not count.
+    pub(crate) fn restart_timeouts(&mut self, now: Instant) {
+        let waiting = self.awaiting_retry.iter_mut().chain(&mut self.queued);
+        for job in waiting.filter(|job| job.timeout_starts_after_formation) {
+            let timeout = job.deadline.saturating_duration_since(job.requested_at);
+            (job.requested_at, job.deadline) = (now, now + timeout);
+        }
+    }
+
+    /// Refuses all reads.
+    pub(crate) fn fail_all(&mut self, error: &ReadError) {
+        let confirming = std::mem::take(&mut self.confirming).into_values().flatten();
+        let waiting = std::mem::take(&mut self.awaiting_retry);
+        let queued = std::mem::take(&mut self.queued);
+        for job in confirming.chain(waiting).chain(queued) {
+            job.refuse(error.clone());
+        }
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Queues a read without processing it yet, so that reads that arrive together are confirmed together.
+    pub(crate) fn queue_read(&mut self, job: ReadJob) {
+        self.pending_reads.queued.push(job);
+        if self.pending_reads.queued.len() == 1 {
+            self.ports.wake(WakeReason::Reads);
+        }
+    }
+
+    /// Asks Raft for the read index of the queued reads. They share one round of heartbeats.
+    pub(crate) fn confirm_reads(&mut self) {
+        let mut jobs = std::mem::take(&mut self.pending_reads.queued);
+        if self.queue.is_open() {
+            let is_stale = |job: &mut ReadJob| job.consistency == Consistency::Stale;
+            let stale: Vec<_> = jobs.extract_if(.., is_stale).collect();
+            if !stale.is_empty() {
+                self.deliver_reads(ConfirmedReads::new(LogIndex::ZERO, None, stale));
+            }
+        }
+        if jobs.is_empty() {
+            return;
+        }
+        let error = match &self.view.life {
+            Lifecycle::Running(_) => {
+                let read = self.pending_reads.begin_confirming(jobs);
+                self.step(Input::ReadIndex(read));
+                return;
+            }
+            Lifecycle::Forming { .. } => return self.pending_reads.awaiting_retry.extend(jobs),
+            Lifecycle::Draining { .. } | Lifecycle::Closing => ReadError::NodeEnded,
+            Lifecycle::Failed { why, .. } => ReadError::Failed(why.clone()),
+        };
+        for job in jobs {
+            job.refuse(error.clone());
+        }
+    }
+
+    /// Passes reads that Raft has confirmed to the actor that applies commands.
+    pub(crate) fn on_read_ready(&mut self, ready: ReadReady) {
+        let jobs = self.pending_reads.take_confirmed(ready.reads);
+        if jobs.is_empty() {
+            return; // Their time was up.
+        }
+        let lease = |ticks| self.clock.began().saturating_add(ticks_to_duration(ticks));
+        let until = ready.lease_until_ticks.map(lease);
+        self.deliver_reads(ConfirmedReads::new(ready.index, until, jobs));
+    }
+
+    fn deliver_reads(&mut self, mut ready: ConfirmedReads) {
+        ready.log_time_ms = self.view.log_clock.read(self.view.now.instant).ms;
+        self.pending_reads
+            .awaiting_apply
+            .push(ready.timeout_handle());
+        self.ports.deliver(ToDelivery::Reads(ready));
+    }
+
+    /// Confirms reads again, because the lease that they relied on has expired.
+    pub(crate) fn reconfirm_reads(&mut self, jobs: Vec<ReadJob>) {
+        self.pending_reads.awaiting_retry.extend(jobs);
+        self.expire_and_retry_reads();
+    }
+
+    /// Fails the reads whose deadline has passed, and retries the unconfirmed ones.
+    pub(crate) fn expire_and_retry_reads(&mut self) {
+        let is_forming = matches!(self.view.life, Lifecycle::Forming { .. });
+        let now = self.view.now.instant;
+        for job in self.pending_reads.fail_expired(now, is_forming) {
+            self.queue_read(job);
+        }
+    }
+}
+
+/// Converts ticks to a duration, without overflowing even if the node has run for years.
+fn ticks_to_duration(ticks: u64) -> Duration {
+    Duration::from_millis(ticks.saturating_mul(TICK.as_millis() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, channel};
+
+    use super::*;
+    use crate::NodeFailure;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Creates one read, and the channel that receives its error.
+    fn new_read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
+        let (sender, caller) = channel();
+        let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
+        let reading = ReadLimiter::new(TIMEOUT);
+        let (_, job) = reading.new_job(Consistency::Linearizable, None, now, || Ok(()), run);
+        (vec![job.unwrap()], caller)
+    }
+
+    #[test]
+    fn a_read_is_not_confirmed_by_a_round_that_began_before_it() {
+        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let first = reads.begin_confirming(new_read(now).0);
+        reads.begin_confirming(new_read(now + TIMEOUT).0);
+        let take_confirmed = reads.take_confirmed(vec![first]);
+        let since: Vec<_> = take_confirmed.iter().map(|job| job.requested_at).collect();
+        assert_eq!(since, [now]);
+    }
+
+    #[test]
+    fn reads_are_retried_until_they_time_out() {
+        let (mut reads, now) = (PendingReads::default(), Instant::now());
+        let [waiting, failed, confirming, applying] = [now; 4].map(new_read);
+        reads.awaiting_retry.extend(waiting.0);
+        let id = reads.begin_confirming(failed.0);
+        reads.on_failed(vec![id], &Rejection::ReadTimedOut);
+        reads.begin_confirming(confirming.0);
+        let ready = ConfirmedReads::new(LogIndex(1), None, applying.0);
+        reads.awaiting_apply.push(ready.timeout_handle());
+
+        let again = reads.fail_expired(now, false);
+        assert_eq!(again.len(), 2);
+        reads.awaiting_retry.extend(again);
+        assert!(reads.fail_expired(now + TIMEOUT, false).is_empty());
+        for (caller, why) in [
+            (waiting.1, ReadTimeoutReason::NoLeader),
+            (failed.1, ReadTimeoutReason::NotConfirmed),
+            (confirming.1, ReadTimeoutReason::NoLeader),
+            (applying.1, ReadTimeoutReason::Behind),
+        ] {
+            let waited = TIMEOUT;
+            let timed_out = ReadError::TimedOut { waited, why };
+            assert_eq!(caller.try_recv(), Ok(Some(timed_out)));
+        }
+    }
+
+    #[test]
+    fn a_node_failure_fails_pending_reads() {
+        let mut reads = PendingReads::default();
+        let (jobs, caller) = new_read(Instant::now());
+        reads.begin_confirming(jobs);
+        let error = ReadError::Failed(NodeFailure::Storage("the disk is full".to_owned()));
+        reads.fail_all(&error);
+        assert_eq!(caller.try_recv(), Ok(Some(error)));
+    }
+
+    #[test]
+    fn lease_expiry_is_correct_after_years_of_uptime() {
+        let years = 20 * 365 * 24 * 60 * 60;
+        assert_eq!(ticks_to_duration(years * 100), Duration::from_secs(years));
+    }
+}

@@ -1,0 +1,191 @@
+//! Asks the peers for their summaries, and answers the callers when all have arrived or the time is up.
+//!
+//! Invariants:
+//! - Only peers that have announced [`Abilities::REPORTS`] are asked, and only a peer that was asked can answer.
+//! - A peer that has missed one report is still asked, but later reports do not wait for it.
+//! - At most one measurement of this node's resources runs, so a hanging disk or command does not pile up work.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_net::{Abilities, Frame};
+
+use super::history::History;
+use super::resources::{NodeResources, SnapshotProgress};
+use super::summary::{self, Summary};
+use crate::group::Group;
+use crate::group::labels::Labels;
+use crate::group::ports::{Ports, Task};
+use crate::group::serving::REPORT_INTERVAL;
+use crate::group::view::{Link, Peer};
+use crate::message::reply::Reply;
+use crate::metrics::RecentMean;
+use crate::{ClusterReport, GetReport, NodeEnded};
+
+/// How long a report waits for the peers and for this node's resources.
+const MAX_WAIT: Duration = Duration::from_millis(400);
+/// How long answers are reused. It is just below a second, so that a caller that asks each second gets new values.
+const REUSE_TIME: Duration = Duration::from_millis(900);
+/// A peer whose release cannot be asked counts as silent when a ping has waited for this long.
+const MAX_PING_WAIT: Duration = Duration::from_secs(1);
+
+/// A caller that waits for a report.
+pub(crate) struct ReportCaller {
+    /// The time of day of the request, which the group cannot read itself.
+    pub(crate) time: SystemTime,
+    pub(crate) reply: Reply<Result<ClusterReport, NodeEnded>>,
+}
+
+/// The state that a node keeps for reports.
+#[derive(Default)]
+pub(crate) struct Reporter {
+    /// This node's labels, or `None` if it has never had any.
+    pub(crate) labels: Option<Labels>,
+    pub(crate) history: History,
+    pub(super) snapshot_progress: SnapshotProgress,
+    pub(super) disk_sync: RecentMean,
+    /// The last measurement, and when it ended.
+    pub(super) resources: Option<(Instant, NodeResources)>,
+    /// When the running measurement began.
+    measuring_since: Option<Instant>,
+    /// When the peers were last asked, unless an event has made their answers outdated.
+    pub(super) last_round: Option<Instant>,
+    /// The callers, each with its request and the time of the request.
+    waiting: Vec<(GetReport, Instant, ReportCaller)>,
+}
+
+/// What reports need to know about one peer.
+#[derive(Default)]
+pub(crate) struct PeerRecord {
+    /// When the peer was last known to be there, if it is not connected.
+    pub(crate) lost_at: Option<Instant>,
+    pub(super) has_connected: bool,
+    /// The labels in the last progress report.
+    pub(crate) labels: Option<Labels>,
+    /// The peer's last status in comparisons.
+    pub(crate) replica: Option<crate::group::compare::ReplicaStatus>,
+    /// When the last progress report arrived on the current connection.
+    pub(crate) progress_at: Option<Instant>,
+    /// When the oldest unanswered request was sent.
+    pub(super) asked_at: Option<Instant>,
+    /// The last answer, and when it arrived.
+    pub(super) answer: Option<(Instant, Summary)>,
+    /// The start count of the peer and the sequence number of its last event that was copied to the history.
+    pub(super) last_event: (u64, u64),
+}
+
+impl PeerRecord {
+    /// Returns the time of the peer's last progress report, if the next one is overdue.
+    pub(super) fn quiet_since(&self, now: Instant) -> Option<Instant> {
+        self.progress_at
+            .filter(|at| now > *at + 2 * REPORT_INTERVAL)
+    }
+}
+
+impl<L: Link> Peer<L> {
+    /// Whether the peer is connected but does not answer, for example because its process is paused.
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        let (record, ping) = (&self.record, self.link.stats().round_trip);
+        let is_overdue = record.asked_at.is_some_and(|at| now >= at + MAX_WAIT)
+            || ping.is_some_and(|ping| ping.last >= MAX_PING_WAIT);
+        let is_quiet = record.progress_at.is_none() || record.quiet_since(now).is_some();
+        self.connected && is_overdue && is_quiet
+    }
+}
+
+impl Reporter {
+    pub(crate) fn new(snapshot_progress: SnapshotProgress, labels: &Labels) -> Self {
+        Self {
+            labels: (!labels.is_empty()).then(|| labels.clone()),
+            snapshot_progress,
+            ..Self::default()
+        }
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Handles a request of the application.
+    pub(crate) fn start_report(&mut self, request: GetReport, caller: ReportCaller) {
+        let (now, reporter) = (self.view.now.instant, &mut self.reporter);
+        let is_recent = |at: Instant| now < at + REUSE_TIME;
+        let measured_at = reporter.resources.as_ref().map(|(at, _)| *at);
+        if reporter.measuring_since.is_none() && !measured_at.is_some_and(is_recent) {
+            reporter.measuring_since = Some(now);
+            let snapshot = self.view.raft().and_then(|raft| raft.snapshot());
+            self.ports.start(Task::MeasureResources {
+                folder: self.admissions.data_folder.clone(),
+                snapshot: snapshot.map(|snapshot| snapshot.last),
+            });
+        }
+        reporter.waiting.push((request, now, caller));
+        if request.asks_peers && !reporter.last_round.is_some_and(is_recent) {
+            reporter.last_round = Some(now);
+            self.ask_peers();
+        }
+        self.finish_reports();
+    }
+
+    fn ask_peers(&mut self) {
+        let peers = self.view.peers.iter();
+        let able = peers.filter(|(_, peer)| peer.abilities.has(Abilities::REPORTS));
+        for id in able.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let request = Ok(Bytes::from_static(&summary::TAG));
+            if self.send_encoded(id, |data| Frame::Manage { request: 0, data }, request)
+                && let Some(peer) = self.view.peers.get_mut(&id)
+            {
+                peer.record.asked_at.get_or_insert(self.view.now.instant);
+            }
+        }
+    }
+
+    pub(crate) fn send_summary(&mut self, to: NodeId) {
+        let summary = self.summary().encode();
+        self.send_encoded(to, |data| Frame::Managed { request: 0, data }, summary);
+    }
+
+    /// Handles a peer's answer. If it cannot be decoded, the previous answer stays.
+    pub(crate) fn on_summary(&mut self, from: NodeId, data: &[u8]) {
+        let now = self.view.now.instant;
+        if let Some(Peer { record, .. }) = self.view.peers.get_mut(&from)
+            && record.asked_at.take().is_some()
+            && let Some(mut summary) = Summary::decode(data)
+        {
+            for event in std::mem::take(&mut summary.events) {
+                if (summary.starts, event.sequence) > record.last_event {
+                    record.last_event = (summary.starts, event.sequence);
+                    self.reporter.history.copy(from, event, now);
+                }
+            }
+            record.answer = Some((now, summary));
+        }
+        self.finish_reports();
+    }
+
+    pub(crate) fn on_resources_measured(&mut self, mut resources: NodeResources) {
+        resources.checked_ago = self.healing.checked_at.map(|at| self.view.now.instant - at);
+        self.reporter.measuring_since = None;
+        self.reporter.resources = Some((self.view.now.instant, resources));
+        self.finish_reports();
+    }
+
+    /// Answers the callers that have nothing more to wait for. They share one report.
+    pub(crate) fn finish_reports(&mut self) {
+        if self.reporter.waiting.is_empty() {
+            return;
+        }
+        let now = self.view.now.instant;
+        let is_awaited = |since: Option<Instant>| since.is_some_and(|at| now < at + MAX_WAIT);
+        let mut peers = self.view.peers.values();
+        let awaits_peer = peers.any(|peer| is_awaited(peer.record.asked_at));
+        let awaits_resources = is_awaited(self.reporter.measuring_since);
+        let done = self.reporter.waiting.extract_if(.., |(request, at, ..)| {
+            !(is_awaited(Some(*at)) && (awaits_resources || awaits_peer && request.asks_peers))
+        });
+        let mut report = None;
+        for (_, at, ReportCaller { time, reply }) in done.collect::<Vec<_>>() {
+            let report = report.get_or_insert_with(|| self.merge_report(time + (now - at)));
+            reply.send(Ok(report.clone()));
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! What a node tells a peer that makes a report.
+//!
+//! The request is [`TAG`] in a `Manage` frame. The answer is [`TAG`] and a [`Summary`] in a `Managed` frame. Structs
+//! are encoded as MessagePack arrays, so the order of their fields must not change.
+//!
+//! Invariant: a decoded summary is safe to keep and to show. Its lists and texts are short, its texts have no control
+//! characters, and its URL cannot run a script.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::membership::MEMBERS_MAX;
+use raft_core::{LogIndex, NodeId, Term};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use crate::group::manage::SUMMARY_TAG as TAG;
+use crate::group::membership::member_status::truncate_reason;
+use crate::{CodecError, MemberRole, UnhealthyReason};
+
+/// The maximum number of events in a summary.
+pub(super) const MAX_SHARED_EVENTS: usize = 32;
+const MAX_LATENCY_BUCKETS: usize = 20;
+const MAX_URL_BYTES: usize = 300;
+
+/// A node's answer to the request for a report.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) url: Option<String>,
+    /// How often the sender has started. Its sequence numbers begin again at each start.
+    pub(super) starts: u64,
+    pub(super) term: Term,
+    pub(super) commit: LogIndex,
+    pub(super) applied: LogIndex,
+    pub(super) serves: bool,
+    pub(super) disk_sync: Option<Duration>,
+    pub(super) snapshot_progress: Option<(u64, u64)>,
+    pub(super) latency_counts: Vec<u64>,
+    /// The sender's view of the members. It is empty unless the sender leads `term` and knows their health.
+    pub(super) members: BTreeMap<NodeId, MemberView>,
+    /// The newest events that are about the sender, oldest first.
+    pub(super) events: Vec<SharedEvent>,
+    /// This field is encoded in a second array, which older releases neither send nor read.
+    #[serde(skip)]
+    pub(super) missing_disk_bytes: Option<u64>,
+}
+
+/// How one node sees a member. The fields are those of [`MemberReport`](crate::MemberReport).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct MemberView {
+    pub(super) role: MemberRole,
+    pub(super) unhealthy: Option<UnhealthyReason>,
+    pub(super) unreachable_for: Option<Duration>,
+    pub(super) lag: Option<u64>,
+    pub(super) round_trip: Option<Duration>,
+}
+
+/// A [`HistoryEvent`](crate::HistoryEvent). It has an age instead of a time, because the clocks of nodes differ.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct SharedEvent {
+    pub(super) sequence: u64,
+    pub(super) age: Duration,
+    pub(super) kind: u8,
+    pub(super) term: Term,
+    pub(super) cause: String,
+    pub(super) duration: Option<Duration>,
+}
+
+impl Summary {
+    pub(super) fn encode(&self) -> Result<Bytes, CodecError> {
+        let mut bytes = TAG.to_vec();
+        rmp_serde::encode::write(&mut bytes, self)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &(self.missing_disk_bytes,)))
+            .map_err(|error| CodecError::Encode(error.to_string()))?;
+        Ok(bytes.into())
+    }
+
+    /// Decodes an answer, whose length the connection has limited. Later versions can append bytes.
+    pub(super) fn decode(data: &[u8]) -> Option<Self> {
+        let mut rest = data.strip_prefix(&TAG)?;
+        let mut summary: Self = rmp_serde::from_read(&mut rest).ok()?;
+        (summary.missing_disk_bytes,) = rmp_serde::from_read(rest).unwrap_or_default();
+        summary.url = summary.url.filter(|url| is_valid_url(url));
+        for member in summary.members.values_mut() {
+            if let Some(UnhealthyReason::NotConnected(text) | UnhealthyReason::Refuses(text)) =
+                &mut member.unhealthy
+            {
+                *text = clean_text(text);
+            }
+        }
+        for event in &mut summary.events {
+            event.cause = clean_text(&event.cause);
+        }
+        // A joint configuration has the members of two.
+        let is_short = summary.members.len() <= 2 * MEMBERS_MAX
+            && summary.events.len() <= MAX_SHARED_EVENTS
+            && summary.latency_counts.len() <= MAX_LATENCY_BUCKETS;
+        is_short.then_some(summary)
+    }
+}
+
+pub(crate) fn is_valid_url(url: &str) -> bool {
+    (url.starts_with("http://") || url.starts_with("https://"))
+        && url.len() <= MAX_URL_BYTES
+        && url.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Shortens a text, and replaces its control characters.
+pub(crate) fn clean_text(text: &str) -> String {
+    truncate_reason(text).replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,79 @@
+//! Tests whom a simulated node asks for a summary, and how long it waits.
+
+use raft_net::{Abilities, Frame};
+use tokio::sync::oneshot::{self, Receiver};
+
+use super::*;
+use crate::group::view::tests::follower_view;
+use crate::message::reply::Reply;
+use crate::simulation::{Node, Output};
+
+const NEW: NodeId = NodeId(2);
+const OLD: NodeId = NodeId(3);
+
+fn node_with_an_old_peer() -> Node {
+    let mut node = Node::from_view(&mut follower_view(NodeId(1)));
+    node.connect_peer(NEW, Abilities::REPORTS);
+    node.connect_peer(OLD, Abilities::VERSION_SWITCH);
+    node
+}
+
+/// Requests a report after `ms` milliseconds. Returns the peers that were asked, and the receiver of the report.
+fn ask(node: &mut Node, ms: u64) -> (Vec<NodeId>, Receiver<Result<ClusterReport, NodeEnded>>) {
+    let (caller, report) = oneshot::channel();
+    let reply = Reply::for_caller(Some(caller), || Err(NodeEnded));
+    let group = node.group();
+    group.view.now.instant += Duration::from_millis(ms);
+    let time = SystemTime::UNIX_EPOCH;
+    group.start_report(
+        GetReport::cluster(),
+        super::exchange::ReportCaller { time, reply },
+    );
+    group.on_resources_measured(NodeResources::default());
+    let asked = node
+        .outputs()
+        .into_iter()
+        .filter_map(|output| match output {
+            Output::Frame {
+                to,
+                frame: Frame::Manage { request: 0, data },
+            } if *data == [1, 16] => Some(to),
+            _ => None,
+        });
+    (asked.collect(), report)
+}
+
+#[actix::test]
+async fn only_peers_that_can_answer_are_asked_and_only_their_answers_count() {
+    let mut node = node_with_an_old_peer();
+    let (asked, mut report) = ask(&mut node, 0);
+    assert_eq!(asked, [NEW]);
+    let answer = node.group().summary().encode().unwrap();
+    node.group().on_summary(OLD, &answer);
+    assert!(report.try_recv().is_err());
+    node.group().on_summary(NEW, &answer);
+    let members = report.try_recv().unwrap().unwrap().members;
+    assert!(members[1].details.is_some() && members[2].details.is_none());
+    assert_eq!(members[2].library_version, Some(1));
+
+    assert_eq!(ask(&mut node, 899).0, []);
+    assert_eq!(ask(&mut node, 1).0, [NEW]);
+    node.group().record_disconnected(OLD, "it was stopped");
+    assert_eq!(ask(&mut node, 0).0, [NEW]);
+}
+
+#[actix::test]
+async fn only_one_report_waits_for_a_silent_peer() {
+    let mut node = node_with_an_old_peer();
+    let (_, mut first) = ask(&mut node, 0);
+    ask(&mut node, 399);
+    assert!(first.try_recv().is_err());
+    ask(&mut node, 1);
+    let silent = first.try_recv().unwrap().unwrap().members.remove(1);
+    assert_eq!(silent.unhealthy, Some(UnhealthyReason::Silent));
+    assert_eq!(silent.unreachable_for, Some(Duration::from_millis(400)));
+
+    let (asked, mut later) = ask(&mut node, 1000);
+    assert_eq!(asked, [NEW]);
+    assert!(later.try_recv().is_ok());
+}

@@ -1,0 +1,422 @@
+//! Whether a node *can serve*: its state is recent, its applier is not blocked, and its software supports the versions
+//! that the cluster uses.
+//!
+//! The state is recent if it includes every entry that was committed [`max_lag`](GroupView::max_lag) ago. Under a
+//! backlog, no node meets that condition. So a node that keeps applying needs only the entries that the *best voter*
+//! had applied `max_lag` ago. The best voter is the voter that has applied the most entries.
+//!
+//! This one definition decides whether a node is ready, whether it is healthy, and whether it should lead. Nodes send
+//! each other a [`StatusReport`], from which a follower learns what is committed even if it lacks the entries.
+//! [`handover`] acts on the result, and [`successor`] chooses the next leader.
+//!
+//! Invariants:
+//! - Safety does not depend on anything here.
+//! - Entries from before this process started are due immediately, because their age is unknown. This holds even under
+//!   a backlog.
+//! - A peer whose release sends no reports counts as able to serve, unless that release is too old for the cluster.
+
+pub(crate) mod handover;
+pub(crate) mod slow_disk;
+pub(crate) mod successor;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::{LogId, LogIndex, NodeId, Role, Term};
+use raft_net::Abilities;
+use serde::{Deserialize, Serialize};
+
+use crate::config::TICK;
+use crate::group::labels::Labels;
+use crate::group::manage::STATUS_REPORT_TAG as REPORT_TAG;
+use crate::group::view::log_clock::LogTime;
+use crate::group::view::{GroupView, Lifecycle, Peer};
+use crate::ledger::{ApplyProgress, Versions};
+
+/// How often a node sends a status report to its peers.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The lower limit of [`GroupView::max_lag`].
+const DEFAULT_MAX_LAG: Duration = Duration::from_secs(2);
+/// After an interruption, a node must serve requests for some time before its leadership priority counts again. Each
+/// failure as the leader doubles that time, at most this many times.
+const MAX_BACKOFF_DOUBLINGS: u32 = 5;
+/// After a node has served requests without interruption for this long, its earlier failures as the leader no longer
+/// count.
+const FAILURE_EXPIRY: Duration = Duration::from_secs(600);
+
+/// The status that a node periodically sends to its peers. It is not answered. The encoding has these parts, and later
+/// versions can append more:
+///
+/// - [`REPORT_TAG`]
+/// - a MessagePack array of the fields up to `library`
+/// - `last`, `best` and `is_damaged`, as separate values
+/// - the sender's [labels](crate::group::labels), or nil
+/// - the remaining fields, as separate values
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StatusReport {
+    pub(crate) serves: bool,
+    pub(crate) leads: bool,
+    pub(crate) applied: LogIndex,
+    /// Every node should have applied the log up to this index, according to the sender's commit index.
+    pub(crate) due: LogIndex,
+    pub(crate) time: LogTime,
+    /// The library version that applies to new log entries, if the sender is the leader and knows that version.
+    pub(crate) library: Option<u32>,
+    /// The last entry in the sender's log, which decides whose votes it can get. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) last: Option<LogId>,
+    /// What the best voter had applied [`GroupView::max_lag`] ago, as far as the sender knows. Older releases do not
+    /// send it.
+    #[serde(skip)]
+    pub(crate) best: Option<LogIndex>,
+    /// Whether the sender has damage that it has not repaired. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) is_damaged: bool,
+    /// Whether the sender's last attempt to take a snapshot has failed recently. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) has_failed_snapshot: bool,
+    /// Whether the sender is shutting down or leaving the cluster. Older releases do not send it.
+    #[serde(skip)]
+    pub(crate) is_stopping: bool,
+}
+
+impl StatusReport {
+    pub(crate) fn encode(&self, labels: Option<&Labels>) -> Result<Bytes, crate::CodecError> {
+        let mut bytes = REPORT_TAG.to_vec();
+        rmp_serde::encode::write(&mut bytes, self)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.last))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.best))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_damaged))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &labels))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.has_failed_snapshot))
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &self.is_stopping))
+            .map_err(|error| crate::CodecError::Encode(error.to_string()))?;
+        Ok(bytes.into())
+    }
+
+    /// Returns the report, and the rest of `data` that begins with the labels.
+    pub(crate) fn decode(data: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = data.strip_prefix(&REPORT_TAG)?;
+        let report = rmp_serde::from_read(&mut rest).ok()?;
+        let mut report = Self {
+            last: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            best: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            is_damaged: rmp_serde::from_read(&mut rest).unwrap_or_default(),
+            ..report
+        };
+        let labels = rest;
+        if rmp_serde::from_read::<_, Option<Labels>>(&mut rest).is_ok() {
+            report.has_failed_snapshot = rmp_serde::from_read(&mut rest).unwrap_or_default();
+            report.is_stopping = rmp_serde::from_read(&mut rest).unwrap_or_default();
+        }
+        Some((report, labels))
+    }
+}
+
+/// A peer's latest status report, and the reliability history from its earlier reports.
+pub(crate) struct PeerReportState {
+    pub(crate) report: StatusReport,
+    received: Instant,
+    /// The last entry that the peer had applied when this process started, if it was reachable then.
+    applied_at_start: LogIndex,
+    /// The time from which the peer counts as reliable, if it remains able to serve requests until then. `None` until
+    /// it first reports that it can serve them.
+    reliable_from: Option<Instant>,
+    /// How many times the peer became unable to serve requests while it was the leader.
+    failures: u32,
+}
+
+/// Whether a task that is meant for the leader runs on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LeaderState {
+    /// The node does not lead, or has not been able to serve in its term yet.
+    #[default]
+    Waiting,
+    /// The node leads this term, has applied an entry of it, and was able to serve then.
+    Leading(Term),
+    /// The node is shutting down or has failed.
+    Ended,
+}
+
+/// Follows a growing log index with a delay.
+#[derive(Default)]
+struct DelayedIndex {
+    /// The values that are too recent, each with the time at which this node learned it.
+    recent: VecDeque<(Instant, LogIndex)>,
+    index: LogIndex,
+}
+
+impl DelayedIndex {
+    /// Records the current value, and returns the highest one that was known `delay` ago.
+    fn update(&mut self, current: LogIndex, now: Instant, delay: Duration) -> LogIndex {
+        if self.recent.back().map_or(self.index, |it| it.1) < current {
+            self.recent.push_back((now, current));
+        }
+        while let Some(&(at, index)) = self.recent.front()
+            && at + delay <= now
+        {
+            self.index = index;
+            self.recent.pop_front();
+        }
+        self.index
+    }
+}
+
+/// Measures for how long a counter of the applier has not changed.
+#[derive(Default)]
+struct Standstill {
+    last_check: Option<(u64, Instant)>,
+    duration: Duration,
+}
+
+impl Standstill {
+    fn update(&mut self, count: u64, now: Instant) {
+        self.duration = match self.last_check.replace((count, now)) {
+            // A pause of the whole process does not count.
+            Some((last, at)) if last == count => self.duration + (now - at).min(REPORT_INTERVAL),
+            _ => Duration::ZERO,
+        };
+    }
+}
+
+/// How far this node has applied the log, and how far it should have applied it by now.
+#[derive(Default)]
+pub(crate) struct Serving {
+    pub(crate) progress: ApplyProgress,
+    /// Whether this node's state is [outvoted](crate::group::compare), or can apply nothing more.
+    pub(crate) is_outvoted: bool,
+    /// The last entry that was in the log when this process started and has not been truncated since.
+    pub(crate) last_at_start: LogIndex,
+    /// When this process received its first status report.
+    first_report_at: Option<Instant>,
+    /// The highest [`PeerReportState::applied_at_start`] of the members. Unlike `due`, it is not required of them.
+    missed: LogIndex,
+    /// The first term in which this process knew a leader. All entries of earlier terms are from before its start.
+    pub(crate) first_term: Option<Term>,
+    commits: DelayedIndex,
+    /// The index that should be applied by now, according to this node's commit index.
+    pub(crate) own_due: LogIndex,
+    /// The index that should be applied by now, according to the commit index of any member.
+    due: LogIndex,
+    /// What the best voter has applied, according to the reports that this node has received.
+    own_best: DelayedIndex,
+    /// What the best voter had applied [`GroupView::max_lag`] ago, according to any member.
+    best: LogIndex,
+    /// For how long the applier has applied nothing.
+    not_applying: Standstill,
+    /// For how long the applier has done nothing at all, not even its periodic tasks.
+    blocked: Standstill,
+    /// For each voter, how many of its recent syncs were [late](slow_disk). Empty unless this node leads.
+    late_syncs: BTreeMap<NodeId, u32>,
+}
+
+impl Serving {
+    pub(crate) fn new(progress: ApplyProgress, last_at_start: LogIndex) -> Self {
+        Self {
+            progress,
+            last_at_start,
+            ..Self::default()
+        }
+    }
+
+    /// Records the applier's progress, and how often it has been active. Called on every tick.
+    fn watch_applier(&mut self, progress: ApplyProgress, activity: u64, now: Instant) {
+        self.progress = progress;
+        self.not_applying.update(progress.index.0, now);
+        self.blocked.update(activity, now);
+    }
+
+    /// Records that the log was truncated from index `first` on.
+    pub(crate) fn on_truncated(&mut self, first: LogIndex) {
+        self.last_at_start = self.last_at_start.min(first.prev());
+    }
+}
+
+impl<L> Peer<L> {
+    /// Whether the peer's release sends and understands status reports.
+    pub(crate) fn reports(&self) -> bool {
+        self.abilities.has(Abilities::PROGRESS_REPORTS)
+    }
+
+    /// The peer's latest status report, or `None` if the peer now runs a release that sends no reports.
+    pub(crate) fn report(&self) -> Option<&StatusReport> {
+        let reported = self.reported.as_ref().filter(|_| self.reports());
+        reported.map(|reported| &reported.report)
+    }
+}
+
+impl<L> GroupView<L> {
+    /// How far a node may be behind, and for how long its applier may be blocked, if the node is to count as ready.
+    pub(crate) fn max_lag(&self) -> Duration {
+        DEFAULT_MAX_LAG.max(2 * self.offline_timeout())
+    }
+
+    /// The longest gap between a peer's status reports that does not count as an interruption. A leader that is silent
+    /// for longer would be replaced.
+    fn max_report_gap(&self) -> Duration {
+        (TICK * self.core_config.election_timeout_ticks_min).max(3 * REPORT_INTERVAL)
+    }
+
+    /// Updates the log index up to which entries should have been applied by now.
+    pub(crate) fn update_required_index(&mut self) {
+        let (now, max_lag) = (self.now.instant, self.max_lag());
+        let Some(raft) = self.life.raft() else { return };
+        let (serving, commit) = (&mut self.serving, raft.commit());
+        serving.first_term = serving.first_term.or(raft.leader().map(|_| raft.term()));
+        let delayed = serving.commits.update(commit, now, max_lag);
+        serving.own_due = delayed.max(commit.min(serving.last_at_start));
+        let peers = self.peers.iter();
+        let members =
+            peers.filter(|(id, peer)| !peer.is_provisional || raft.leader() == Some(**id));
+        let states = members
+            .clone()
+            .filter_map(|(_, peer)| peer.reported.as_ref());
+        serving.missed = states
+            .map(|it| it.applied_at_start)
+            .max()
+            .unwrap_or_default();
+        let reports = members.clone().filter_map(|(_, peer)| peer.report());
+        let due = reports.clone().map(|report| report.due);
+        serving.due = due.fold(serving.own_due, Ord::max);
+
+        let applied = members.filter_map(|(id, peer)| match peer.report() {
+            Some(report) => Some((*id, report.applied)),
+            None => (peer.connected && !peer.reports()).then_some((*id, commit)),
+        });
+        let best = applied
+            .chain([(self.id, serving.progress.index)])
+            .filter(|(id, _)| raft.configuration().votes(*id) || raft.leader() == Some(*id))
+            .fold(LogIndex::ZERO, |best, (_, index)| best.max(index));
+        let own_best = serving.own_best.update(best, now, max_lag);
+        // Also use the peers' values, because a node that was cut off has missed their earlier reports. An older
+        // release sends no `best`, but it serves only if it has applied `due`.
+        let reported = reports.filter_map(|it| it.best.or(it.serves.then_some(it.due)));
+        serving.best = reported.fold(own_best, Ord::max);
+    }
+
+    /// Whether the applier's thread is stuck, for example in a command or in the closure of a read.
+    fn is_applier_blocked(&self) -> bool {
+        self.serving.blocked.duration >= self.max_lag()
+    }
+
+    pub(crate) fn record_report(&mut self, from: NodeId, report: StatusReport) {
+        let (now, max_gap, wait) = (self.now.instant, self.max_report_gap(), 3 * self.max_lag());
+        // Later on, the entries from before the start are due anyway.
+        let is_starting = now < *self.serving.first_report_at.get_or_insert(now) + self.max_lag();
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let last = peer.reported.get_or_insert(PeerReportState {
+            report,
+            received: now,
+            applied_at_start: if is_starting {
+                report.applied
+            } else {
+                LogIndex(0)
+            },
+            reliable_from: None,
+            failures: 0,
+        });
+        match last.reliable_from {
+            None => last.reliable_from = report.serves.then_some(now),
+            Some(from) if !report.serves || now > last.received + max_gap => {
+                if last.received > from + FAILURE_EXPIRY {
+                    last.failures = 0;
+                }
+                last.failures += u32::from(last.report.leads && last.report.serves);
+                let doublings = last.failures.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
+                last.reliable_from = Some(now + wait * (1 << doublings));
+            }
+            Some(_) => {}
+        }
+        (last.report, last.received) = (report, now);
+        self.update_required_index();
+    }
+
+    /// Whether node `id` can serve requests: see the [module](self).
+    pub(crate) fn can_serve(&self, id: NodeId) -> bool {
+        let (serving, progress) = (&self.serving, &self.serving.progress);
+        let due_under_backlog = serving.due.min(serving.best);
+        let Some(raft) = self.raft() else {
+            return false;
+        };
+        if id != self.id {
+            return self.peers.get(&id).is_some_and(|peer| match peer.report() {
+                Some(report) => report.serves && report.applied >= due_under_backlog,
+                None => !peer.reports() && Versions::of(peer.abilities).supports(progress.versions),
+            });
+        }
+        // A follower also needs a recent status report from the leader. Heartbeats are not enough: they use a separate
+        // connection, and do not reveal entries that the follower lacks.
+        let leader = raft.leader().and_then(|leader| self.peers.get(&leader));
+        let is_informed = leader.filter(|peer| peer.reports()).is_none_or(|peer| {
+            let at = peer.reported.as_ref().map(|reported| reported.received);
+            at.is_some_and(|at| self.now.instant < at + self.max_lag())
+        });
+        let is_working_off_backlog = serving.not_applying.duration < self.max_lag()
+            && serving.first_term.is_some_and(|term| progress.term >= term);
+        let due = match is_working_off_backlog {
+            true => due_under_backlog,
+            false => serving.due,
+        };
+        is_informed
+            && !progress.is_waiting_for_upgrade
+            && !serving.is_outvoted
+            && !self.is_applier_blocked()
+            && progress.index >= due.max(serving.last_at_start).max(serving.missed)
+    }
+
+    /// Returns the state that follows `previous`. A leader that falls behind remains [`LeaderState::Leading`] until it
+    /// has handed over, so that no task starts twice with the same term.
+    pub(crate) fn leader_state(&self, previous: LeaderState, is_leaving: bool) -> LeaderState {
+        match &self.life {
+            Lifecycle::Running(raft) if raft.role() == Role::Leader => {
+                let leading = LeaderState::Leading(raft.term());
+                let is_current = self.serving.progress.term == raft.term();
+                match previous == leading || is_current && !is_leaving && self.can_serve(self.id) {
+                    true => leading,
+                    false => LeaderState::Waiting,
+                }
+            }
+            Lifecycle::Running(_) | Lifecycle::Forming { .. } => LeaderState::Waiting,
+            _ => LeaderState::Ended,
+        }
+    }
+
+    /// Whether a peer has sent a report very recently, which shows that its process is not paused.
+    pub(crate) fn has_reported(&self, id: NodeId) -> bool {
+        let peer = self.peers.get(&id).filter(|peer| peer.connected);
+        let reported = peer.and_then(|peer| peer.reported.as_ref());
+        reported.is_some_and(|last| self.now.instant <= last.received + self.max_report_gap())
+    }
+
+    /// Whether this process has just started, and the first report of a connected peer is about to arrive.
+    fn awaits_first_report(&self, id: NodeId) -> bool {
+        let is_early = |at| self.now.instant < at + self.max_report_gap();
+        let peer = self.peers.get(&id).filter(|peer| peer.connected);
+        peer.is_some_and(|peer| peer.reports() && peer.reported.is_none())
+            && self.serving.first_report_at.is_none_or(is_early)
+    }
+
+    /// Whether a peer can serve requests, and has been able to do so without a recent interruption.
+    pub(crate) fn is_reliable(&self, id: NodeId) -> bool {
+        let now = self.now.instant;
+        let peer = self.peers.get(&id).filter(|peer| peer.reports());
+        let reported = peer.and_then(|peer| peer.reported.as_ref());
+        self.can_serve(id)
+            && reported.is_none_or(|last| last.reliable_from <= Some(now) && self.has_reported(id))
+    }
+
+    /// How many committed entries this node or a peer has not applied, as far as is known.
+    pub(crate) fn unapplied_count(&self, id: NodeId) -> u64 {
+        let reported = || Some(self.peers.get(&id)?.report()?.applied);
+        let own = (id == self.id).then_some(self.serving.progress.index);
+        let required = self.serving.due.max(self.serving.missed);
+        let commit = self.raft().map(|raft| raft.commit().max(required));
+        let applied = own.or_else(reported).unwrap_or_default();
+        commit.map_or(0, |commit| commit.0.saturating_sub(applied.0))
+    }
+}

@@ -1,0 +1,189 @@
+//! Chooses the node that takes over the leadership, whatever the reason for the transfer.
+//!
+//! All transfers rank the healthy voters in the same way ([`GroupView::best_successor`]). Each automatic transfer also
+//! has a [`Reason`], which excludes the voters that would be no better, or would pass the leadership on again.
+//!
+//! Invariants:
+//! - A node that is shutting down or leaving is never chosen.
+//! - A priority or a slow disk moves the leadership only to a reliable voter that can bring followers up to date, and
+//!   only while no follower receives a snapshot. So these two reasons never undo a transfer for another reason.
+//! - A slow disk never moves the leadership to a voter with a lower priority. So a priority does not undo a transfer
+//!   that a slow disk has caused.
+//! - If no voter can take a snapshot, each voter leads at most once. The former leaders keep trying to take a snapshot
+//!   as followers, and the first one that succeeds takes over.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use raft_core::{Input, LogIndex, NodeId, Raft};
+
+use crate::group::Group;
+use crate::group::ports::Ports;
+use crate::group::serving::StatusReport;
+use crate::group::view::{GroupView, Lifecycle, Link};
+use crate::ledger::Versions;
+
+/// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
+/// because an older release returns the leadership at once to a node with a higher priority.
+const SNAPSHOT_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why a leader transfers the leadership by itself.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Reason {
+    /// The successor must have applied the log up to this index.
+    #[error("this node cannot serve")]
+    CannotServe(LogIndex),
+    #[error("a follower needs a snapshot, which this node cannot take")]
+    SnapshotFailed,
+    #[error("a follower needs damaged entries")]
+    DamagedEntries,
+    #[error("this node's state differs from the majority's")]
+    InMinority,
+    #[error("this node's disk is slow")]
+    SlowDisk,
+    #[error("that node has a higher priority")]
+    Priority,
+}
+
+impl<L: Link> GroupView<L> {
+    /// Returns the healthy voter that is best suited to take over from this leader, among those for which `eligible`
+    /// returns true.
+    pub(crate) fn best_successor(
+        &self,
+        raft: &Raft,
+        eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let (status, configuration) = (raft.status(), raft.configuration());
+        let candidates = status.peers.iter().filter(|peer| {
+            configuration.voters.contains(&peer.id)
+                && eligible(peer.id)
+                && !self.peer_reports(peer.id, |it| it.is_stopping)
+                && self.unhealthy_reason(peer.id, &status).is_none()
+        });
+        let best = candidates.max_by_key(|peer| {
+            let (id, is_fast) = (peer.id, !self.has_slow_disk(peer.id));
+            let fitness = (self.is_reliable(id), self.can_update_followers(id));
+            (
+                fitness,
+                configuration.priority(id),
+                is_fast,
+                peer.matched,
+                Reverse(id),
+            )
+        });
+        best.map(|peer| peer.id)
+    }
+
+    /// Whether a peer could send every follower the entries or the snapshot that the follower lacks, with the state of
+    /// the majority.
+    fn can_update_followers(&self, id: NodeId) -> bool {
+        !self.peer_reports(id, |it| it.is_damaged || it.has_failed_snapshot)
+            && !self.is_in_minority(id)
+    }
+
+    fn is_in_minority(&self, id: NodeId) -> bool {
+        let status = self
+            .peers
+            .get(&id)
+            .and_then(|peer| peer.record.replica.as_ref());
+        status.is_some_and(|it| it.is_in_minority)
+    }
+
+    fn peer_reports(&self, id: NodeId, condition: impl Fn(&StatusReport) -> bool) -> bool {
+        self.peers
+            .get(&id)
+            .and_then(|peer| peer.report())
+            .is_some_and(condition)
+    }
+
+    /// Whether a peer has applied `index`, or sends no reports and supports the versions that this node waits for.
+    fn is_ahead(&self, id: NodeId, index: LogIndex) -> bool {
+        let progress = self.serving.progress;
+        self.peers.get(&id).is_some_and(|peer| match peer.report() {
+            Some(report) => report.applied >= index,
+            None => {
+                let theirs = Versions::of(peer.abilities);
+                progress.is_waiting_for_upgrade && !progress.supported.supports(theirs)
+            }
+        })
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Returns the voter that should take over for `reason`, if this node leads and there is one.
+    pub(super) fn successor(&self, reason: Reason) -> Option<NodeId> {
+        let (view, raft) = (&self.view, self.view.as_leader()?);
+        let priority = |id| raft.configuration().priority(id);
+        let would_stay = |id| {
+            view.is_reliable(id) && view.can_update_followers(id) && !self.is_providing_snapshot()
+        };
+        view.best_successor(raft, |id| match reason {
+            Reason::CannotServe(index) => view.is_ahead(id, index),
+            Reason::SnapshotFailed => !view.peer_reports(id, |it| it.has_failed_snapshot),
+            // Another damaged node may have these entries, or can replace them with a snapshot.
+            Reason::DamagedEntries => {
+                !view.peer_reports(id, |it| it.is_damaged && it.has_failed_snapshot)
+            }
+            Reason::InMinority => !view.is_in_minority(id),
+            Reason::SlowDisk => {
+                priority(id) >= priority(view.id) && !view.has_slow_disk(id) && would_stay(id)
+            }
+            Reason::Priority => priority(id) > priority(view.id) && would_stay(id),
+        })
+    }
+
+    /// Transfers the leadership if there is a [successor](Self::successor). Returns whether the transfer has begun.
+    pub(crate) fn hand_over(&mut self, reason: Reason) -> bool {
+        let to = self.successor(reason).filter(|to| {
+            self.step(Input::TransferLeadership { to: Some(*to) })
+                .is_none()
+        });
+        to.inspect(
+            |to| tracing::warn!(%to, "transferring the leadership to node {to}, because {reason}"),
+        )
+        .is_some()
+    }
+
+    /// Checks the reasons for a transfer, the most urgent one first. Called on every tick.
+    pub(crate) fn review_leadership(&mut self) {
+        self.transfer_leadership_if_stalled();
+        self.transfer_leadership_if_snapshot_failed();
+        self.transfer_leadership_if_disk_is_slow();
+        // Raft decides when a voter with a higher priority takes over. Exclude all peers except the successor that this
+        // node has chosen.
+        let has_priorities = self
+            .view
+            .raft()
+            .is_some_and(|it| !it.configuration().priorities.is_empty());
+        let preferred = has_priorities
+            .then(|| self.successor(Reason::Priority))
+            .flatten();
+        let peers = self.view.peers.keys().copied();
+        let excluded = peers.filter(|id| Some(*id) != preferred).collect();
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_unreliable(excluded);
+        }
+    }
+
+    fn transfer_leadership_if_snapshot_failed(&mut self) {
+        let (view, now) = (&self.view, self.view.now.instant);
+        if !self.snapshots.has_failed(now) {
+            return;
+        }
+        if view
+            .leader()
+            .is_some_and(|id| view.peer_reports(id, |it| it.has_failed_snapshot))
+        {
+            // The leader cannot take a snapshot either, so try again. The result tells the leader whether this node
+            // could take over. A node with a damaged database already tries again, without pausing its checkpoints.
+            if !self.is_database_damaged() {
+                self.request_full_snapshot(LogIndex::ZERO, None);
+            }
+        } else if self.leader_handover.next_snapshot_transfer_at <= now
+            && self.is_withholding_snapshot()
+            && self.hand_over(Reason::SnapshotFailed)
+        {
+            self.leader_handover.next_snapshot_transfer_at = now + SNAPSHOT_TRANSFER_INTERVAL;
+        }
+    }
+}

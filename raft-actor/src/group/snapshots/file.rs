@@ -1,0 +1,518 @@
+//! The content of a snapshot file: the ledger (the replicated record of sessions and proposal outcomes), and then the
+//! data of the state machine.
+//!
+//! ```text
+//! version (1 byte) │ content (1 byte) │ cluster (16 bytes) │ length of the ledger (8 bytes) │ ledger │ state machine …
+//! ```
+//!
+//! The content is 0 without a state machine, 1 with one, and 2 in a [checkpoint](super::checkpoints), which ends after
+//! the ledger. The storage checks each chunk of the file. Numbers are big-endian.
+//!
+//! Invariant: this module never holds the whole file or the whole state in memory. It does hold the whole ledger, whose
+//! size is limited.
+
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::{Buf, Bytes};
+use raft_core::{
+    ClusterId, InstallSnapshot, InvalidMessage, LogId, LogIndex, NodeId, SnapshotMeta,
+    TERM_LEAP_MAX, Term,
+};
+use raft_net::{ChunkSink, ChunkSource, SnapshotOffer, SnapshotReceiver};
+use raft_storage::{CHUNK_BYTES, SnapshotSink, SnapshotSource, Snapshots, StorageError};
+
+use crate::group::damage::substitute_id;
+use crate::group::space::SpaceMonitor;
+use crate::ledger::Ledger;
+use crate::machine::call_catching_panic;
+use crate::machine::disk::damage::{Damage, StateError};
+use crate::machine::stack::DropOnLargeStack;
+use crate::machine::{SnapshotCheck, SnapshotWriter, codec, stack, write_and_check};
+
+/// The version of the snapshot file format.
+const FORMAT_VERSION: u8 = 1;
+/// The length of the fixed header at the start of a snapshot file, in bytes.
+const HEADER_LEN: usize = 26;
+/// The value of the header's byte "content" in a checkpoint.
+const CHECKPOINT: u8 = 2;
+/// The place of the cluster id in the header.
+const CLUSTER_BYTES: Range<usize> = 2..18;
+/// The maximum size of the ledger (the record of sessions and proposal outcomes) that is read from a snapshot.
+/// Sessions, outcomes and responses are limited to an eighth of this size. The rest is for suppressed log entries,
+/// which need 16 bytes for each run of consecutive entries.
+const MAX_LEDGER_BYTES: u64 = 1 << 30;
+
+/// Whether a snapshot contains the data of the state machine, if the node has one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SnapshotKind {
+    #[default]
+    Full,
+    Checkpoint,
+}
+
+/// The replicated state as of one log entry, captured so that it can be written to a snapshot file.
+pub(crate) struct CapturedState {
+    pub(crate) kind: SnapshotKind,
+    /// The cluster to which the state belongs, if known.
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) ledger: Ledger,
+    pub(crate) machine: Option<CapturedMachine>,
+    /// The worst damage in the database despite which the snapshot is kept.
+    pub(crate) tolerated_damage: Option<Damage>,
+}
+
+/// A snapshot file that is complete.
+#[derive(Debug)]
+pub(crate) struct WrittenSnapshot {
+    pub(crate) bytes: u64,
+    /// The tolerated damage that the file contains.
+    pub(crate) finding: Option<StateError>,
+}
+
+/// The captured state of the state machine.
+pub(crate) struct CapturedMachine {
+    pub(crate) writer: DropOnLargeStack<SnapshotWriter>,
+    /// Checks whether the state machine can read the written snapshot back.
+    pub(crate) check: SnapshotCheck,
+}
+
+impl CapturedState {
+    /// The index of the last entry that the captured state includes.
+    pub(crate) fn last_index(&self) -> LogIndex {
+        self.ledger.last_applied().index
+    }
+
+    /// Writes the state to a new file, and checks the file. Blocks until that is done.
+    ///
+    /// # Errors
+    /// Returns an error from the storage or the state machine, or the reason why the file cannot be read back. The file
+    /// is removed on error.
+    pub(crate) fn write(
+        self,
+        snapshots: &dyn Snapshots,
+        meta: &SnapshotMeta,
+    ) -> Result<WrittenSnapshot, StateError> {
+        let (sink, content) = match self.kind {
+            SnapshotKind::Full => (snapshots.create(meta), u8::from(self.machine.is_some())),
+            SnapshotKind::Checkpoint => (snapshots.create_checkpoint(meta), CHECKPOINT),
+        };
+        let mut sink = sink.map_err(error_text)?;
+        let library = self.ledger.versions().library;
+        let ledger = self.ledger.encode();
+        let cluster = self.cluster.map_or(0, |cluster| cluster.0);
+        let mut header = vec![FORMAT_VERSION, content];
+        header.extend(cluster.to_be_bytes());
+        header.extend((ledger.len() as u64).to_be_bytes());
+        sink.write(&header).map_err(error_text)?;
+        sink.write(&ledger).map_err(error_text)?;
+        let (mut read_back, mut finding) = (None, None);
+        if let Some(CapturedMachine {
+            writer: mut state,
+            check,
+        }) = self.machine
+            && let Some(state) = state.0.take()
+        {
+            let mut writer = SinkWriter {
+                sink: sink.as_mut(),
+                bytes_written: 0,
+            };
+            let write = || {
+                if let Err(mut error) = state(&mut writer).map_err(StateError::from) {
+                    if writer.bytes_written == 0 {
+                        // Damage that prevents a copy is never tolerated.
+                        error.damage = error.damage.and(Some(Damage::File));
+                    }
+                    if error.damage.is_none() || error.damage > self.tolerated_damage {
+                        return Err(error);
+                    }
+                    finding = Some(error);
+                }
+                Ok(writer.bytes_written)
+            };
+            let written = stack::with_large_stack(|| {
+                codec::with_library_version(library, || write_and_check(check, write))
+            });
+            read_back = written.map_err(|error| StateError {
+                message: format!("the state machine reported an error: {error}"),
+                ..error
+            })?;
+        }
+        let bytes = sink.finish().map_err(error_text)?.bytes;
+        if let Some(read_back) = read_back {
+            let checked = open(snapshots, meta.last).and_then(|opened| {
+                let mut machine = opened.machine_reader.ok_or("it has no state machine")?;
+                call_catching_panic(|| {
+                    codec::with_library_version(library, || read_back(&mut machine))
+                })?
+                .map_err(|error| error.to_string())
+            });
+            if let Err(why) = checked {
+                snapshots.remove(meta.last).map_err(error_text)?;
+                return Err(format!(
+                    "{UNREADABLE_SNAPSHOT_ERROR}: {why}. The log keeps its entries. Correct the code that serializes the state"
+                ).into());
+            }
+        }
+        Ok(WrittenSnapshot { bytes, finding })
+    }
+}
+
+/// The error for a snapshot that was written and cannot be read.
+pub(crate) const UNREADABLE_SNAPSHOT_ERROR: &str = "the state machine cannot read its own snapshot";
+
+fn error_text(error: StorageError) -> String {
+    error.to_string()
+}
+
+struct SinkWriter<'s> {
+    sink: &'s mut dyn SnapshotSink,
+    bytes_written: u64,
+}
+
+impl Write for SinkWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.sink.write(bytes).map_err(io::Error::other)?;
+        self.bytes_written += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reads the content of a snapshot, chunk by chunk.
+pub(crate) struct SnapshotContentReader {
+    source: Box<dyn SnapshotSource>,
+    next: u64,
+    chunk: Bytes,
+    /// If the next chunk was partly read and then freed, the number of unread bytes at its end.
+    unread_bytes: Option<usize>,
+}
+
+impl SnapshotContentReader {
+    /// Frees the buffered chunk, which the next read loads again. This saves memory if a subscriber never reads the
+    /// snapshot.
+    fn without_cached_chunk(mut self) -> Self {
+        self.unread_bytes =
+            Some(std::mem::take(&mut self.chunk).len()).filter(|unread| *unread > 0);
+        self.next -= u64::from(self.unread_bytes.is_some());
+        self
+    }
+}
+
+impl Read for SnapshotContentReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty() {
+            if self.next >= self.source.info().chunks() {
+                return Ok(0);
+            }
+            self.chunk = self
+                .source
+                .read_chunk(self.next)
+                .map_err(io::Error::other)?;
+            self.next += 1;
+            if let Some(unread) = self.unread_bytes.take() {
+                self.chunk.advance(self.chunk.len() - unread);
+            }
+        }
+        let len = buffer.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut buffer[..len]);
+        Ok(len)
+    }
+}
+
+/// A snapshot file that has been read up to the start of the state machine's data.
+pub(crate) struct OpenedSnapshot {
+    pub(crate) kind: SnapshotKind,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) ledger: Ledger,
+    /// A reader for the data of the state machine, if the snapshot contains any.
+    pub(crate) machine_reader: Option<SnapshotContentReader>,
+}
+
+/// Reads the header and the ledger. Returns the ledger, the byte "content" and the cluster.
+fn read_start(from: &mut dyn Read) -> io::Result<(Ledger, u8, u128)> {
+    let mut header = [0; HEADER_LEN];
+    from.read_exact(&mut header)?;
+    let mut header = header.as_slice();
+    let (version, content) = (header.get_u8(), header.get_u8());
+    let (cluster, len) = (header.get_u128(), header.get_u64());
+    if version != FORMAT_VERSION || content > CHECKPOINT || len > MAX_LEDGER_BYTES {
+        return Err(io::Error::other(
+            "this program does not support its version",
+        ));
+    }
+    let mut ledger = Vec::new();
+    if from.take(len).read_to_end(&mut ledger)? as u64 != len {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let ledger = Ledger::decode(&ledger).map_err(io::Error::other)?;
+    Ok((ledger, content, cluster))
+}
+
+/// What follows the ledger in a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub enum SnapshotRest {
+    /// The data of the state machine, as of this entry.
+    State(LogId),
+    /// Nothing, because the program has no state machine.
+    NoMachine,
+    /// Nothing, because the snapshot is a checkpoint.
+    Checkpoint,
+}
+
+/// Reads the content of a snapshot up to the data of the state machine.
+///
+/// # Errors
+/// `from` has failed, or its content is incomplete or has an unknown format.
+pub fn skip_to_state(from: &mut dyn Read) -> io::Result<SnapshotRest> {
+    Ok(match read_start(from)? {
+        (_, 0, _) => SnapshotRest::NoMachine,
+        (_, CHECKPOINT, _) => SnapshotRest::Checkpoint,
+        (ledger, ..) => SnapshotRest::State(ledger.last_applied()),
+    })
+}
+
+/// Opens the snapshot whose last entry is `last`, and reads its ledger of sessions and proposal outcomes.
+///
+/// # Errors
+/// Fails if the file is damaged or has an unknown format.
+pub(crate) fn open(snapshots: &dyn Snapshots, last: LogId) -> Result<OpenedSnapshot, String> {
+    let source = snapshots.open(last).map_err(error_text)?;
+    let mut reading = SnapshotContentReader {
+        source,
+        next: 0,
+        chunk: Bytes::new(),
+        unread_bytes: None,
+    };
+    let (ledger, content, cluster) = read_start(&mut reading).map_err(|error| error.to_string())?;
+    if ledger.last_applied() != last && substitute_id(ledger.last_applied().index) != last {
+        let applied = ledger.last_applied();
+        return Err(format!("its bookkeeping ends at another entry, {applied}"));
+    }
+    Ok(OpenedSnapshot {
+        kind: match content {
+            CHECKPOINT => SnapshotKind::Checkpoint,
+            _ => SnapshotKind::Full,
+        },
+        cluster: (cluster != 0).then_some(ClusterId(cluster)),
+        ledger,
+        machine_reader: (content == 1).then(|| reading.without_cached_chunk()),
+    })
+}
+
+/// Reads the whole snapshot whose last entry is `last`, and returns the damage in it, if there is any.
+pub(crate) fn find_damage(snapshots: &dyn Snapshots, last: LogId) -> Option<StorageError> {
+    let read = snapshots.open(last).and_then(|source| {
+        (0..source.info().chunks()).try_for_each(|number| source.read_chunk(number).map(drop))
+    });
+    read.err()
+        .filter(|error| matches!(error, StorageError::Damaged { .. }))
+}
+
+/// Returns the size in bytes of the snapshot whose last entry is `last`, or 0 if it cannot be opened.
+pub(crate) fn size_bytes(snapshots: &dyn Snapshots, last: LogId) -> u64 {
+    snapshots.open(last).map_or(0, |source| source.info().bytes)
+}
+
+/// A snapshot file that is being sent to a peer.
+pub(crate) struct OutgoingSnapshot {
+    pub(crate) source: Box<dyn SnapshotSource>,
+    /// The current id of the cluster, which is sent instead of the id in the file. The two ids differ after a recovery.
+    /// The node cannot just take a new snapshot with the new id: that needs a new commit, and the commit may need the
+    /// follower that waits for the snapshot.
+    pub(crate) cluster: Option<ClusterId>,
+}
+
+impl OutgoingSnapshot {
+    /// Returns the description of the snapshot that is sent to the receiver before the transfer.
+    pub(crate) fn to_offer(&self, message: raft_core::InstallSnapshot) -> SnapshotOffer {
+        let info = self.source.info();
+        SnapshotOffer {
+            message,
+            id: info.id,
+            bytes: info.bytes,
+            chunk_bytes: CHUNK_BYTES as u32,
+        }
+    }
+}
+
+impl ChunkSource for OutgoingSnapshot {
+    fn chunk(&mut self, number: u64) -> Result<Bytes, String> {
+        let chunk = self.source.read_chunk(number).map_err(error_text)?;
+        let has_header = number == 0 && chunk.len() >= HEADER_LEN;
+        let Some(cluster) = self.cluster.filter(|_| has_header) else {
+            return Ok(chunk);
+        };
+        let mut chunk = Vec::from(chunk);
+        chunk[CLUSTER_BYTES].copy_from_slice(&cluster.0.to_be_bytes());
+        Ok(chunk.into())
+    }
+}
+
+/// Receives snapshots from peers, and writes them to files.
+#[derive(Clone)]
+pub(crate) struct IncomingSnapshots {
+    pub(crate) snapshots: Arc<dyn Snapshots>,
+    /// Whether this node has a state machine.
+    pub(crate) has_machine: bool,
+    pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
+    pub(crate) space: Arc<SpaceMonitor>,
+}
+
+impl IncomingSnapshots {
+    pub(crate) fn lock_filter(&self) -> MutexGuard<'_, SnapshotFilter> {
+        raft_net::lock(&self.filter)
+    }
+}
+
+/// A copy of the node's state after the last event that it handled. The threads that receive snapshots use the copy to
+/// refuse unneeded snapshots. Raft checks the accepted snapshots again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SnapshotFilter {
+    pub(crate) term: Term,
+    pub(crate) leader: Option<NodeId>,
+    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::compare), this index can
+    /// be lower than Raft's commit index.
+    pub(crate) commit_index: LogIndex,
+    /// Why the node accepts no snapshot at all.
+    pub(crate) refusal: Option<&'static str>,
+    pub(crate) cluster: Option<ClusterId>,
+    /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its
+    /// next event, the node checks that its log contains the same entry.
+    pub(crate) refused_snapshot: Option<(NodeId, LogId)>,
+}
+
+impl SnapshotFilter {
+    /// Checks whether `from` may send this snapshot. The message itself must already have been validated.
+    fn check_offer(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
+        let (term, own) = (message.term, self.term);
+        if term < own {
+            return Err(format!(
+                "its term {term} is over, because this node is in term {own}"
+            ));
+        }
+        if term.0 - own.0 > TERM_LEAP_MAX {
+            return Err(InvalidMessage::TermBeyond.to_string());
+        }
+        if term == own && self.leader.is_some_and(|leader| leader != from) {
+            return Err(format!("node {from} is not the leader of term {term}"));
+        }
+        self.check_needed(message.snapshot.last)
+    }
+
+    /// Refuses a snapshot that this node does not need, so that it cannot replace the file of the node's own snapshot.
+    fn check_needed(&self, last: LogId) -> Result<(), String> {
+        let commit = self.commit_index;
+        if last.index <= commit {
+            return Err(format!(
+                "this node does not need it, because its log is committed up to entry {commit}"
+            ));
+        }
+        self.refusal.map_or(Ok(()), |why| Err(why.to_owned()))
+    }
+}
+
+impl SnapshotReceiver for IncomingSnapshots {
+    fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
+        let (mut filter, last) = (self.lock_filter(), offer.message.snapshot.last);
+        if last.index <= filter.commit_index && offer.message.term >= filter.term {
+            filter.refused_snapshot = Some((from, last));
+        }
+        filter.check_offer(from, &offer.message)?;
+        drop(filter);
+        let fits = self.space.check_offer(last.index, offer.bytes);
+        fits.map_err(|space| format!("on the receiving node, it {space}"))?;
+        let sink = self.snapshots.create(&offer.message.snapshot);
+        Ok(Box::new(IncomingFile {
+            incoming: self.clone(),
+            last,
+            sink: sink.map_err(error_text)?,
+        }))
+    }
+}
+
+struct IncomingFile {
+    incoming: IncomingSnapshots,
+    last: LogId,
+    sink: Box<dyn SnapshotSink>,
+}
+
+impl ChunkSink for IncomingFile {
+    fn write(&mut self, chunk: &Bytes) -> Result<(), String> {
+        self.sink.write(chunk).map_err(error_text)
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), String> {
+        let (incoming, last) = (self.incoming, self.last);
+        let filter = incoming.lock_filter().clone();
+        filter.check_needed(last)?;
+        self.sink.finish().map_err(error_text)?;
+        // The snapshot will replace the whole log, so its content is checked first.
+        let opened = open(incoming.snapshots.as_ref(), last);
+        let checked = opened.and_then(|opened| match (opened.cluster, filter.cluster) {
+            (Some(theirs), Some(ours)) if theirs != ours => {
+                Err(format!("it belongs to cluster {theirs}"))
+            }
+            _ if opened.machine_reader.is_some() != incoming.has_machine => Err(
+                "it comes from another program: only one of the two programs has a state machine"
+                    .to_owned(),
+            ),
+            _ => Ok(()),
+        });
+        checked.inspect_err(|error| {
+            tracing::warn!(%last, "a received snapshot cannot be used: {error}");
+            if let Err(error) = incoming.snapshots.remove(last) {
+                tracing::warn!(%last, "cannot remove the received snapshot: {error}");
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::membership::Configuration;
+
+    use super::*;
+
+    fn snapshot_offer(term: u64, last: u64) -> InstallSnapshot {
+        let last = LogId::new(Term(term.min(3)), LogIndex(last));
+        let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
+        InstallSnapshot {
+            term: Term(term),
+            snapshot: SnapshotMeta {
+                last,
+                configuration,
+            },
+        }
+    }
+
+    /// If any peer could send a snapshot, that peer could overwrite the file of this node's own snapshot.
+    #[test]
+    fn only_the_leader_can_send_a_snapshot() {
+        let filter = SnapshotFilter {
+            term: Term(3),
+            leader: Some(NodeId(2)),
+            commit_index: LogIndex(100),
+            refusal: None,
+            refused_snapshot: None,
+            cluster: None,
+        };
+        let check_offer =
+            |from, term, last| filter.check_offer(NodeId(from), &snapshot_offer(term, last));
+        assert_eq!(check_offer(2, 3, 101), Ok(()));
+        assert_eq!(check_offer(3, 4, 101), Ok(()));
+        for (from, term, last, why) in [
+            (3, 3, 101, "is not the leader"),
+            (2, 2, 101, "is over"),
+            (2, 4 + TERM_LEAP_MAX, 101, "impossibly high"),
+            (2, 3, 100, "does not need it"),
+        ] {
+            let error = check_offer(from, term, last).unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}

@@ -1,0 +1,557 @@
+//! Takes snapshots, and compacts the log after each one.
+//!
+//! To take a snapshot, the [`Applier`](crate::delivery::Applier) captures the state between two entries, and a separate
+//! thread writes it to a file. The next log write then records the file and compacts the log, keeping a margin of
+//! entries behind the snapshot. None of these steps blocks the node. If the state is in a database, most snapshots are
+//! [`checkpoints`].
+//!
+//! Invariants:
+//! - One snapshot is taken at a time. If a threshold is exceeded meanwhile, it is checked again afterwards.
+//! - The bytes written to large snapshots are proportional to those written to the log.
+//! - A file is removed only if no write records it or is about to record it.
+//! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
+
+pub(crate) mod checkpoints;
+pub(crate) mod file;
+pub(crate) mod retention;
+pub(crate) mod sizes;
+mod transfer;
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
+
+use crate::group::Group;
+use crate::group::damage::substitute_id;
+use crate::group::ports::{Ports, Task, ToDelivery};
+use crate::group::snapshots::checkpoints::Checkpoints;
+use crate::group::snapshots::file::{CapturedState, SnapshotKind, WrittenSnapshot};
+use crate::group::snapshots::retention::Retention;
+use crate::group::snapshots::sizes::MIB;
+use crate::group::view::Lifecycle;
+use crate::machine::disk::damage::{Damage, StateError};
+use crate::message::reply::Reply;
+use crate::metrics::SnapshotEvent;
+use crate::{HealthWarning, SnapshotError};
+
+/// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.
+pub(crate) struct NewLogStart {
+    pub(crate) first: LogIndex,
+    pub(crate) snapshot: LogId,
+}
+
+/// The delay before retrying a snapshot that could not be written. It doubles with each consecutive failure.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The maximum delay before a failed snapshot is retried. The delay is long because each attempt writes the whole
+/// state, and may also read it back.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10 * 60);
+
+/// The lowest default limit for the entries that the log keeps after a snapshot has covered them. The limit is otherwise a
+/// quarter of the bytes between two snapshots.
+const MIN_MARGIN_BYTES: u64 = 64 * MIB;
+/// For lagging followers, a leader keeps up to this many times the usual amount of log behind a snapshot, or up to
+/// three times the size of the snapshot.
+const MAX_MARGIN_FACTOR: u64 = 16;
+
+/// After a snapshot of more than this size, the next one waits until the log has grown by that snapshot's size.
+const LARGE_SNAPSHOT_BYTES: u64 = 16 * MIB;
+/// A failed snapshot is reported until this long after its retry is due. The limit is needed because a snapshot that
+/// was taken on demand may never be retried.
+const WARNING_TIME: Duration = Duration::from_secs(60);
+
+const STALLED: &str =
+    "this node is outvoted, or its program does not support the version that the cluster uses";
+
+/// The snapshot with which a node starts.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StoredSnapshot {
+    pub(crate) last: LogId,
+    pub(crate) bytes: u64,
+    /// The kind of the snapshot if the state is in a database, and `None` otherwise.
+    pub(crate) kind_on_disk: Option<SnapshotKind>,
+}
+
+/// Decides when to take snapshots, and tracks the one in progress. See the [module documentation](self).
+pub(crate) struct SnapshotSchedule {
+    interval_entries: u64,
+    interval_bytes: u64,
+    margin_bytes: u64,
+    /// The part of each threshold that applies on this node, in 1,024ths. It differs between nodes, so that they do not
+    /// all need the time and the memory for a snapshot at once.
+    threshold_share: u64,
+    /// Set if the node has no state machine and keeps its log at a configured length.
+    retention: Option<Retention>,
+    pub(crate) is_on_disk: bool,
+    checkpoints: Checkpoints,
+    /// The last entry that the latest snapshot covers, its size, and how many bytes had been applied then.
+    pub(crate) snapshot_index: LogIndex,
+    pub(crate) snapshot_bytes: u64,
+    applied_bytes_at_snapshot: u64,
+    stage: SnapshotStage,
+    /// The kind of the snapshot in progress.
+    kind: SnapshotKind,
+    /// For each kind, the earliest time of the next attempt, and the number of consecutive attempts that have failed.
+    retries: [(Option<Instant>, u32); 2],
+    /// The damage in the database because of which the last full snapshot has failed.
+    failed_with: Option<Damage>,
+    /// The callers that wait for a full snapshot.
+    waiting_callers: Vec<Reply<Result<LogId, SnapshotError>>>,
+    /// The pending writes that record a snapshot, each with the position at which the log will then begin.
+    pending_writes: VecDeque<(WriteId, NewLogStart)>,
+}
+
+enum SnapshotStage {
+    Idle,
+    Capturing,
+    Writing(LogId),
+    /// The log write that stores the snapshot's metadata and compacts the log is in progress.
+    Recording(LogId),
+}
+
+impl SnapshotSchedule {
+    pub(crate) fn new(
+        id: NodeId,
+        policy: &crate::SnapshotPolicy,
+        retention: Option<Retention>,
+        stored: StoredSnapshot,
+        now: Instant,
+    ) -> Self {
+        let or_never = |threshold: u64| if threshold == 0 { u64::MAX } else { threshold };
+        let (index, mut checkpoints) = (stored.last.index, Checkpoints::default());
+        match stored.kind_on_disk {
+            Some(SnapshotKind::Checkpoint) => checkpoints.newest = Some(index),
+            _ => checkpoints.last_used_at = (index > LogIndex::ZERO).then_some(now),
+        }
+        Self {
+            interval_entries: or_never(policy.every_entries),
+            interval_bytes: or_never(policy.every_bytes),
+            margin_bytes: (policy.every_bytes / 4).max(MIN_MARGIN_BYTES),
+            // 158 is 256 divided by the golden ratio. This factor spreads the shares of consecutive ids evenly between
+            // three quarters and the whole threshold.
+            threshold_share: 1024 - id.0.wrapping_sub(1).wrapping_mul(158) % 256,
+            retention,
+            is_on_disk: stored.kind_on_disk.is_some(),
+            checkpoints,
+            snapshot_index: index,
+            snapshot_bytes: stored.bytes,
+            applied_bytes_at_snapshot: 0,
+            stage: SnapshotStage::Idle,
+            kind: SnapshotKind::Full,
+            retries: Default::default(),
+            failed_with: None,
+            waiting_callers: Vec::new(),
+            pending_writes: VecDeque::new(),
+        }
+    }
+
+    /// By how many bytes the log has grown since the snapshot.
+    pub(crate) fn growth_bytes(&self, applied_bytes: u64) -> u64 {
+        applied_bytes.saturating_sub(self.applied_bytes_at_snapshot)
+    }
+
+    /// Whether the log has grown enough for a snapshot.
+    fn is_due(&self, applied: LogIndex, applied_bytes: u64, now: Instant) -> bool {
+        let (entries, bytes) = (
+            applied.0.saturating_sub(self.snapshot_index.0),
+            self.growth_bytes(applied_bytes),
+        );
+        let reaches = |value: u64, threshold: u64| {
+            u128::from(value) * 1024 >= u128::from(threshold) * u128::from(self.threshold_share)
+        };
+        let is_worth_cost =
+            self.snapshot_bytes <= LARGE_SNAPSHOT_BYTES || reaches(bytes, self.snapshot_bytes);
+        let is_log_too_long = |retention: &Retention| retention.is_exceeded(entries, now);
+        entries > 0
+            && (is_worth_cost
+                && (reaches(entries, self.interval_entries) || reaches(bytes, self.interval_bytes))
+                || self.retention.as_ref().is_some_and(is_log_too_long))
+    }
+
+    /// Whether a full snapshot is being written or sent.
+    pub(crate) fn uses_disk(&self) -> bool {
+        matches!(
+            (&self.stage, self.kind),
+            (SnapshotStage::Writing(_), SnapshotKind::Full)
+        ) || !self.checkpoints.transfers.is_empty()
+    }
+
+    pub(crate) fn is_older_than(&self, index: LogIndex) -> bool {
+        self.snapshot_index < index
+    }
+
+    fn may_try(&self, kind: SnapshotKind, now: Instant) -> bool {
+        self.retries[kind as usize].0 <= Some(now)
+    }
+
+    /// Returns a warning if the last attempt to take a snapshot has failed recently.
+    pub(crate) fn warning(&self, now: Instant) -> Option<HealthWarning> {
+        let recent = self
+            .retries
+            .iter()
+            .filter(|(at, _)| at.is_some_and(|at| now < at + WARNING_TIME));
+        let attempts = recent.map(|(_, failures)| *failures).max()?;
+        (attempts > 0).then_some(HealthWarning::SnapshotFailed { attempts })
+    }
+
+    /// Remembers a log write if it stores the metadata of a snapshot, so that the snapshot can be completed when the
+    /// write is durable.
+    pub(crate) fn track_write(&mut self, persist: &Persist, applied_bytes: u64) {
+        if let Some(write) = &persist.snapshot {
+            let (last, first) = (write.snapshot.last, write.log_start.index.next());
+            let begins = NewLogStart {
+                first,
+                snapshot: last,
+            };
+            self.pending_writes.push_back((persist.write, begins));
+            self.snapshot_index = self.snapshot_index.max(last.index);
+            self.applied_bytes_at_snapshot = applied_bytes;
+        }
+    }
+
+    /// Whether a log write that stores the metadata of a snapshot is in progress.
+    pub(crate) fn has_pending_write(&self) -> bool {
+        !self.pending_writes.is_empty()
+    }
+
+    /// Whether a log write is in progress that stores the metadata of the snapshot that ends at `last`.
+    fn is_recording(&self, last: LogId) -> bool {
+        let mut writes = self.pending_writes.iter();
+        writes.any(|(_, begins)| begins.snapshot == last)
+    }
+
+    /// Fails the current snapshot because this node has no usable state.
+    pub(crate) fn on_capture_unsupported(&mut self) {
+        self.finish(&Err(SnapshotError::Write(STALLED.into())));
+    }
+
+    /// Handles a snapshot that could not be written, and schedules a retry.
+    fn on_write_failed(&mut self, why: String, now: Instant) {
+        let (retry_at, failures) = &mut self.retries[self.kind as usize];
+        let pause = (RETRY_DELAY * (1 << (*failures).min(6))).min(MAX_RETRY_DELAY);
+        tracing::error!("cannot take a snapshot, trying again after {pause:?}: {why}");
+        (*retry_at, *failures) = (Some(now + pause), *failures + 1);
+        self.finish(&Err(SnapshotError::Write(why)));
+    }
+
+    fn finish(&mut self, result: &Result<LogId, SnapshotError>) {
+        self.stage = SnapshotStage::Idle;
+        // If a backup has asked for later entries in the meantime, all callers wait for the next snapshot.
+        let is_outdated = |last: &LogId| Some(last.index) < self.checkpoints.wanted_index;
+        if self.kind == SnapshotKind::Full && !result.as_ref().is_ok_and(is_outdated) {
+            self.checkpoints.wanted_index = None;
+            for answer in self.waiting_callers.drain(..) {
+                answer.send(result.clone());
+            }
+        }
+    }
+
+    /// Answers all waiting callers, because the node is stopping.
+    pub(crate) fn on_shutdown(&mut self) {
+        self.kind = SnapshotKind::Full;
+        self.finish(&Err(SnapshotError::NodeEnded));
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Takes a snapshot or a checkpoint if one is due.
+    pub(crate) fn take_due_snapshot(&mut self) {
+        if self.view.life.running().is_none() {
+            return;
+        }
+        let is_paused = self.serve_snapshot_requests() && self.snapshots.is_on_disk;
+        let (progress, bytes) = (self.ports.applied(), self.backlog.applied_bytes());
+        let (schedule, now) = (&self.snapshots, self.view.now.instant);
+        // A checkpoint needs a further commit, which may depend on the follower that waits.
+        let is_awaited =
+            self.healing.is_follower_waiting(now) && schedule.may_try(SnapshotKind::Full, now);
+        // A full snapshot checks a damaged database again.
+        let must_check = self.healing.database.stops_checkpoints()
+            || self.is_database_damaged() && schedule.may_try(SnapshotKind::Full, now);
+        let kind = match schedule.is_on_disk && !is_awaited && !must_check {
+            true => SnapshotKind::Checkpoint,
+            false => SnapshotKind::Full,
+        };
+        if progress.is_waiting_for_upgrade
+            || self.view.serving.is_outvoted
+            || !schedule.may_try(kind, now)
+        {
+            return;
+        }
+        // In two cases, the node does not wait for a threshold: it has found damage, or an unused full snapshot of its
+        // database wastes space.
+        let is_unused = schedule.is_on_disk && !is_paused && schedule.is_full_through(LogIndex(1));
+        let target = self
+            .healing
+            .snapshot_target(progress.index, now)
+            .or((is_unused || must_check).then_some(LogIndex::ZERO));
+        let is_due = match target {
+            Some(_) if is_awaited && self.healing.needs_substitute(progress.index) => true,
+            Some(target) => progress.index >= target.max(schedule.snapshot_index.next()),
+            None => !is_paused && schedule.is_due(progress.index, bytes, now),
+        };
+        match (&schedule.stage, schedule.kind) {
+            (SnapshotStage::Idle, _) if is_due => self.capture_state(kind),
+            (SnapshotStage::Capturing, SnapshotKind::Checkpoint) if is_due && is_awaited => {
+                self.capture_state(kind);
+            }
+            // A snapshot must be newer than the current one, and a checkpoint needs a further batch for its sync.
+            (SnapshotStage::Idle, _) | (SnapshotStage::Capturing, SnapshotKind::Checkpoint)
+                if target.is_some() =>
+            {
+                self.propose_empty_entry();
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes a full snapshot at a caller's request, and sends the result to `answer`.
+    pub(crate) fn take_snapshot(&mut self, answer: Reply<Result<LogId, SnapshotError>>) {
+        let (progress, schedule) = (self.ports.applied(), &mut self.snapshots);
+        let error = if self.view.life.running().is_none() {
+            SnapshotError::NodeEnded
+        } else if progress.is_waiting_for_upgrade || self.view.serving.is_outvoted {
+            SnapshotError::Write(STALLED.into())
+        } else if !matches!(schedule.stage, SnapshotStage::Idle)
+            && schedule.kind == SnapshotKind::Full
+        {
+            SnapshotError::UnderWay
+        } else if schedule.is_on_disk {
+            return self.request_full_snapshot(progress.index, Some(answer));
+        } else if schedule.is_full_through(progress.index) {
+            SnapshotError::NothingNew
+        } else {
+            schedule.waiting_callers.push(answer);
+            return self.capture_state(SnapshotKind::Full);
+        };
+        answer.send(Err(error));
+    }
+
+    fn capture_state(&mut self, kind: SnapshotKind) {
+        (self.snapshots.stage, self.snapshots.kind) = (SnapshotStage::Capturing, kind);
+        self.ports.deliver(ToDelivery::CaptureState(kind));
+    }
+
+    /// Starts a thread that writes the captured state to a file.
+    pub(crate) fn on_state_captured(&mut self, mut captured: Box<CapturedState>) {
+        let Some(raft) = self.view.life.running() else {
+            return self.snapshots.on_shutdown();
+        };
+        if !matches!(self.snapshots.stage, SnapshotStage::Capturing)
+            || captured.kind != self.snapshots.kind
+        {
+            return; // This checkpoint was given up.
+        }
+        let index = captured.last_index();
+        let substitute = (raft.snapshot().cloned())
+            .filter(|_| captured.kind == SnapshotKind::Full && self.healing.needs_substitute(index))
+            .map(|mut meta| {
+                meta.last = substitute_id(index);
+                meta
+            });
+        let Some(meta) = raft.snapshot_at(index).or(substitute) else {
+            // Either a snapshot from another node covers more entries, or Raft cannot provide the metadata for the
+            // captured index yet.
+            self.snapshots.retries[captured.kind as usize].0 =
+                Some(self.view.now.instant + RETRY_DELAY);
+            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+        };
+        self.snapshots.stage = SnapshotStage::Writing(meta.last);
+        captured.cluster = self.view.cluster;
+        captured.tolerated_damage = self
+            .is_snapshot_needed()
+            .then(|| self.tolerated_damage())
+            .flatten();
+        self.ports.start(Task::WriteSnapshot { captured, meta });
+    }
+
+    /// Handles the end of writing a snapshot file: reports the snapshot to Raft, or schedules another attempt if the
+    /// write failed.
+    pub(crate) fn on_snapshot_written(
+        &mut self,
+        meta: SnapshotMeta,
+        result: Result<WrittenSnapshot, StateError>,
+        took: Duration,
+    ) {
+        let (last, now) = (meta.last, self.view.now.instant);
+        let (kind, older_checkpoint) = (self.snapshots.kind, self.snapshots.checkpoints.newest);
+        let WrittenSnapshot { bytes, finding } = match result {
+            Ok(written) => written,
+            Err(error) => return self.on_snapshot_failed(last.index, error),
+        };
+        if kind == SnapshotKind::Full {
+            self.snapshots.failed_with = None;
+            self.on_database_checked(last.index, finding.as_ref().and_then(|it| it.damage));
+        }
+        if let Some(finding) = &finding {
+            tracing::warn!(%last, "this snapshot contains damage, because no intact node is known: {finding}");
+            self.healing.database.in_snapshot = Some(last.index);
+        }
+        if last == substitute_id(last.index) {
+            tracing::info!(
+                bytes,
+                "wrote a substitute for the damaged snapshot in {took:?}"
+            );
+            self.healing.substitute = Some(last);
+            return self.snapshots.finish(&Err(SnapshotError::NothingNew));
+        }
+        self.observer.on_snapshot_taken(took);
+        if let Some(retention) = &mut self.snapshots.retention {
+            retention.on_snapshot_taken(took, now);
+            tracing::debug!(%last, "compacted the log after a snapshot in {took:?}");
+        } else if kind == SnapshotKind::Checkpoint {
+            self.snapshots.checkpoints.newest = Some(last.index);
+            tracing::info!(%last, bytes, "took a checkpoint in {took:?}");
+        } else {
+            self.snapshots.checkpoints.last_used_at = Some(now);
+            tracing::info!(%last, bytes, "took a snapshot in {took:?}");
+        }
+        self.snapshots.retries[kind as usize] = (finding.map(|_| now + RETRY_DELAY), 0);
+        self.snapshots.stage = SnapshotStage::Recording(last);
+        self.limit_log(last.index, bytes);
+        self.step(Input::SnapshotTaken(meta));
+        if self.snapshots.is_recording(last) {
+            self.snapshots.snapshot_bytes = bytes;
+        } else {
+            self.snapshots.checkpoints.newest = older_checkpoint;
+            self.snapshots.finish(&Err(SnapshotError::NothingNew));
+            self.remove_if_unused(last);
+        }
+    }
+
+    fn on_snapshot_failed(&mut self, index: LogIndex, StateError { message, damage }: StateError) {
+        if damage.is_some() {
+            self.on_database_checked(index, damage);
+        }
+        if self.snapshots.kind == SnapshotKind::Full {
+            self.snapshots.failed_with = damage;
+            if self.snapshots.checkpoints.wanted_index.is_some() && self.is_last_failure_tolerated()
+            {
+                // The callers keep waiting, and the next tick repeats the snapshot.
+                return self.snapshots.stage = SnapshotStage::Idle;
+            }
+        }
+        self.observer.snapshot(SnapshotEvent::CreationFailed);
+        self.snapshots
+            .on_write_failed(message, self.view.now.instant);
+    }
+
+    /// Whether a caller, a subscriber or a follower waits for a full snapshot.
+    fn is_snapshot_needed(&self) -> bool {
+        self.snapshots.checkpoints.wanted_index.is_some()
+            || self.healing.is_follower_waiting(self.view.now.instant)
+    }
+
+    /// Whether the last full snapshot has failed only because of damage that a snapshot may now contain.
+    fn is_last_failure_tolerated(&self) -> bool {
+        let damage = self.snapshots.failed_with;
+        damage.is_some() && damage <= self.tolerated_damage()
+    }
+
+    /// Converts the byte limits for the log that is kept behind a new snapshot into entry counts, and passes the counts
+    /// to Raft.
+    fn limit_log(&mut self, last: LogIndex, snapshot_bytes: u64) {
+        let (sizes, margin_bytes) = (self.backlog.log_sizes(), self.snapshots.margin_bytes);
+        let max_margin_bytes = margin_bytes.saturating_mul(MAX_MARGIN_FACTOR);
+        let margin_bytes = match self.view.config.snapshot_margin_bytes {
+            Some(configured) => configured,
+            None if self.snapshots.is_on_disk => max_margin_bytes,
+            None => margin_bytes,
+        };
+        let mut margin = self.view.core_config.compaction_margin_entries;
+        // Without a state machine, the log is the application's only data, so the log keeps the configured length.
+        if self.snapshots.retention.is_none() && margin != u64::MAX {
+            margin = margin.min(sizes.entries_within(last, margin_bytes));
+        }
+        // The entries that are kept for a follower are limited by size. With a limit on their number, the receiver of a
+        // large snapshot would never catch up. Between two large snapshots, the log grows by at least the size of a
+        // snapshot.
+        let held =
+            sizes.entries_within(last, snapshot_bytes.saturating_mul(3).max(max_margin_bytes));
+        let damaged = self.healing.compaction_target();
+        let intact = damaged.map_or(u64::MAX, |through| last.0.saturating_sub(through.0));
+        if let Lifecycle::Running(raft) = &mut self.view.life {
+            raft.set_compaction_limits(margin.min(intact), held.min(intact));
+        }
+    }
+
+    /// Removes a snapshot's file, unless a log write refers to the snapshot or is about to. If Raft has stopped, the
+    /// file is removed at the next restart instead.
+    pub(crate) fn remove_if_unused(&mut self, last: LogId) {
+        let Some(raft) = self.view.raft() else { return };
+        let is_used = raft.snapshot().is_some_and(|latest| latest.last == last)
+            || matches!(self.snapshots.stage, SnapshotStage::Writing(at) | SnapshotStage::Recording(at) if at == last)
+            || self.snapshots.is_recording(last)
+            || self.is_preparing_for(last);
+        if !is_used {
+            self.ports.start(Task::RemoveSnapshot(last));
+        }
+    }
+
+    /// Completes the snapshots whose metadata was stored by the log writes up to `through`, which are now durable.
+    pub(crate) fn on_snapshots_recorded(&mut self, through: WriteId) {
+        let schedule = &mut self.snapshots;
+        while schedule
+            .pending_writes
+            .front()
+            .is_some_and(|(write, _)| *write <= through)
+            && let Some((_, begins)) = schedule.pending_writes.pop_front()
+        {
+            if matches!(schedule.stage, SnapshotStage::Recording(at) if at == begins.snapshot) {
+                schedule.finish(&Ok(begins.snapshot));
+            }
+            self.backlog.log_sizes().remove_through(begins.first.prev());
+            self.healing.on_snapshot_recorded(&begins);
+            self.ports.deliver(ToDelivery::NewLogStart(begins));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn new_schedule(id: u64, bytes: u64) -> SnapshotSchedule {
+        let (policy, mut stored) = (crate::SnapshotPolicy::default(), StoredSnapshot::default());
+        stored.bytes = bytes;
+        SnapshotSchedule::new(NodeId(id), &policy, None, stored, Instant::now())
+    }
+
+    #[test]
+    fn nodes_take_snapshots_at_different_entries() {
+        let due_at = |id| {
+            let (schedule, now) = (new_schedule(id, 0), Instant::now());
+            (0..=100_000).find(|at| schedule.is_due(LogIndex(*at), 0, now))
+        };
+        let expected = [100_000, 84_571, 94_141, 78_711, 88_282];
+        assert_eq!([1, 2, 3, 4, 5].map(due_at), expected.map(Some));
+    }
+
+    #[test]
+    fn a_large_snapshot_is_replaced_only_after_as_many_bytes_of_log() {
+        let is_due = |snapshot, log| {
+            new_schedule(1, snapshot).is_due(LogIndex(1 << 20), log, Instant::now())
+        };
+        assert!(is_due(16 * MIB, 0));
+        assert!(!is_due(1000 * MIB, 999 * MIB));
+        assert!(is_due(1000 * MIB, 1000 * MIB));
+    }
+
+    #[test]
+    fn a_failed_state_capture_is_reported_to_the_caller() {
+        let mut schedule = new_schedule(1, 0);
+        let (caller, mut answer) = oneshot::channel();
+        schedule
+            .waiting_callers
+            .push(Reply::for_caller(Some(caller), || {
+                Err(SnapshotError::NodeEnded)
+            }));
+        schedule.stage = SnapshotStage::Capturing;
+        schedule.on_capture_unsupported();
+        let expected = Err(SnapshotError::Write(STALLED.into()));
+        assert_eq!(answer.try_recv().unwrap(), expected);
+        assert!(matches!(schedule.stage, SnapshotStage::Idle));
+    }
+}

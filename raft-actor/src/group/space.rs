@@ -1,0 +1,150 @@
+//! The disk space that snapshots need. A node rejects a snapshot that cannot fit, and warns before that happens.
+//!
+//! Invariants:
+//! - The node's thread never waits for the disk. It reads the result of the last measurement.
+//! - A snapshot is rejected only after a new measurement, and never if the free space is unknown.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft_core::LogIndex;
+use raft_net::lock;
+use raft_storage::FolderSpace;
+
+use crate::HealthWarning;
+use crate::group::snapshots::sizes::MIB;
+
+const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+/// The limit on the space that must stay free for the log. Below this limit, the reserve is a quarter of the bytes that
+/// a snapshot writes.
+const MAX_RESERVE_BYTES: u64 = 256 * MIB;
+
+/// A state machine's [`snapshot_space`](crate::DiskStateMachine::snapshot_space).
+pub(crate) type SnapshotSpaceFn = fn(u64) -> u64;
+
+/// The free space that a snapshot needs, and the space that is free.
+#[derive(Clone, Copy, Debug, Default, thiserror::Error)]
+#[error("{}", describe(*.needed_bytes, *.free_bytes))]
+pub(crate) struct Space {
+    pub(crate) needed_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
+/// Describes how much space a snapshot needs, and what the operator can do. The text completes a sentence whose subject
+/// is the snapshot.
+pub(crate) fn describe(needed_bytes: u64, free_bytes: u64) -> String {
+    let (needed, free) = (needed_bytes.div_ceil(MIB), free_bytes / MIB);
+    format!(
+        "needs {needed} MiB of free disk space, and {free} MiB are free: free some space, or enlarge the disk"
+    )
+}
+
+impl Space {
+    /// Adds the reserve for the log to the `bytes` that a snapshot writes.
+    pub(crate) fn new(bytes: u64, folder: &FolderSpace) -> Self {
+        Self {
+            needed_bytes: bytes.saturating_add(MAX_RESERVE_BYTES.min(bytes / 4)),
+            free_bytes: folder.free_bytes,
+        }
+    }
+
+    pub(crate) fn missing_bytes(self) -> Option<u64> {
+        (self.free_bytes < self.needed_bytes).then(|| self.needed_bytes - self.free_bytes)
+    }
+}
+
+/// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
+pub(crate) struct SpaceMonitor {
+    folder: Option<PathBuf>,
+    /// Set if the state is in a database.
+    snapshot_space: Option<SnapshotSpaceFn>,
+    state: Mutex<MonitorState>,
+}
+
+#[derive(Default)]
+struct MonitorState {
+    /// The space for the next snapshot that this node takes.
+    own: Option<Space>,
+    /// If the latest snapshot from a leader was rejected: the index of its last entry, and the space that it needs.
+    refused: Option<(LogIndex, Space)>,
+}
+
+impl SpaceMonitor {
+    pub(crate) fn new(folder: Option<PathBuf>, snapshot_space: Option<SnapshotSpaceFn>) -> Self {
+        Self {
+            folder,
+            snapshot_space,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Starts a task that measures the space regularly, until the monitor is dropped.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let monitor = Arc::downgrade(self);
+        actix_rt::spawn(async move {
+            while let Some(it) = monitor.upgrade().filter(|it| it.folder.is_some()) {
+                let _ = actix_rt::task::spawn_blocking(move || it.update()).await;
+                tokio::time::sleep(MEASURE_INTERVAL).await;
+            }
+        });
+    }
+
+    fn measure(&self) -> Option<FolderSpace> {
+        FolderSpace::measure(self.folder.as_deref()?)
+    }
+
+    fn update(&self) {
+        // A snapshot in progress already uses some of the space that it needs.
+        let Some(folder) = self.measure().filter(|it| !it.has_partial_snapshot) else {
+            return;
+        };
+        let bytes = self
+            .snapshot_space
+            .map(|space| space(folder.database_bytes));
+        let mut space = Space::new(bytes.unwrap_or(folder.snapshot_bytes), &folder);
+        if bytes.is_some() {
+            // The next checkpoint deletes a full snapshot.
+            space.needed_bytes = space.needed_bytes.saturating_sub(folder.snapshot_bytes);
+        }
+        lock(&self.state).own = Some(space);
+    }
+
+    /// Checks whether a snapshot of `bytes` that ends at `last` can be received and restored. This blocks.
+    pub(crate) fn check_offer(&self, last: LogIndex, bytes: u64) -> Result<(), Space> {
+        let space = self.measure().map(|folder| {
+            // The new database replaces the old one, and is assumed to be as large as the snapshot.
+            let growth = self
+                .snapshot_space
+                .map(|_| bytes.saturating_sub(folder.database_bytes));
+            Space::new(bytes.saturating_add(growth.unwrap_or(0)), &folder)
+        });
+        let lacking = space.filter(|space| space.missing_bytes().is_some());
+        lock(&self.state).refused = lacking.map(|space| (last, space));
+        lacking.map_or(Ok(()), Err)
+    }
+
+    /// Returns the space for the next snapshot, and a warning if the free space is low. If the node has rejected a
+    /// leader's snapshot, the result describes that snapshot until `applied` reaches its last entry.
+    pub(crate) fn status(&self, applied: LogIndex) -> Option<(Space, Option<HealthWarning>)> {
+        let state = lock(&self.state);
+        let refused = state.refused.filter(|(last, _)| *last > applied);
+        let space = refused.map(|(_, space)| space).or(state.own)?;
+        let Space {
+            needed_bytes,
+            free_bytes,
+        } = space;
+        let is_low = free_bytes < needed_bytes.saturating_add(needed_bytes / 4);
+        let warning = match refused {
+            Some(_) => Some(HealthWarning::SnapshotRefused {
+                needed_bytes,
+                free_bytes,
+            }),
+            None => is_low.then_some(HealthWarning::LowDiskSpace {
+                needed_bytes,
+                free_bytes,
+            }),
+        };
+        Some((space, warning))
+    }
+}

@@ -1,0 +1,453 @@
+//! Switching the cluster to newer versions of the state machine and of the library's own rules.
+//!
+//! While a cluster is upgraded node by node, its nodes run different releases, and all of them must compute the same
+//! state from the log. So their behavior changes only after a special log entry, the *switch*. The leader writes it
+//! when every member is connected and has announced in the handshake that it supports the new versions.
+//!
+//! Invariants:
+//! - A member that is not connected to the leader does not count as supporting newer versions, because it may be
+//!   restarting with the older release.
+//! - The first leader of a new cluster writes the switch before any command. It relies on the last handshakes, because
+//!   all members have just answered.
+//! - Versions never decrease.
+//! - The library's first release would misread the entries after a switch. So a switch is never sent to nodes that run
+//!   that release, even before it is applied here. Without the switch entry, their logs accept no later entries.
+
+use raft_core::{Entry, EntryKind, Input, Message, NodeId, OpenMessage, Term};
+use raft_net::Abilities;
+
+use crate::HealthWarning;
+use crate::group::Group;
+use crate::group::ports::Ports;
+use crate::group::proposals::Proposed;
+use crate::group::view::GroupView;
+use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
+use crate::machine::codec::NESTED_OPTIONS_VERSION;
+
+/// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
+/// itself, with a [`VersionStatus`].
+///
+/// There are two versions: that of your state machine ([`supported_version`](crate::StateMachine::supported_version)),
+/// and that of the library's own rules for replicated data. For both, all nodes switch at the same log entry.
+#[derive(Clone, Copy, Debug, actix::Message)]
+#[rtype(result = "VersionStatus")]
+pub struct GetVersions;
+
+/// The response to [`GetVersions`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VersionStatus {
+    /// The current version of the state machine, as of the last log entry that this node has applied. You can safely
+    /// propose commands of this version: even a node that is behind switches to it before applying them.
+    pub machine: u32,
+    /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
+    /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
+    /// differently from `None`. From version 2 on, timers fire, subscribers see refusals, and replicas refuse commands
+    /// that are nested more than 1,000 levels deep. Earlier versions accept 65,536 levels.
+    pub library: u32,
+    /// The highest version of the state machine that this node [supports](crate::StateMachine::supported_version).
+    pub supported_machine: u32,
+    /// The highest [library version](Self::library) that this node supports.
+    pub supported_library: u32,
+    /// The other members that do not support this node's highest versions, or are not connected to this node. Once the
+    /// leader's list is empty, the leader can switch the cluster to the versions that it supports.
+    pub missing: Vec<NodeId>,
+    /// Whether this node switches the cluster to newer versions while it is the leader; see
+    /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) and [`AllowUpgrade`].
+    pub automatic: bool,
+    /// Whether this node's software is too old for the current versions. The node then applies no further commands
+    /// until it is restarted with a newer release.
+    pub waits_for_program: bool,
+}
+
+/// Allows this node to switch the cluster to newer versions while it is the leader, even if
+/// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. This lasts until the node is restarted. Send
+/// it to all nodes, because any of them can become the leader.
+#[derive(Clone, Copy, Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct AllowUpgrade;
+
+/// The content of a log entry that switches the cluster to newer versions, for tools that read a log.
+/// For all other [`EntryKind::Command`] entries, use [`LogEntryData`](crate::LogEntryData).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VersionSwitch {
+    /// The new version of the state machine. It has no effect if a higher one is already in use.
+    pub machine: u32,
+    /// The new [library version](VersionStatus::library). It has no effect if a higher one is already in use.
+    pub library: u32,
+}
+
+impl VersionSwitch {
+    /// Decodes the data of a log entry of kind [`EntryKind::Command`]. Returns the [log
+    /// time](crate::EntryContext::log_time_ms) of the entry, in milliseconds, and the new versions, or `None` if the
+    /// entry does not switch versions.
+    #[must_use]
+    pub fn decode(data: &[u8]) -> Option<(u64, Self)> {
+        let (time_ms, Versions { library, machine }) = Versions::parse_switch(data)?;
+        Some((time_ms, Self { machine, library }))
+    }
+}
+
+/// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
+pub(crate) struct UpgradeState {
+    is_automatic: bool,
+    /// The term and the versions of the last version-switch entry that this node has appended.
+    last_switch: Option<(Term, Versions)>,
+    /// The state machine and library versions that the cluster used when this node last checked.
+    used_versions: Versions,
+}
+
+impl UpgradeState {
+    pub(crate) fn new(config: &crate::Config) -> Self {
+        Self {
+            is_automatic: config.automatic_upgrade,
+            last_switch: None,
+            used_versions: Versions::default(),
+        }
+    }
+
+    pub(crate) fn allow_upgrade(&mut self) {
+        tracing::info!("this node may switch the cluster to newer versions while it leads");
+        self.is_automatic = true;
+    }
+
+    /// Records which versions are in use. Returns whether they have changed.
+    pub(crate) fn set_used_versions(&mut self, versions: Versions) -> bool {
+        std::mem::replace(&mut self.used_versions, versions) != versions
+    }
+
+    /// Whether the cluster has switched to newer versions, after which nodes that run the library's first release
+    /// cannot take part.
+    pub(crate) fn has_switched(&self) -> bool {
+        self.used_versions != Versions::default()
+    }
+
+    /// Returns the versions that the cluster should switch to now, if this node is the leader and a switch is due.
+    pub(crate) fn next_due<L>(
+        &self,
+        view: &GroupView<L>,
+        progress: &ApplyProgress,
+    ) -> Option<Versions> {
+        let is_behind = progress.supported != progress.versions && !progress.is_waiting_for_upgrade;
+        let raft = view
+            .raft()
+            .filter(|_| self.is_automatic && is_behind && view.leads())?;
+        // Until this leader has applied the entries of earlier leaders, it does not know whether they switched
+        // versions.
+        let is_new = view.log_clock.is_unused() && progress.term < raft.term();
+        if !is_new && (progress.term < raft.term() || raft.change_is_under_way()) {
+            return None;
+        }
+        let members = raft.configuration().members().into_iter();
+        let others = members.filter(|id| *id != view.id);
+        let supported = others.map(|id| supported_by(id, view, is_new));
+        let all = supported.fold(progress.supported, Versions::min);
+        let to = progress.versions.max(all);
+        (to != progress.versions && self.last_switch != Some((raft.term(), to))).then_some(to)
+    }
+
+    /// Returns the library version for which to encode a command that is proposed now. Returns `None` while the log may
+    /// contain an unapplied version switch that changes the encoding.
+    pub(crate) fn encoding_version<L>(
+        &self,
+        view: &GroupView<L>,
+        progress: &ApplyProgress,
+    ) -> Option<u32> {
+        let applied = progress.versions.library;
+        // All library versions from `NESTED_OPTIONS_VERSION` on encode commands in the same way.
+        if applied >= NESTED_OPTIONS_VERSION {
+            return Some(applied);
+        }
+        let (term, leader) = (view.raft()?.term(), view.leader()?);
+        if let Some(peer) = view.peers.get(&leader).filter(|peer| peer.reports()) {
+            return Some(applied.max(peer.report()?.library?));
+        }
+        let switches = self
+            .last_switch
+            .is_some_and(|(of, to)| of == term && to.library > applied);
+        let is_final =
+            progress.term == term && !switches && self.next_due(view, progress).is_none();
+        is_final.then_some(applied)
+    }
+}
+
+impl<P: Ports> Group<P> {
+    /// Checks whether the cluster can switch to newer versions. Called with every tick, and after an election.
+    pub(crate) fn check_versions(&mut self) {
+        let progress = self.ports.applied();
+        if self.version_upgrade.set_used_versions(progress.versions) {
+            self.disconnect_old_peers();
+        }
+        let Some(to) = self.version_upgrade.next_due(&self.view, &progress) else {
+            return;
+        };
+        let switch = to.to_switch(self.log_time_ms());
+        if let Some(Proposed::Appended {
+            first_index: first,
+            term,
+            ..
+        }) = self.step(Input::Propose(vec![switch]))
+        {
+            self.version_upgrade.last_switch = Some((term, to));
+            self.record_version_switch(to);
+            tracing::info!(index = %first, "all members support {to}: switching the cluster to it");
+        }
+    }
+
+    /// Returns the library version for which to encode new commands; see [`UpgradeState::encoding_version`].
+    pub(crate) fn encoding_version(&self) -> Option<u32> {
+        let progress = &self.view.serving.progress;
+        self.version_upgrade.encoding_version(&self.view, progress)
+    }
+
+    /// Stops sending to peers that run the library's first release, once the cluster has switched versions.
+    pub(crate) fn disconnect_old_peers(&mut self) {
+        if !self.version_upgrade.has_switched() {
+            return;
+        }
+        let peers = self.view.peers.iter();
+        let old = peers.filter(|(_, peer)| peer.connected && peer.is_first_release);
+        let old: Vec<NodeId> = old.map(|(id, _)| *id).collect();
+        for id in old {
+            self.disconnect_old_peer(id);
+        }
+    }
+
+    /// Whether a peer runs the library's first release, while this node's state has a later version.
+    pub(crate) fn is_peer_too_old(&self, id: NodeId) -> bool {
+        let peer = self.view.peers.get(&id);
+        peer.is_some_and(|peer| peer.is_first_release)
+            && self.ports.applied().versions != Versions::default()
+    }
+
+    /// Stops sending to a peer that runs the library's first release, until the peer connects again.
+    pub(crate) fn disconnect_old_peer(&mut self, id: NodeId) {
+        let why = "its program is too old for the version that the cluster uses: start it with the newer program";
+        tracing::error!(peer = %id, "sending nothing more to node {id}: {why}");
+        if let Some(peer) = self.view.peers.get_mut(&id) {
+            (peer.connected, peer.disconnect_reason) = (false, Some(why.to_owned()));
+        }
+        self.observer.invalidate_view();
+    }
+
+    /// Returns a warning if this program is too old, if a version switch waits only for an operator to allow it, or if
+    /// a timer cannot fire before the switch.
+    pub(crate) fn upgrade_warning(&self) -> Option<HealthWarning> {
+        let progress = &self.view.serving.progress;
+        if progress.is_waiting_for_upgrade {
+            return Some(HealthWarning::ProgramTooOld);
+        }
+        let is_behind = progress.supported != progress.versions;
+        // A node that replays its log may not have reached the switch yet.
+        let is_current = self.view.raft()?.term() == progress.term && self.view.leader().is_some();
+        if self.version_upgrade.is_automatic || !is_behind || !is_current {
+            return None;
+        }
+        let fires_timers = progress.versions.library >= RECORDS_VERSION;
+        let has_waiting_timer = !fires_timers && progress.timer_due_ms.is_some();
+        (has_waiting_timer || self.version_status().missing.is_empty())
+            .then_some(HealthWarning::UpgradeNotAllowed { fires_timers })
+    }
+
+    pub(crate) fn version_status(&self) -> VersionStatus {
+        let (view, progress) = (&self.view, self.ports.applied());
+        let members = view.raft().map(|raft| raft.configuration().members());
+        let others = members.into_iter().flatten().filter(|id| *id != view.id);
+        let is_missing = |id: &NodeId| !supported_by(*id, view, false).supports(progress.supported);
+        VersionStatus {
+            machine: progress.versions.machine,
+            library: progress.versions.library,
+            supported_machine: progress.supported.machine,
+            supported_library: progress.supported.library,
+            missing: others.filter(is_missing).collect(),
+            automatic: self.version_upgrade.is_automatic,
+            waits_for_program: progress.is_waiting_for_upgrade,
+        }
+    }
+}
+
+/// Whether the message contains an entry that switches versions.
+pub(crate) fn has_version_switch(message: &Message) -> bool {
+    let Message::Open(OpenMessage::AppendEntries(append)) = message else {
+        return false;
+    };
+    let is_switch = |entry: &Entry| {
+        entry.kind == EntryKind::Command && VersionSwitch::decode(&entry.data).is_some()
+    };
+    append.entries.iter().any(is_switch)
+}
+
+/// Returns the versions that a peer supports. A disconnected peer may come back with an older release, so it counts as
+/// supporting only the initial versions, unless `even_offline` is set.
+fn supported_by<L>(id: NodeId, view: &GroupView<L>, even_offline: bool) -> Versions {
+    let peer = view.peers.get(&id).filter(|p| p.connected || even_offline);
+    peer.map_or_else(Versions::default, |peer| Versions::of(peer.abilities))
+}
+
+impl Versions {
+    /// Returns the versions that a node supports, given the abilities from its handshake. Nodes with library version 1
+    /// do not send that number, so it is inferred from the `VERSION_SWITCH` feature.
+    pub(crate) fn of(abilities: Abilities) -> Self {
+        let implied = u32::from(abilities.has(Abilities::VERSION_SWITCH));
+        Self {
+            library: abilities.library_version.max(implied),
+            machine: abilities.machine_version,
+        }
+    }
+
+    /// Adds these versions, and the features of this release, to the abilities that this node sends to its peers.
+    pub(crate) fn add_to_abilities(self, abilities: &mut Abilities) {
+        abilities.features |= Abilities::VERSION_SWITCH
+            | Abilities::PROGRESS_REPORTS
+            | Abilities::ORDERED_FORWARDING
+            | Abilities::REPORTS
+            | Abilities::COMPARISONS
+            | Abilities::KEEPS_DISPUTED_STATE;
+        (abilities.library_version, abilities.machine_version) = (self.library, self.machine);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raft_core::membership::{Change, MemberChange};
+    use raft_core::{AppendEntries, LogId, LogIndex};
+
+    use super::*;
+    use crate::group::view::log_clock::LogClock;
+    use crate::group::view::tests::View;
+
+    const NEWER_VERSIONS: Versions = Versions {
+        library: 2,
+        machine: 5,
+    };
+
+    /// Returns the leader of a cluster that has already committed commands, and whose members are connected and support
+    /// [`NEWER_VERSIONS`]. The leader has applied an entry of its own term.
+    fn leader_ready_to_upgrade() -> (View, ApplyProgress, UpgradeState) {
+        let [mut leader, ..] = crate::group::view::tests::cluster_views();
+        for peer in leader.peers.values_mut() {
+            NEWER_VERSIONS.add_to_abilities(&mut peer.abilities);
+        }
+        set_connected(&mut leader, true);
+        let progress = ApplyProgress {
+            index: LogIndex(1),
+            term: leader.raft().unwrap().term(),
+            supported: NEWER_VERSIONS,
+            ..ApplyProgress::default()
+        };
+        let opened = crate::MemoryDisk::new().open(Some(leader.id)).unwrap();
+        let log = opened.store.reader();
+        leader.log_clock = LogClock::recover(&*log, &progress, progress.index).unwrap();
+        let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(NEWER_VERSIONS));
+        (leader, progress, upgrade)
+    }
+
+    fn set_connected(view: &mut View, connected: bool) {
+        for peer in view.peers.values_mut() {
+            peer.connected = connected;
+        }
+    }
+
+    #[test]
+    fn a_new_leader_applies_earlier_entries_before_it_switches_or_encodes() {
+        let (leader, mut progress, upgrade) = leader_ready_to_upgrade();
+        progress.term = Term(0);
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+    }
+
+    #[test]
+    fn versions_do_not_switch_until_a_removal_is_committed() {
+        let (mut leader, progress, upgrade) = leader_ready_to_upgrade();
+        let removed = MemberChange::Remove(*leader.peers.keys().next().unwrap());
+        leader.step(Input::ChangeMembership(Change::Simple(vec![removed])));
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+    }
+
+    #[test]
+    fn commands_are_not_encoded_while_a_version_switch_is_pending() {
+        let (mut leader, mut progress, mut upgrade) = leader_ready_to_upgrade();
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+        // The version switch that this node appended in an earlier term was lost, and now a member is missing.
+        upgrade.last_switch = Some((Term(0), NEWER_VERSIONS));
+        set_connected(&mut leader, false);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), Some(0));
+
+        set_connected(&mut leader, true);
+        upgrade.last_switch = Some((progress.term, NEWER_VERSIONS));
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+        assert_eq!(upgrade.encoding_version(&leader, &progress), None);
+        progress.versions = NEWER_VERSIONS;
+        assert_eq!(upgrade.encoding_version(&leader, &progress), Some(2));
+    }
+
+    #[test]
+    fn the_first_release_is_rejected_only_after_a_version_switch() {
+        let mut upgrade = UpgradeState::new(&crate::Config::new(NodeId(1)));
+        assert!(!upgrade.set_used_versions(Versions::default()) && !upgrade.has_switched());
+        assert!(upgrade.set_used_versions(NEWER_VERSIONS) && upgrade.has_switched());
+    }
+
+    #[test]
+    fn an_offline_member_blocks_all_version_switches_but_the_first() {
+        let [mut leader, ..] = crate::group::view::tests::cluster_views();
+        let supported = Versions {
+            library: 2,
+            machine: 5,
+        };
+        for peer in leader.peers.values_mut() {
+            supported.add_to_abilities(&mut peer.abilities);
+        }
+        let mut progress = ApplyProgress {
+            supported,
+            ..ApplyProgress::default()
+        };
+        let upgrade = UpgradeState::new(&crate::Config::new(leader.id));
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
+        // Once the leader has applied an entry of its term, commands may precede the version switch in the log.
+        progress.term = leader.raft().unwrap().term();
+        assert_eq!(upgrade.next_due(&leader, &progress), None);
+        leader
+            .peers
+            .values_mut()
+            .for_each(|peer| peer.connected = true);
+        assert_eq!(upgrade.next_due(&leader, &progress), Some(supported));
+    }
+
+    #[test]
+    fn a_version_switch_is_found_at_any_position_in_a_message() {
+        let switch = Versions {
+            library: 1,
+            machine: 0,
+        };
+        let switch = switch.to_switch(5);
+        let plain = crate::ledger::Request::Plain {
+            command: Bytes::from_static(b"x"),
+        };
+        let mut command = Vec::new();
+        plain.encode_into(5, &mut command);
+        let message = |data: &[&Bytes]| {
+            let entries = data.iter().zip(1..).map(|(data, index)| {
+                Entry::new(
+                    Term(1),
+                    LogIndex(index),
+                    EntryKind::Command,
+                    Bytes::clone(data),
+                )
+            });
+            Message::Open(OpenMessage::AppendEntries(AppendEntries {
+                term: Term(1),
+                prev: LogId::ZERO,
+                entries: entries.collect(),
+                commit: LogIndex(0),
+            }))
+        };
+        let command = Bytes::from(command);
+        assert!(!has_version_switch(&message(&[])));
+        assert!(!has_version_switch(&message(&[&command, &command])));
+        assert!(has_version_switch(&message(&[&command, &switch, &command])));
+    }
+}

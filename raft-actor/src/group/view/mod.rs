@@ -1,0 +1,218 @@
+//! The state of a [`Group`](super::Group) that all components of the group can read.
+
+pub(crate) mod departure;
+pub(crate) mod link;
+pub(crate) mod log_clock;
+pub(crate) mod members;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use raft_core::{ClusterId, Incarnation, LogId, NodeId, Raft, Recovered, Role};
+use raft_net::Abilities;
+use tokio::sync::Semaphore;
+
+use crate::config::TICK;
+use crate::group::formation::FormationState;
+use crate::group::report::exchange::PeerRecord;
+use crate::group::serving::{PeerReportState, Serving};
+use crate::group::view::departure::PeerExitDetector;
+use crate::group::view::log_clock::LogClock;
+use crate::group::view::members::KnownMembers;
+use crate::{Config, NodeFailure};
+
+pub(crate) use link::{Link, SendFailure, Urgency};
+
+/// The time of one event. Everything that the event causes happens at this time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Now {
+    /// The monotonic clock, used for timeouts. It stops while the machine is suspended.
+    pub(crate) instant: Instant,
+    /// The time since the machine booted, used for the protocol's ticks. It keeps running while the machine is
+    /// suspended, because leases keep expiring.
+    pub(crate) since_boot: Duration,
+}
+
+/// The state that all components of a node's Raft group can read. `L` is the type of a connection to a peer.
+pub(crate) struct GroupView<L> {
+    /// The time of the event that is being handled.
+    pub(crate) now: Now,
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) own_address: String,
+    pub(crate) config: Config,
+    pub(crate) core_config: raft_core::Config,
+    pub(crate) life: Lifecycle,
+    pub(crate) peers: BTreeMap<NodeId, Peer<L>>,
+    pub(crate) known_members: KnownMembers,
+    /// When this node became the leader.
+    pub(crate) leader_since: Option<Instant>,
+    pub(crate) log_clock: LogClock,
+    pub(crate) serving: Serving,
+    /// Whether this process has ever known a leader.
+    pub(crate) has_known_leader: bool,
+    /// Whether the first log entry, which contains the cluster id, is being read from disk.
+    pub(crate) is_reading_first_entry: bool,
+}
+
+/// The phase of a node's lifecycle.
+pub(crate) enum Lifecycle {
+    /// The data folder is new, so the node waits until every configured peer has answered.
+    Forming {
+        forming: FormationState,
+        recovered: Recovered,
+        /// The id that the cluster gets if this node becomes its first leader.
+        cluster: ClusterId,
+    },
+    /// The node is taking part in its cluster.
+    Running(Box<Raft>),
+    /// The node is shutting down, and waits for earlier proposals to be committed.
+    Draining {
+        raft: Option<Box<Raft>>,
+        deadline: Instant,
+        /// Whether draining has finished, and the leadership is being transferred.
+        is_handing_over: bool,
+    },
+    /// The node's components, such as the storage and the applier, are stopping.
+    Closing,
+    /// The node has failed.
+    Failed {
+        why: NodeFailure,
+        failed_at: Instant,
+        /// Whether all components of the node, such as the storage and the applier, have stopped.
+        is_closed: bool,
+        /// Whether the callers that wait for the node to stop have been answered.
+        is_reported: bool,
+    },
+}
+
+/// A peer as this node sees it.
+pub(crate) struct Peer<L> {
+    pub(crate) link: L,
+    /// Whether the peer does not appear in this node's log yet. Such a peer is removed when it disconnects.
+    pub(crate) is_provisional: bool,
+    pub(crate) connected: bool,
+    /// Whether the peer runs the library's first release, which does not support version switches.
+    pub(crate) is_first_release: bool,
+    /// The features and versions that the peer supports, according to its last handshake.
+    pub(crate) abilities: Abilities,
+    pub(crate) reported: Option<PeerReportState>,
+    /// The evidence that the peer's process has ended.
+    pub(crate) exit_detector: PeerExitDetector,
+    /// Why the peer is not connected.
+    pub(crate) disconnect_reason: Option<String>,
+    /// Whether the peer refuses this node permanently.
+    pub(crate) refuses: bool,
+    /// Whether the peer refuses this node because this node was removed from the cluster.
+    pub(crate) reports_removal: bool,
+    /// Limits how many of the peer's digests (hashes of applied results) wait to be compared, to
+    /// [`MAX_PENDING_DIGESTS`].
+    pub(crate) digest_permits: Arc<Semaphore>,
+    pub(crate) record: PeerRecord,
+}
+
+/// The maximum number of digests (hashes of applied results) per peer that wait to be compared. A peer sends ten per
+/// second.
+pub(crate) const MAX_PENDING_DIGESTS: usize = 16;
+
+impl Lifecycle {
+    /// Returns the Raft instance if it is running.
+    pub(crate) fn raft(&self) -> Option<&Raft> {
+        match self {
+            Self::Draining { raft, .. } => raft.as_deref(),
+            _ => self.running(),
+        }
+    }
+
+    /// Returns the Raft instance if it is running and the node is not shutting down.
+    pub(crate) fn running(&self) -> Option<&Raft> {
+        match self {
+            Self::Running(raft) => Some(raft),
+            _ => None,
+        }
+    }
+
+    /// Whether the node has failed or is stopping its components.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self, Self::Closing | Self::Failed { .. })
+    }
+}
+
+impl<L> Peer<L> {
+    pub(crate) fn new(link: L) -> Self {
+        Self {
+            link,
+            is_provisional: false,
+            connected: false,
+            is_first_release: false,
+            abilities: Abilities::default(),
+            reported: None,
+            exit_detector: PeerExitDetector::default(),
+            disconnect_reason: None,
+            refuses: false,
+            reports_removal: false,
+            digest_permits: Arc::new(Semaphore::new(MAX_PENDING_DIGESTS)),
+            record: PeerRecord::default(),
+        }
+    }
+}
+
+impl<L> GroupView<L> {
+    /// Returns the Raft instance if it is running.
+    pub(crate) fn raft(&self) -> Option<&Raft> {
+        self.life.raft()
+    }
+
+    /// The leader, if this node knows one.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.raft().and_then(Raft::leader)
+    }
+
+    /// The last entry in this node's log.
+    pub(crate) fn last_entry(&self) -> LogId {
+        self.raft().map_or(LogId::ZERO, Raft::last)
+    }
+
+    /// Whether this node is the leader and is not shutting down.
+    pub(crate) fn leads(&self) -> bool {
+        matches!(&self.life, Lifecycle::Running(raft) if raft.role() == Role::Leader)
+    }
+
+    /// Returns the Raft instance if this node is the leader, even if the node is shutting down.
+    pub(crate) fn as_leader(&self) -> Option<&Raft> {
+        self.raft().filter(|raft| raft.role() == Role::Leader)
+    }
+
+    /// Why a peer is not connected.
+    pub(crate) fn disconnect_reason_of(&self, id: NodeId) -> String {
+        let trouble = self
+            .peers
+            .get(&id)
+            .and_then(|peer| peer.disconnect_reason.clone());
+        trouble.unwrap_or_else(|| "no answer yet".to_owned())
+    }
+
+    /// After this time without a message from a node, a leader considers it offline.
+    pub(crate) fn offline_timeout(&self) -> Duration {
+        2 * TICK * self.core_config.election_timeout_ticks_min
+    }
+}
+
+impl<L: Link> GroupView<L> {
+    /// Returns the addresses of a peer: first the address of the current connection, then `others`.
+    pub(crate) fn peer_addresses(&self, id: NodeId, others: Vec<String>) -> Vec<String> {
+        let peer = self.peers.get(&id).filter(|peer| peer.connected);
+        let reached = peer.map(|peer| peer.link.address());
+        let mut all: Vec<_> = reached.into_iter().collect();
+        for address in others {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        all
+    }
+}
