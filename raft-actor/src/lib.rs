@@ -75,7 +75,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod api;
-mod clocks;
 mod config;
 mod delivery;
 mod deprecated;
@@ -90,6 +89,7 @@ mod platform;
 mod serialized;
 #[cfg(feature = "cli")]
 pub mod service;
+mod shared;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
@@ -108,8 +108,6 @@ pub use config::step::Step;
 pub use deprecated::*;
 pub use error::{ProposeError, ReadError, StartError};
 pub use group::report::ClusterReport;
-#[doc(hidden)]
-pub use group::snapshots::file::{SnapshotRest, skip_to_state};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
@@ -120,6 +118,8 @@ pub use machine::disk::prefix::split as split_prefix;
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
 #[doc(hidden)]
 pub use machine::fingerprint::Pacer;
+#[doc(hidden)]
+pub use machine::snapshot_file::{SnapshotRest, skip_to_state};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,

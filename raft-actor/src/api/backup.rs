@@ -9,7 +9,7 @@ use actix::{AsyncContext as _, Handler, Message, ResponseFuture};
 use raft_storage::offline::{BackupStream, OfflineError};
 use tokio::sync::oneshot;
 
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::message::reply::Reply;
 use crate::node::Node;
 use crate::{Consistency, LogIndex, Raft, RaftActor, ReadError, ReadIndex, SnapshotError};

@@ -6,11 +6,11 @@ use std::time::Instant;
 use raft_core::NodeId;
 use raft_net::{Answer, ForwardOutcome};
 
-use super::message::Returned;
-use crate::group::proposals::{
+use crate::ledger::EntryOutcome;
+use crate::shared::message::Returned;
+use crate::shared::proposal::{
     BatchClock, DUPLICATE_BIT, Proposal, ProposalOutcome, ReplyTo, Settled,
 };
-use crate::ledger::EntryOutcome;
 use crate::{ProposeError, UnknownCause};
 
 /// Answers local callers directly, and collects the answers to send to peers and the proposals to return to the node.

@@ -17,7 +17,6 @@
 //! sends the applier only the commit index.
 
 mod applying;
-mod comparing;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,19 +29,19 @@ use raft_net::Frame;
 use raft_storage::{ReadEntries, Snapshots};
 
 use super::answers::AnswerBatch;
-use super::digests::Digests;
-use super::message::{Apply, FromDelivery, ToDelivery};
 use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
-use crate::delivery::lag::BacklogCounters;
-use crate::group::compare::set_aside::{self, SavedState, SetAside};
-use crate::group::proposals::Settled;
+use crate::delivery::compare::digests::Digests;
+use crate::delivery::compare::set_aside::{self, SavedState, SetAside};
 use crate::group::proposals::router::AnswerSender;
-use crate::group::snapshots::file::SnapshotKind;
 use crate::group::view::SendFailure;
 use crate::ledger::{ApplyProgress, EntryOutcome};
+use crate::machine::snapshot_file::SnapshotKind;
 use crate::metrics::{DeliveryMetrics, Registry};
+use crate::shared::backlog::BacklogCounters;
+use crate::shared::message::{Apply, FromDelivery, ToDelivery};
+use crate::shared::proposal::Settled;
 use crate::{NodeFailure, UnknownCause};
 
 /// How long the applier applies entries before it yields to other messages.
@@ -106,18 +105,18 @@ pub(crate) struct Applier<P: ApplierPorts> {
     pub(super) ports: P,
     pub(super) replica: Rc<RefCell<Replica>>,
     backlog: Arc<BacklogCounters>,
-    snapshots: Arc<dyn Snapshots>,
-    peer_links: BTreeMap<NodeId, P::Link>,
-    voters: BTreeSet<NodeId>,
+    pub(super) snapshots: Arc<dyn Snapshots>,
+    pub(super) peer_links: BTreeMap<NodeId, P::Link>,
+    pub(super) voters: BTreeSet<NodeId>,
     /// The committed entries that are in memory and not applied yet.
     committed_batches: VecDeque<Arc<[Entry]>>,
     /// The index of the last committed entry.
-    commit_index: LogIndex,
+    pub(super) commit_index: LogIndex,
     /// Whether entries are being read from the log.
     is_reading_log: bool,
     is_resume_scheduled: bool,
     /// Whether the state is in a database.
-    is_on_disk: bool,
+    pub(super) is_on_disk: bool,
     /// Whether the node waits for a checkpoint, which is taken before the next batch.
     is_checkpoint_wanted: bool,
     /// Until this time, the clock is read after every entry.
@@ -125,17 +124,17 @@ pub(crate) struct Applier<P: ApplierPorts> {
     answer_sender: AnswerSender,
     waiting_reads: WaitingReads,
     pub(crate) digests: Digests,
-    is_leader: bool,
-    digest_announced_at: Instant,
+    pub(super) is_leader: bool,
+    pub(super) digest_announced_at: Instant,
     /// The last applied entry, and when the applier first noticed that entry or last repeated its digest.
-    idle_since: (LogIndex, Instant),
+    pub(super) idle_since: (LogIndex, Instant),
     /// Whether the current batch has reached a [marker](crate::group::compare), and therefore ends.
     is_at_marker: bool,
     /// The last entry of the state that this process has set aside most recently.
-    set_aside_at: Option<LogIndex>,
+    pub(super) set_aside_at: Option<LogIndex>,
     pub(super) metrics: DeliveryMetrics,
     /// The most recently published progress.
-    published_progress: ApplyProgress,
+    pub(super) published_progress: ApplyProgress,
     /// Whether applying has failed, or the node is ending.
     pub(super) has_ended: bool,
     /// Whether the callers of proposals run on the applier's thread.
@@ -308,7 +307,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.ports.now().saturating_duration_since(began) >= slice
     }
 
-    fn publish_if_changed(&mut self, progress: ApplyProgress) {
+    pub(super) fn publish_if_changed(&mut self, progress: ApplyProgress) {
         if self.published_progress != progress {
             self.published_progress = progress;
             self.ports.publish(progress);
@@ -337,7 +336,7 @@ impl<P: ApplierPorts> Applier<P> {
         }
     }
 
-    fn resume_later(&mut self) {
+    pub(super) fn resume_later(&mut self) {
         if !std::mem::replace(&mut self.is_resume_scheduled, true) {
             self.ports.resume_later();
         }
@@ -369,7 +368,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.send_answers(answers);
     }
 
-    /// Finds the outcomes of the proposals that the node [watches](crate::group::proposals::watch).
+    /// Finds the outcomes of the proposals that the node [watches](crate::shared::proposal::local_outcome).
     fn look_up_watched(&self, now: Instant) {
         // After a failure, the ledger may list a command that was not applied. An outvoted node's responses may be wrong.
         if !self.has_ended && !self.replica.borrow().is_outvoted() {

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use raft_core::LogIndex;
 
 use crate::Delivered;
-use crate::group::proposals::{Budget, Permit};
+use crate::shared::proposal::{Budget, Permit};
 
 /// With up to this many subscriptions, event batches are not counted against the shared memory budget.
 pub(super) const MAX_SUBSCRIPTIONS_WITHOUT_BUDGET: usize = 16;

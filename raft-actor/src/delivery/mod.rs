@@ -7,17 +7,14 @@ mod answers;
 pub(crate) mod applied_log;
 mod applier;
 mod batches;
+pub(crate) mod compare;
 mod cursors;
-pub(crate) mod digests;
 mod handlers;
-pub(crate) mod lag;
-mod message;
-mod reads;
+pub(crate) mod reads;
 pub(crate) mod recent;
 mod records;
 mod replica;
 pub(crate) mod subscription;
-mod waiting;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,23 +29,23 @@ use raft_storage::{LogReads, LogStorage, ReadEntries, Snapshots};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::yield_now;
 
-use crate::delivery::lag::BacklogCounters;
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
-use crate::group::view::link::send_frame;
 use crate::group::view::{SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::message::{Destination, StopNodeActors, Subscribe};
 use crate::metrics::Registry;
 use crate::platform::time_since_boot;
+use crate::shared::backlog::BacklogCounters;
+use crate::shared::link::send_frame;
 use crate::{ForgetCursor, NodeFailure, Position, SubscribeError};
 
-pub(crate) use applier::{Applier, ApplierPorts};
-use cursors::Cursors;
-pub(crate) use message::{
+pub(crate) use crate::shared::message::{
     AppendedProposals, Apply, ComponentFailed, FromDelivery, PeerDigest, Returned, StopDelivery,
     ToDelivery,
 };
+pub(crate) use applier::{Applier, ApplierPorts};
+use cursors::Cursors;
 pub(crate) use reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
 pub(crate) use replica::{RecoverError, Replica};
 

@@ -11,8 +11,8 @@ use super::Replica;
 use super::applier::MAX_TIME_SLICE;
 use crate::ReadError;
 use crate::error::ReadTimeoutReason;
-use crate::group::proposals::Permit;
 use crate::message::Consistency;
+use crate::shared::proposal::Permit;
 
 /// A closure that runs a read against the replica, or handles the read's error, and answers the caller.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<&Replica, ReadError>) + Send>;
@@ -146,8 +146,8 @@ mod tests {
 
     use super::*;
     use crate::MemoryDisk;
-    use crate::group::proposals::Budget;
     use crate::ledger::Versions;
+    use crate::shared::proposal::Budget;
 
     #[test]
     fn reads_do_not_run_if_the_snapshot_version_is_unsupported() {

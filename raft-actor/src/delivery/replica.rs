@@ -4,10 +4,9 @@
 //! Invariant: the state machine receives only commands of versions that the application supports. At a newer version,
 //! the node stops applying until the application is upgraded, because its responses would differ from other nodes'.
 
-mod comparing;
 mod journal;
-mod rebuild;
 mod replay;
+pub(crate) mod startup;
 
 use std::any::Any;
 
@@ -15,12 +14,12 @@ use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
 
-use crate::group::snapshots::file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::ledger::ApplyProgress;
 use crate::ledger::{ApplyStep, EntryOutcome, LIBRARY_VERSION, Ledger, OutOfOrder, Versions};
 use crate::machine::call_catching_panic;
 use crate::machine::disk::damage::Damage;
 use crate::machine::disk::hook::MachineCall;
+use crate::machine::snapshot_file::{self, CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::{ApplyError, NodeFailure};
@@ -39,8 +38,8 @@ pub(crate) struct Replica {
     pub(crate) snapshot_cluster_id: Option<ClusterId>,
     pub(crate) ledger: Ledger,
     /// The highest versions that the application supports.
-    supported: Versions,
-    upgrade_stall: Stall,
+    pub(super) supported: Versions,
+    pub(super) upgrade_stall: Stall,
     pub(crate) notes: crate::group::compare::Notes,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
     pub(super) is_halted: bool,
@@ -56,7 +55,7 @@ pub(crate) struct Replica {
 
 /// Whether applying has stopped because the application is too old, and at which point.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stall {
+pub(super) enum Stall {
     NotStalled,
     /// The next entry switches to versions that the application does not support.
     BeforeVersionSwitch,
@@ -119,7 +118,7 @@ impl Replica {
             }
         }
         match snapshot {
-            Some(last) if is_initial && rebuild::can_replace_damaged_snapshot(store, last) => {
+            Some(last) if is_initial && startup::can_replace_damaged_snapshot(store, last) => {
                 self.rebuild(store, last)
             }
             Some(last) => self
@@ -137,7 +136,7 @@ impl Replica {
     }
 
     /// Calls the state machine, if there is one, with the current versions. A panic becomes an error.
-    fn call_machine<T>(
+    pub(super) fn call_machine<T>(
         &mut self,
         call: impl FnOnce(&mut dyn BytesStateMachine) -> T,
     ) -> Result<Option<T>, String> {
@@ -164,7 +163,7 @@ impl Replica {
     }
 
     /// Calls `restore`, and calls it again if its failure has made the codec change how it reads snapshots.
-    fn retrying_restore(
+    pub(super) fn retrying_restore(
         &mut self,
         restore: impl Fn(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -175,7 +174,7 @@ impl Replica {
         })
     }
 
-    fn restore_machine(&mut self, from: &mut dyn std::io::Read) -> Result<(), String> {
+    pub(super) fn restore_machine(&mut self, from: &mut dyn std::io::Read) -> Result<(), String> {
         // Set the state machine's version both before and after restoring: it may be needed to decode the state, and
         // restoring may overwrite it.
         self.notify_version()?;
@@ -185,7 +184,7 @@ impl Replica {
     }
 
     fn try_restore(&mut self, snapshots: &dyn Snapshots, last: LogId) -> Result<(), String> {
-        let opened = file::open(snapshots, last)?;
+        let opened = snapshot_file::open(snapshots, last)?;
         if opened.kind == SnapshotKind::Checkpoint {
             return Err("the state is in a database, but this program has no `DiskStateMachine`. To return to a \
                         state in memory, start the previous program, run `raftctl snapshot`, and stop the node within \

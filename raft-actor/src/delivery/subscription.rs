@@ -37,10 +37,10 @@ use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SM
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, to_update_batch};
 use crate::group::damage::{READ_RETRY_DELAY, is_damage, is_unreadable};
-use crate::group::proposals::Permit;
 use crate::ledger::ApplyProgress;
 use crate::message::ending::SubscriptionControl;
 use crate::message::{Compacted, Destination, Subscriber, SubscriptionEnd};
+use crate::shared::proposal::Permit;
 use crate::{Delivered, DeliveredBatch, NodeFailure};
 
 /// The maximum number of unhandled events for a subscriber that receives events one by one.

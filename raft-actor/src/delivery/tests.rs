@@ -8,9 +8,9 @@ use raft_net::Limits;
 use raft_storage::MemoryDisk;
 
 use super::*;
-use crate::group::proposals::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::ledger::{EntryOutcome, Request as LedgerRequest};
 use crate::message::reply::{DeferredReply, deferred_reply};
+use crate::shared::proposal::{Budget, Proposal, ReplyTo, Settled, Waiter};
 use crate::{
     ApplyError, Committed, EntryContext, ProposeError, SnapshotWriter, StateMachine, UnknownCause,
     write_snapshot,
@@ -123,7 +123,7 @@ fn pending_proposal(
     budget: &Arc<Budget>,
     timeout: Duration,
 ) -> (Proposal, Request<ReplyActor, GetOutcome>) {
-    let (reply, answer) = deferred_reply(crate::group::proposals::node_ended);
+    let (reply, answer) = deferred_reply(crate::shared::proposal::node_ended);
     let now = Instant::now();
     let permit = budget.try_reserve(1).unwrap();
     let waiter = Waiter::new(ReplyTo::Propose(answer), now, now + timeout, permit);
@@ -285,7 +285,7 @@ async fn only_the_single_copy_of_a_duplicate_is_a_repeat() {
         resolve(
             &mut AnswerBatch::new(Instant::now()),
             proposal,
-            crate::group::proposals::Settled {
+            crate::shared::proposal::Settled {
                 at: at(index),
                 outcome,
             },

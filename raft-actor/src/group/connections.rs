@@ -7,7 +7,7 @@ use raft_net::{Abilities, DisconnectReason, PeerEvent, Refusal};
 
 use super::{Group, Lifecycle};
 use crate::NodeFailure;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::view::Link;
 use crate::group::view::Peer;
 use crate::group::view::departure::PeerExitDetector;

@@ -20,7 +20,7 @@ use raft_net::{Claim, Frame, Refusal};
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::view::Lifecycle;
 
 /// The peers that have not yet checked whether this node's disk has lost anything.

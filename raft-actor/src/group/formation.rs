@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeFailure;
 use crate::group::Group;
-use crate::group::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::view::members::initial_configuration;
 use crate::group::view::{Lifecycle, Link};
 

@@ -15,7 +15,7 @@ use tokio::sync::watch::Receiver;
 
 use crate::api::actor::forward;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::report::summary::is_valid_url;
 use crate::group::report::with_host;
 use crate::group::view::Link as _;

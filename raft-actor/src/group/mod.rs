@@ -17,22 +17,18 @@
 //!   a peer, or from a peer that has lost acknowledged entries, never reach it (`disk_loss`).
 //! - Everything that is logged while an event is handled is in the tracing span of the node.
 
-pub(crate) mod clock;
 pub(crate) mod compare;
 mod connections;
 pub(crate) mod damage;
 pub(crate) mod disk_loss;
-pub(crate) mod effects;
-pub(crate) mod event;
+pub(crate) mod event_loop;
 pub(crate) mod formation;
 pub(crate) mod labels;
 pub(crate) mod leaderless;
-pub(crate) mod lifecycle;
-pub(crate) mod manage;
 pub(crate) mod membership;
+pub(crate) mod notes;
 pub(crate) mod observer;
 pub(crate) mod only_voter;
-pub(crate) mod ports;
 pub(crate) mod proposals;
 pub(crate) mod reads;
 pub(crate) mod refused;
@@ -40,9 +36,7 @@ pub(crate) mod report;
 pub(crate) mod serving;
 pub(crate) mod snapshots;
 pub(crate) mod space;
-pub(crate) mod start;
 pub(crate) mod timer;
-pub(crate) mod turn;
 pub(crate) mod upgrade;
 pub(crate) mod view;
 
@@ -55,18 +49,18 @@ use raft_storage::StorageError;
 
 use crate::NodeFailure;
 use crate::delivery::FromDelivery;
-use crate::delivery::lag::Backlog;
-use crate::group::clock::TickClock;
 use crate::group::damage::Healing;
 use crate::group::disk_loss::DiskLossCheck;
-use crate::group::event::Event;
-use crate::group::lifecycle::StopWaiters;
+use crate::group::event_loop::clock::TickClock;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::lifecycle::StopWaiters;
+use crate::group::event_loop::ports::Ports;
+use crate::group::event_loop::turn::PendingOutput;
 use crate::group::membership::changes::Changes;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
 use crate::group::observer::StatusPublisher;
-use crate::group::ports::Ports;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::proposals::router::ProposalRouter;
 use crate::group::reads::PendingReads;
@@ -74,11 +68,11 @@ use crate::group::refused::RefusalTracker;
 use crate::group::report::exchange::Reporter;
 use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::SnapshotSchedule;
-use crate::group::snapshots::file::IncomingSnapshots;
 use crate::group::timer::TimerState;
-use crate::group::turn::PendingOutput;
 use crate::group::upgrade::UpgradeState;
 use crate::group::view::{GroupView, Lifecycle};
+use crate::machine::snapshot_file::IncomingSnapshots;
+use crate::shared::backlog::Backlog;
 
 /// One member of a Raft group. See the [module documentation](self).
 pub(crate) struct Group<P: Ports> {

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tracing::Span;
 
 use crate::group::Group;
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::leaderless::{LeaderlessMonitor, MissingLeader};
 use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
-use crate::group::ports::{Ports, Task};
 use crate::group::serving::LeaderState;
 use crate::group::view::Lifecycle;
 use crate::group::view::Link;

@@ -18,7 +18,7 @@ use raft_net::PeerEvent;
 use crate::NodeFailure;
 use crate::config::Config;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::view::Lifecycle;
 
 /// How long a node waits for incoming connections before it creates a new cluster. The members of an existing cluster

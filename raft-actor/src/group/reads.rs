@@ -15,14 +15,14 @@ use crate::config::TICK;
 use crate::delivery::{ConfirmedReads, ReadJob, ReadTimeoutHandle, Replica, ToDelivery};
 use crate::error::ReadTimeoutReason;
 use crate::group::Group;
-use crate::group::ports::{Ports, WakeReason};
+use crate::group::event_loop::ports::{Ports, WakeReason};
 use crate::group::proposals::queue::MAX_TIMEOUT;
-use crate::group::proposals::{Budget, Settled, node_ended, to_committed};
 use crate::group::view::Lifecycle;
 use crate::ledger::Lookup;
 use crate::machine::call_catching_panic;
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
+use crate::shared::proposal::{Budget, Settled, node_ended, to_committed};
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
 /// The maximum number of pending reads on one node.

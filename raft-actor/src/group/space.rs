@@ -13,7 +13,7 @@ use raft_net::lock;
 use raft_storage::FolderSpace;
 
 use crate::HealthWarning;
-use crate::group::snapshots::sizes::MIB;
+use crate::shared::log_sizes::MIB;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// The limit on the space that must stay free for the log. Below this limit, the reserve is a quarter of the bytes that

@@ -11,9 +11,9 @@ use raft_core::{Input, LogId};
 
 use crate::SessionId;
 use crate::group::Group;
-use crate::group::ports::Ports;
-use crate::group::proposals::Proposed;
+use crate::group::event_loop::ports::Ports;
 use crate::ledger::{RECORDS_VERSION, Request};
+use crate::shared::proposal::Proposed;
 
 /// What a leader has done for the timer so far.
 #[derive(Default)]

@@ -18,11 +18,11 @@ use raft_net::Abilities;
 
 use crate::HealthWarning;
 use crate::group::Group;
-use crate::group::ports::Ports;
-use crate::group::proposals::Proposed;
+use crate::group::event_loop::ports::Ports;
 use crate::group::view::GroupView;
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
+use crate::shared::proposal::Proposed;
 
 /// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
 /// itself, with a [`VersionStatus`].

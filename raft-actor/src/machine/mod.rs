@@ -26,6 +26,7 @@ pub(crate) mod disk;
 mod error;
 pub(crate) mod fingerprint;
 mod simple;
+pub(crate) mod snapshot_file;
 pub(crate) mod stack;
 mod undecodable;
 

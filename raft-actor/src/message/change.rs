@@ -8,7 +8,7 @@ use actix::{Handler, Message, ResponseFuture};
 use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::group::membership::requests::{Op, Requester, Response};
 use crate::message::reply::Reply;
 use crate::{Members, MembershipError, Raft, RaftActor};

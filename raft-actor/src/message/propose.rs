@@ -10,8 +10,8 @@ use raft_core::{LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::group::proposals::OnBusy;
 use crate::machine::codec::{self, Encoded};
+use crate::shared::proposal::OnBusy;
 use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.

@@ -9,9 +9,9 @@ use raft_core::{LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use crate::group::snapshots::file::SnapshotContentReader;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
+use crate::machine::snapshot_file::SnapshotContentReader;
 use crate::message::ending::SubscriptionControl;
 use crate::{CodecError, Position, RaftActor, SubscribeError, UpdateBatch};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::registry::{Counter, Histogram, Registry};
 use crate::ProposeError;
-use crate::group::proposals::ProposalOutcome;
 use crate::ledger::EntryOutcome;
+use crate::shared::proposal::ProposalOutcome;
 
 /// The number of proposals with each result, and the latency of the committed ones.
 pub(crate) struct ProposalMetrics {

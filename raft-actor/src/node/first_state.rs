@@ -15,8 +15,8 @@ use raft_storage::offline::FileKind;
 
 use super::spawn::{PreparedNode, random_cluster_id};
 use crate::config::wording::SettingSyntax;
-use crate::group::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::ledger::Ledger;
+use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
 

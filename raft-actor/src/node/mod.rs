@@ -7,12 +7,14 @@
 //!   messages from the node's own components, each of which has only a few in flight. Proposals wait in the
 //!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
 
+pub(crate) mod clocks;
 pub(crate) mod first_state;
 mod join;
 mod list_start;
 pub(crate) mod parts;
 pub(crate) mod shell;
 pub(crate) mod spawn;
+pub(crate) mod watched_store;
 pub(crate) mod write_report;
 
 use std::time::SystemTime;
@@ -23,7 +25,7 @@ use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
 use crate::config::TICK;
 use crate::delivery::{ComponentFailed, FromDelivery, ReadJob};
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::proposals::queue::ProposalsQueued;
 use crate::group::report::exchange::ReportCaller;
@@ -44,7 +46,7 @@ use crate::{
 /// The actor that runs a [`Group`]. See the [module documentation](self).
 pub(crate) struct Node {
     pub(crate) group: Group<Shell>,
-    /// The timer that implements [`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer).
+    /// The timer that implements [`Ports::set_batch_timer`](crate::group::event_loop::ports::Ports::set_batch_timer).
     pub(crate) timer: Option<SpawnHandle>,
 }
 

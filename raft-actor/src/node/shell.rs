@@ -19,22 +19,22 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::RaftActor;
 use crate::group::damage::is_unreadable;
-use crate::group::damage::watch::WatchedStore;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::group::membership::joining::{
     InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
-use crate::group::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
-use crate::group::proposals::OwnSessionReply;
-use crate::group::snapshots::file::{CapturedState, OutgoingSnapshot};
-use crate::group::view::link::send_frame;
 use crate::group::view::{SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;
+use crate::machine::snapshot_file::{CapturedState, OutgoingSnapshot};
 use crate::node::Node;
 use crate::node::join::{LOOKUP_TIMEOUT, ask_for_nodes, resolve_addresses};
 use crate::node::parts::Components;
+use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
+use crate::shared::link::send_frame;
+use crate::shared::proposal::OwnSessionReply;
 
 /// How long a leader tries to reach a node that wants to join, after the lookup of its name.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,11 +17,9 @@ use crate::api::actor::RaftActor;
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::config::{StartMode, Store};
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
-use crate::group::damage::watch::WatchedStore;
+use crate::group::event_loop::start::{RecoveredGroup, RecoveredNode, recover_replica};
 use crate::group::reads::ReadLimiter;
 use crate::group::report::resources::CountingReceiver;
-use crate::group::snapshots::sizes::LogSizes;
-use crate::group::start::{RecoveredGroup, RecoveredNode, recover_replica};
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::{BytesStateMachine, Machine};
@@ -30,7 +28,9 @@ use crate::node::join::{join_cluster, start_as_first_node};
 use crate::node::list_start::start_from_list;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
+use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
+use crate::shared::log_sizes::LogSizes;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
 impl RaftActor {

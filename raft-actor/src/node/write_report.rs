@@ -22,7 +22,7 @@ use raft_core::{DurableMessage, NodeId};
 use raft_net::{Frame, FrameEncoder, Limits};
 use raft_storage::{DurableWrites, WriteListener, WriteResult};
 
-use crate::group::ports::WriteResults;
+use crate::group::event_loop::ports::WriteResults;
 
 use crate::node::parts::PeerSenders;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::oneshot::Receiver;
 
 use super::Node;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::{Compare, CompareError, Comparison, HealthWarning, LogIndex};
 
 impl Node {

@@ -12,7 +12,7 @@ use raft_storage::{MemoryDisk, MetadataUpdate};
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::Node;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::group::membership::joining::list_start::{ListStart, StartDecision};
 use crate::group::membership::joining::{InquiryAnswer, InquiryRequest, JoinRequest, Reachability};
 use crate::{Config, NodeFailure, StartError};

@@ -36,16 +36,16 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use crate::delivery::{Applier, ReadJob};
 use crate::group::Group;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::start::RecoveredGroup;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
 use crate::group::serving::LeaderState;
-use crate::group::snapshots::file::{self, SnapshotKind};
-use crate::group::start::RecoveredGroup;
 use crate::group::view::Lifecycle;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
+use crate::machine::snapshot_file::{self, SnapshotKind};
 use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::{
@@ -626,7 +626,7 @@ impl Node {
     /// Whether the snapshot that ends at `last` exists and has only the ledger.
     #[must_use]
     pub fn is_checkpoint(&self, last: LogId) -> bool {
-        file::open(self.snapshots.as_ref(), last)
+        snapshot_file::open(self.snapshots.as_ref(), last)
             .is_ok_and(|it| it.kind == SnapshotKind::Checkpoint)
     }
 

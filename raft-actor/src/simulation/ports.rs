@@ -12,15 +12,17 @@ use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
-use crate::delivery::lag::Backlog;
+use crate::delivery::compare::set_aside::{SavedState, SetAside};
 use crate::delivery::subscription::SubscriptionLog;
 use crate::delivery::{ApplierPorts, FromDelivery};
-use crate::group::compare::set_aside::{SavedState, SetAside};
-use crate::group::event::Event;
-use crate::group::ports::{AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults};
-use crate::group::proposals::OwnSessionReply;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::ports::{
+    AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults,
+};
 use crate::group::view::{Link, Now, SendFailure, Urgency};
 use crate::ledger::{ApplyProgress, Request};
+use crate::shared::backlog::Backlog;
+use crate::shared::proposal::OwnSessionReply;
 use crate::{NodeFailure, SessionId};
 
 /// The state that a simulated node's Raft group shares with its applier (the component that applies commands).

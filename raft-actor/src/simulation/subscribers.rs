@@ -14,7 +14,7 @@ use super::thread::SimThread;
 use crate::delivery::Replica;
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
-use crate::group::start::RecoveredGroup;
+use crate::group::event_loop::start::RecoveredGroup;
 use crate::ledger::ApplyProgress;
 use crate::message::Destination;
 use crate::{Compacted, Delivered, DeliveredBatch, Update, UpdateBatch};

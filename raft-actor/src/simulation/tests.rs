@@ -3,7 +3,7 @@
 use std::io;
 
 use super::*;
-use crate::group::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::view::Peer;
 use crate::group::view::tests::{VOTERS, View};
 use crate::{ApplyError, EntryContext, SnapshotWriter, StateMachine};

@@ -7,11 +7,11 @@ use raft_net::Frame;
 use raft_storage::{DurableWrites, StorageError, WriteResult};
 
 use crate::NodeFailure;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::ports::Task;
 use crate::group::membership::joining::InquiryRequest;
-use crate::group::ports::Task;
-use crate::group::snapshots::file::OutgoingSnapshot;
 use crate::group::view::Now;
+use crate::machine::snapshot_file::OutgoingSnapshot;
 use crate::simulation::{Node, Output, Reach, Transfer, Work};
 
 impl Node {

@@ -14,9 +14,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Event, Events, Position, RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
-use crate::group::proposals::OnBusy;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::message::IdSource;
+use crate::shared::proposal::OnBusy;
 use crate::{
     Committed, Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd,
 };

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::{CommandError, RETRY_PAUSE, Raft};
-use crate::group::proposals::OnBusy;
 use crate::ledger::WINDOW;
 use crate::machine::codec;
 use crate::message::IdSource;
+use crate::shared::proposal::OnBusy;
 use crate::{
     Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
     UnknownCause,

@@ -11,13 +11,13 @@ use crate::delivery::applier::{
     Applier, ApplierPorts, ENTRIES_PER_CLOCK_CHECK, MAX_READ_BYTES, SLOW_COMMAND_MEMORY,
     SLOW_TIME_SLICE,
 };
-use crate::delivery::message::FromDelivery;
 use crate::delivery::replica::{Batch, Replica};
 use crate::group::damage::is_unreadable;
-use crate::group::proposals::Settled;
-use crate::group::snapshots::file;
 use crate::ledger::{EntryOutcome, Lookup};
+use crate::machine::snapshot_file;
 use crate::machine::stack;
+use crate::shared::message::FromDelivery;
+use crate::shared::proposal::Settled;
 use crate::{NodeFailure, UnknownCause};
 
 /// The applied entries, each with the outcome for its proposer.
@@ -268,7 +268,7 @@ impl<P: ApplierPorts> Applier<P> {
         self.ports.log().recent.borrow_mut().clear();
         self.set_log_start(last.index.next(), last);
         let cluster = self.replica.borrow().snapshot_cluster_id;
-        let bytes = file::size_bytes(self.snapshots.as_ref(), last);
+        let bytes = snapshot_file::size_bytes(self.snapshots.as_ref(), last);
         self.ports
             .send_to_node(FromDelivery::Restored { cluster, bytes });
         let mut answers = self.new_answers();

@@ -16,10 +16,10 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::Replica;
-use crate::group::snapshots::file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::disk::copy_file;
 use crate::machine::disk::damage::{Damage, damaged_database};
 use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
+use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{Machine, call_catching_panic, codec};
 use crate::{ApplyError, Fatal, NodeFailure, Record, SnapshotCheck, SnapshotWriter};
@@ -161,7 +161,7 @@ impl Batch<'_> {
 
 impl Replica {
     /// Calls `call` with the database. A panic becomes an error.
-    pub(super) fn with_database<T>(
+    pub(crate) fn with_database<T>(
         &mut self,
         call: impl FnOnce(&mut Self, &mut dyn DiskHook) -> Result<T, Fatal>,
     ) -> Result<T, String> {
@@ -174,7 +174,7 @@ impl Replica {
     }
 
     /// Remembers the damage that an error of the database reports, and returns the error's text.
-    pub(super) fn record_error(&mut self, error: &Fatal) -> String {
+    pub(crate) fn record_error(&mut self, error: &Fatal) -> String {
         self.found_damage = self.found_damage.max(Damage::of(&**error));
         error.to_string()
     }

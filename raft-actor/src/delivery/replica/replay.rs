@@ -13,12 +13,12 @@ use raft_core::LogIndex;
 use raft_storage::{LogReader, OpenedStore};
 
 use super::journal::{Batch, BatchRecord, read_records};
-use super::rebuild::{can_replace_damaged_snapshot, has_whole_log};
 use super::{RecoverError, Replica, Stall};
 use crate::Fatal;
-use crate::group::snapshots::file::{self, SnapshotKind};
+use crate::delivery::replica::startup::{can_replace_damaged_snapshot, has_whole_log};
 use crate::ledger::{EntryOutcome, Ledger};
 use crate::machine::disk::hook::DiskHook;
+use crate::machine::snapshot_file::{self, SnapshotKind};
 
 /// The maximum number of bytes to read from the log at a time.
 pub(super) const MAX_READ_BYTES: usize = 1 << 20;
@@ -72,7 +72,7 @@ impl Replica {
         let snapshot = store.recovered.snapshot.as_ref().map(|it| it.last);
         let mut kind = SnapshotKind::Full;
         if let Some(last) = snapshot {
-            let opened = match file::open(snapshots.as_ref(), last) {
+            let opened = match snapshot_file::open(snapshots.as_ref(), last) {
                 Ok(opened) => opened,
                 // The records do not reach back to entry 1. So to rebuild the ledger, the node must also rebuild the
                 // database.

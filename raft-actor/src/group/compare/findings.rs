@@ -12,7 +12,7 @@ use raft_storage::notes::{COPY, MINORITY, OUTVOTED, REBUILD, TIE};
 
 use super::{ComparedMember, Comparison, Verdict};
 use crate::group::Group;
-use crate::group::ports::{Ports, ToDelivery};
+use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::serving::successor::Reason;
 use crate::{HealthWarning, HistoryKind};
 
@@ -139,7 +139,7 @@ impl<P: Ports> Group<P> {
     }
 
     /// Notes a difference at `index`, which this node must have applied.
-    pub(super) fn note_difference(&mut self, index: LogIndex) {
+    pub(crate) fn note_difference(&mut self, index: LogIndex) {
         let before = self.comparer.note(TIE);
         if before.is_none() {
             self.comparer.findings.differs_since = self.view.now.instant;

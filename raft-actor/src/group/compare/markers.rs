@@ -9,7 +9,7 @@ use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId};
 use super::{ReplicaStatus, STATUS_INTERVAL};
 use crate::SessionId;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::ledger::Request;
 
 /// A marker is an entry that closes this session. The session never exists, so a marker has no effect in any release.

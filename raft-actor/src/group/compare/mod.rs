@@ -6,17 +6,15 @@
 //!
 //! Invariants:
 //! - A majority can be wrong, so no node discards its state on its own judgement.
-//! - A fingerprint that differs or fails only causes a warning. Only different [responses](crate::delivery::digests)
+//! - A fingerprint that differs or fails only causes a warning. Only different [responses](crate::delivery::compare::digests)
 //!   and an operator's decision take a node out of service. Such a node is *outvoted*.
 //! - A node whose state came from another node's snapshot is a *copy* until all voters agree. A copy has no vote in
 //!   comparisons. The [note](raft_storage::notes) that marks it as a copy is durable before the snapshot is.
 
 mod findings;
 mod markers;
-mod notes;
 mod rebuild;
 mod request;
-pub(crate) mod set_aside;
 mod status;
 #[cfg(all(test, feature = "simulation"))]
 mod tests;
@@ -30,13 +28,13 @@ use raft_core::{LogId, LogIndex};
 use raft_storage::notes::{COPY, FAILED_BATCH};
 
 pub(crate) use self::markers::is_marker;
-pub(crate) use self::notes::Notes;
 pub(crate) use self::request::CompareReply;
 pub use self::request::{Compare, CompareError};
 pub(crate) use self::status::ReplicaStatus;
 pub use self::verdict::{ComparedMember, Comparison, Verdict};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
+pub(crate) use crate::group::notes::Notes;
 use crate::group::report::summary::clean_text;
 use crate::machine::fingerprint::Parts;
 use crate::machine::stack::DropOnLargeStack;
@@ -61,7 +59,7 @@ pub(crate) struct PinnedState {
 
 /// A node's part in comparisons. See the [module documentation](self).
 pub(crate) struct Comparer {
-    notes: BTreeMap<String, LogIndex>,
+    pub(super) notes: BTreeMap<String, LogIndex>,
     has_fingerprints: bool,
     /// The markers up to this index are from before this node's current state.
     ignored_through: LogIndex,

@@ -18,10 +18,10 @@ use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
 use raft_net::SnapshotArrived;
 use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
 
-use super::set_aside::{SetAside, SetAsideError};
 use crate::delivery::Apply;
+use crate::delivery::compare::set_aside::{SetAside, SetAsideError};
 use crate::group::Group;
-use crate::group::ports::{Ports, ToDelivery};
+use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::view::Lifecycle;
 use crate::message::reply::Reply;
 

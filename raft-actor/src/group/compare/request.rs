@@ -11,7 +11,7 @@ use raft_storage::notes::{COPY, OUTVOTED, REBUILD};
 use super::Comparison;
 use super::status::Decision;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::message::reply::Reply;
 
 /// For how long a node repeats a decision to its peers.

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::STATUS_INTERVAL;
 use crate::CodecError;
-use crate::delivery::digests::Report;
+use crate::delivery::compare::digests::Report;
 use crate::group::Group;
-use crate::group::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
-use crate::group::ports::Ports;
+use crate::group::event_loop::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
+use crate::group::event_loop::ports::Ports;
 use crate::machine::fingerprint::Parts;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ impl ReplicaStatus {
 }
 
 impl<P: Ports> Group<P> {
-    pub(super) fn update_own_status(&mut self) {
+    pub(crate) fn update_own_status(&mut self) {
         let is_damaged = self.is_database_damaged();
         let (notes, own) = (self.comparer.notes(), &mut self.comparer.own);
         own.is_halted = self.ports.applied().is_halted;

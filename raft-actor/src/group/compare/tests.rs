@@ -6,9 +6,9 @@ use raft_net::{Abilities, SnapshotArrived};
 use raft_storage::notes::{OUTVOTED, REBUILD, TIE};
 use tokio::sync::oneshot;
 
-use super::set_aside::SetAsideError;
 use super::status::Decision;
 use super::*;
+use crate::delivery::compare::set_aside::SetAsideError;
 use crate::group::serving::StatusReport;
 use crate::group::view::tests::cluster_views;
 use crate::message::reply::Reply;

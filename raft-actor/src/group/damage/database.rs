@@ -11,7 +11,7 @@
 use raft_core::LogIndex;
 
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::machine::disk::damage::{Damage, StateError};
 use crate::machine::fingerprint::Parts;
 

@@ -20,7 +20,6 @@
 //! - Without a state machine, the log is the only data, and is never compacted because of damage.
 
 mod database;
-pub(crate) mod watch;
 
 use std::time::{Duration, Instant};
 
@@ -30,10 +29,10 @@ use raft_storage::{ReadEntries, StorageError};
 
 use crate::HealthWarning;
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::serving::successor::Reason;
 use crate::group::snapshots::NewLogStart;
-use watch::CheckPosition;
+use crate::node::watched_store::CheckPosition;
 
 /// The pause before an unreadable entry is read again.
 pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(200);

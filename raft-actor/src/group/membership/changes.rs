@@ -22,9 +22,9 @@ use raft_net::PeerCertificate;
 
 use crate::config::step::Step;
 use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
 use crate::group::membership::joining::JoinRequest;
 use crate::group::membership::requests::Response;
-use crate::group::ports::Ports;
 use crate::group::view::GroupView;
 use crate::metrics::ChangeOutcome;
 use crate::{MembershipChanged, MembershipError};

@@ -24,8 +24,8 @@ use raft_storage::MetadataUpdate;
 
 use crate::config::step::Step;
 use crate::group::Group;
+use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::membership::requests::{Op, Requester, Response};
-use crate::group::ports::{AfterMetadataWrite, Ports, Task};
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::{GroupView, Lifecycle};
 use crate::message::change::DEFAULT_TIMEOUT;

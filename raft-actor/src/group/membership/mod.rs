@@ -14,7 +14,7 @@ pub(crate) mod tolerance;
 mod tests;
 
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 
 impl<P: Ports> Group<P> {
     /// Advances this node's attempt to leave the cluster, its requests to the leader, and membership changes. Called

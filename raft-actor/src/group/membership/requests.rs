@@ -23,7 +23,7 @@ use raft_net::Frame;
 use super::changes::{Action, Origin, QUEUE_TIMEOUT, RequestFailure, RequestResult};
 use crate::config::step::Step;
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::{Lifecycle, Urgency};
 use crate::{CodecError, Members, MembershipChanged, MembershipError};

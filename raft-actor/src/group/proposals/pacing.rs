@@ -25,7 +25,7 @@ use raft_core::Raft;
 use raft_core::quorum::majority;
 
 use crate::group::Group;
-use crate::group::ports::{Ports, WakeReason};
+use crate::group::event_loop::ports::{Ports, WakeReason};
 use crate::group::view::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.

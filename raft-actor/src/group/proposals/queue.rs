@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use actix::Message;
 use actix::dev::OneshotSender;
 
-use crate::group::proposals::batch::replies;
-use crate::group::proposals::{Budget, OnBusy, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::ledger::Request;
 use crate::message::IdSource;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::shared::proposal::batch::replies;
+use crate::shared::proposal::{Budget, OnBusy, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
     ProposeError, SessionId, metrics,

@@ -28,12 +28,12 @@ pub(crate) use forwarding::AnswerSender;
 use order::{OwnRun, PeerRun, RunMark, RunState};
 
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::own_session::OwnSession;
 use crate::group::proposals::pacing::BatchPacer;
-use crate::group::proposals::{Budget, OnBusy, PeerReply, Proposal, ReplyTo};
 use crate::group::view::{Lifecycle, SendFailure};
 use crate::ledger::Request;
+use crate::shared::proposal::{Budget, OnBusy, PeerReply, Proposal, ReplyTo};
 use crate::{ProposeError, SessionId, UnknownCause};
 
 /// The maximum number of proposals or answers in one frame.
@@ -82,7 +82,7 @@ pub(crate) struct ProposalRouter {
     run: OwnRun,
     pub(crate) pacer: BatchPacer,
     /// Whether the timer that releases held-back proposals is running
-    /// ([`Ports::set_batch_timer`](crate::group::ports::Ports::set_batch_timer)).
+    /// ([`Ports::set_batch_timer`](crate::group::event_loop::ports::Ports::set_batch_timer)).
     pub(crate) is_hold_timer_set: bool,
     /// A lower bound on the deadlines of all proposals in the router.
     next_deadline: Option<Instant>,

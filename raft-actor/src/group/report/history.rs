@@ -13,7 +13,7 @@ use raft_core::{DurableMessage, LogId, Message, NodeId, OpenMessage, Raft, StepD
 
 use super::summary::{MAX_SHARED_EVENTS, SharedEvent, clean_text};
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 
 const MAX_EVENTS_PER_KIND: usize = 32;
 

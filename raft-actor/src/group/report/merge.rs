@@ -11,8 +11,8 @@ use raft_core::{LogIndex, NodeId, Raft};
 
 use super::summary::{MemberView, Summary, clean_text, is_valid_url};
 use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
 use crate::group::membership::tolerance::compute_tolerance;
-use crate::group::ports::Ports;
 use crate::ledger::Versions;
 use crate::metrics::duration_limits;
 use crate::{

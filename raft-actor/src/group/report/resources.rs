@@ -14,7 +14,7 @@ use raft_net::{ChunkSink, SnapshotOffer, SnapshotReceiver, lock};
 use raft_storage::{FolderSpace, Snapshots as _, folder_bytes};
 
 use crate::HealthWarning;
-use crate::group::event::Event;
+use crate::group::event_loop::event::Event;
 use crate::node::shell::Shell;
 
 /// The maximum length of [`NodeResources::subscribers`].
@@ -63,7 +63,7 @@ pub struct SubscriberReport {
 pub(crate) struct GetSubscribers;
 
 impl Shell {
-    /// Carries out [`Task::MeasureResources`](crate::group::ports::Task::MeasureResources).
+    /// Carries out [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
     pub(crate) fn measure_resources(&self, folder: Option<PathBuf>, snapshot: Option<LogId>) {
         let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
         let sent = self.components.delivery.send(GetSubscribers);
@@ -81,7 +81,7 @@ impl Shell {
                 let used = folder.as_deref().map(folder_bytes);
                 let has_old_state = folder
                     .as_deref()
-                    .is_some_and(crate::group::compare::set_aside::exists);
+                    .is_some_and(crate::delivery::compare::set_aside::exists);
                 warnings.extend(has_old_state.then_some(HealthWarning::StateSetAside));
                 NodeResources {
                     age: Duration::ZERO,

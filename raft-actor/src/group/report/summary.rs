@@ -14,7 +14,7 @@ use raft_core::membership::MEMBERS_MAX;
 use raft_core::{LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use crate::group::manage::SUMMARY_TAG as TAG;
+pub(crate) use crate::group::event_loop::manage::SUMMARY_TAG as TAG;
 use crate::group::membership::member_status::truncate_reason;
 use crate::{CodecError, MemberRole, UnhealthyReason};
 

@@ -19,8 +19,8 @@ use raft_net::Frame;
 
 use crate::config::TICK;
 use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
 use crate::group::membership::requests::Op;
-use crate::group::ports::Ports;
 use crate::group::serving::successor::Reason;
 use crate::group::serving::{REPORT_INTERVAL, StatusReport};
 use crate::group::view::{GroupView, Lifecycle};

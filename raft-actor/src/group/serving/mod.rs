@@ -30,8 +30,8 @@ use raft_net::Abilities;
 use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
+use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::group::labels::Labels;
-use crate::group::manage::STATUS_REPORT_TAG as REPORT_TAG;
 use crate::group::view::log_clock::LogTime;
 use crate::group::view::{GroupView, Lifecycle, Peer};
 use crate::ledger::{ApplyProgress, Versions};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId};
 
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::serving::successor::Reason;
 use crate::group::view::GroupView;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use raft_core::{Input, LogIndex, NodeId, Raft};
 
 use crate::group::Group;
-use crate::group::ports::Ports;
+use crate::group::event_loop::ports::Ports;
 use crate::group::serving::StatusReport;
 use crate::group::view::{GroupView, Lifecycle, Link};
 use crate::ledger::Versions;

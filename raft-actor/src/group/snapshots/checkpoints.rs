@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use raft_core::{Input, LogId, LogIndex, NodeId};
 
-use super::file::SnapshotKind;
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
-use crate::group::ports::{Ports, WakeReason};
+use crate::group::event_loop::ports::{Ports, WakeReason};
+use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::{CloseSession, SessionId, SnapshotError};
 

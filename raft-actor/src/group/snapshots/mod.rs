@@ -12,9 +12,7 @@
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod checkpoints;
-pub(crate) mod file;
 pub(crate) mod retention;
-pub(crate) mod sizes;
 mod transfer;
 
 use std::collections::VecDeque;
@@ -24,15 +22,15 @@ use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
 use crate::group::Group;
 use crate::group::damage::substitute_id;
-use crate::group::ports::{Ports, Task, ToDelivery};
+use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
-use crate::group::snapshots::file::{CapturedState, SnapshotKind, WrittenSnapshot};
 use crate::group::snapshots::retention::Retention;
-use crate::group::snapshots::sizes::MIB;
 use crate::group::view::Lifecycle;
 use crate::machine::disk::damage::{Damage, StateError};
+use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
+use crate::shared::log_sizes::MIB;
 use crate::{HealthWarning, SnapshotError};
 
 /// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.

@@ -5,11 +5,11 @@ use std::time::Instant;
 use raft_core::{Input, InstallSnapshot, LogIndex, NodeId, Raft};
 use raft_net::{SnapshotArrived, SnapshotSent};
 
-use super::file::SnapshotKind;
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::view::Link;
+use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 

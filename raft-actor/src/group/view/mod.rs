@@ -1,7 +1,6 @@
 //! The state of a [`Group`](super::Group) that all components of the group can read.
 
 pub(crate) mod departure;
-pub(crate) mod link;
 pub(crate) mod log_clock;
 pub(crate) mod members;
 #[cfg(test)]
@@ -24,7 +23,7 @@ use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;
 use crate::{Config, NodeFailure};
 
-pub(crate) use link::{Link, SendFailure, Urgency};
+pub(crate) use crate::shared::link::{Link, SendFailure, Urgency};
 
 /// The time of one event. Everything that the event causes happens at this time.
 #[derive(Clone, Copy, Debug)]

@@ -8,9 +8,9 @@ use raft_storage::{Batch, MemoryDisk, OpenedStore};
 use super::NewMachine;
 use crate::NodeFailure;
 use crate::delivery::{RecoverError, Replica};
-use crate::group::snapshots::file::CapturedState;
 use crate::ledger::{EntryOutcome, MachineResponse};
 use crate::machine::call_catching_panic;
+use crate::machine::snapshot_file::CapturedState;
 use crate::testing::create_temporary_folder;
 
 pub(super) struct TestReplica {

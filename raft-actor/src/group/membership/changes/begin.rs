@@ -10,9 +10,9 @@ use super::{Action, InProgress, change_response};
 use crate::MembershipError;
 use crate::config::step::Step;
 use crate::group::Group;
+use crate::group::event_loop::ports::Ports;
 use crate::group::membership::requests::Response;
-use crate::group::ports::Ports;
-use crate::group::proposals::Proposed;
+use crate::shared::proposal::Proposed;
 
 /// `Ok(true)` if the request has begun or ended, and `Ok(false)` if it has to wait for a later event.
 type BeginResult = Result<bool, MembershipError>;

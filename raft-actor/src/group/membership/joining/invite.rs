@@ -7,7 +7,7 @@ use raft_net::{DialError, DisconnectReason, InquiryError};
 
 use super::message::{self, InquiryAnswer, InquiryRequest, MAX_ADDRESSES};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::GroupView;
 use crate::message::reply::Reply;

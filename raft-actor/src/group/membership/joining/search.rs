@@ -14,7 +14,7 @@ use raft_core::{ClusterId, NodeId};
 
 use super::message::{InquiryAnswer, MAX_ADDRESSES};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::view::{GroupView, Lifecycle};
 use crate::{Config, HealthWarning};
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The version and the kind are one byte each, and the rest is MessagePack. Kinds are never reused. Further kinds belong
-//! to [other protocols](crate::group::manage).
+//! to [other protocols](crate::group::event_loop::manage).
 //!
 //! Invariant: a peer can request only what the application on that peer could request. These requests cannot make a
 //! node a member or a voter.

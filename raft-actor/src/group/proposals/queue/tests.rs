@@ -11,11 +11,11 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::ProposalQueue;
 use crate::group::proposals::router::ProposalRouter;
-use crate::group::proposals::{Proposal, Settled};
 use crate::group::view::Lifecycle;
 use crate::group::view::tests::{View, follower_view};
 use crate::ledger::EntryOutcome;
 use crate::metrics::Registry;
+use crate::shared::proposal::{Proposal, Settled};
 use crate::{
     Committed, Config, NodeFailure, ProposalId, Propose, ProposeBatch, ProposeError, SessionId,
     UnknownCause,

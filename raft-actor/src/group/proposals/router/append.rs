@@ -17,7 +17,7 @@ use raft_net::Abilities;
 
 use super::*;
 use crate::delivery::AppendedProposals;
-use crate::group::proposals::Proposed;
+use crate::shared::proposal::Proposed;
 
 impl<P: Ports> Group<P> {
     /// Appends all queued proposals to the log, or forwards them to the leader, unless they are held back for batching.

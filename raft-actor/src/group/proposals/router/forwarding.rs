@@ -4,9 +4,9 @@ use raft_core::Raft;
 use raft_net::Abilities;
 
 use super::*;
-use crate::group::proposals::Waiter;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::group::view::Urgency;
+use crate::shared::proposal::Waiter;
 
 impl<P: Ports> Group<P> {
     /// Forwards as many waiting proposals as fit in the send queue to the leader.
@@ -104,7 +104,7 @@ fn check_and_reserve(
     data: &Bytes,
     max_command_bytes: usize,
     budget: &Arc<Budget>,
-) -> Result<(RunMark, Request, crate::group::proposals::Permit), ForwardOutcome> {
+) -> Result<(RunMark, Request, crate::shared::proposal::Permit), ForwardOutcome> {
     let malformed = |_| ForwardOutcome::NotApplied {
         why: NotApplied::Malformed,
     };

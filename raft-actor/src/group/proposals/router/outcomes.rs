@@ -4,10 +4,10 @@ use raft_core::LogId;
 
 use super::*;
 use crate::delivery::Returned;
-use crate::group::proposals::DUPLICATE_BIT;
-use crate::group::proposals::outcome::{Settled, from_not_applied, from_response};
 use crate::group::view::GroupView;
 use crate::ledger::EntryOutcome;
+use crate::shared::proposal::DUPLICATE_BIT;
+use crate::shared::proposal::outcome::{Settled, from_not_applied, from_response};
 
 impl ProposalRouter {
     /// Handles proposals that this node cannot append. Local proposals wait for a leader. Proposals that peers have

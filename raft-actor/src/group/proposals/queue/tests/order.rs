@@ -3,8 +3,8 @@
 use raft_net::{Forwarded, NotApplied};
 
 use super::*;
-use crate::group::proposals::OnBusy;
 use crate::ledger::Request;
+use crate::shared::proposal::OnBusy;
 
 const NOT_LEADER: ForwardOutcome = ForwardOutcome::NotLeader { leader: None };
 const EXPIRED: ForwardOutcome = ForwardOutcome::NotApplied {

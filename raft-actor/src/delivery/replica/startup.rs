@@ -8,8 +8,8 @@ use raft_storage::{LogReader, OpenedStore};
 
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
-use crate::group::snapshots::file;
 use crate::ledger::Ledger;
+use crate::machine::snapshot_file;
 use crate::machine::stack;
 
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
@@ -18,7 +18,7 @@ pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
 
 /// Whether the snapshot that ends at `last` is damaged, and the log can take its place.
 pub(super) fn can_replace_damaged_snapshot(store: &OpenedStore, last: LogId) -> bool {
-    let find = || file::find_damage(store.store.snapshots().as_ref(), last);
+    let find = || snapshot_file::find_damage(store.store.snapshots().as_ref(), last);
     let damage = has_whole_log(store).then(find).flatten();
     damage
         .inspect(|error| tracing::error!("found damage, so check this disk: {error}"))

@@ -6,9 +6,9 @@ use raft_core::LogIndex;
 use raft_storage::MetadataUpdate;
 use raft_storage::notes::{COPY, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
 
-use super::Comparer;
 use crate::group::Group;
-use crate::group::ports::{AfterMetadataWrite, Ports, Task, ToDelivery};
+use crate::group::compare::Comparer;
+use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task, ToDelivery};
 
 /// What the [notes](raft_storage::notes) mean together.
 #[derive(Clone, Copy, Default)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::Input;
 
-use crate::group::ports::{Ports, Task};
+use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::view::Lifecycle;
 use crate::group::{Group, StopResult as NodeEnding};
 use crate::message::reply::Reply;
@@ -21,9 +21,9 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The callers that are waiting for the node to stop.
 #[derive(Default)]
 pub(crate) struct StopWaiters {
-    pub(super) waiting_for_node: Vec<Reply<NodeEnding>>,
+    pub(crate) waiting_for_node: Vec<Reply<NodeEnding>>,
     /// The callers that wait until all components of the node have stopped as well.
-    pub(super) components: Vec<Reply<NodeEnding>>,
+    pub(crate) components: Vec<Reply<NodeEnding>>,
 }
 
 fn answer_all(callers: &mut Vec<Reply<NodeEnding>>, result: &NodeEnding) {

@@ -11,15 +11,15 @@ use raft_storage::{ReadEntries, StorageError};
 
 use crate::delivery::FromDelivery;
 use crate::group::damage::DamagedPart;
-use crate::group::damage::watch::CheckPosition;
+use crate::group::event_loop::ports::AfterMetadataWrite;
 use crate::group::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::membership::requests::{Op, Requester};
-use crate::group::ports::AfterMetadataWrite;
 use crate::group::report::exchange::ReportCaller;
-use crate::group::snapshots::file::WrittenSnapshot;
 use crate::machine::disk::damage::StateError;
+use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::message::reply::Reply;
+use crate::node::watched_store::CheckPosition;
 use crate::{
     GetReport, Invite, Leave, MembershipError, NodeFailure, NodeResources, ProposeError, SessionId,
     SnapshotError,
@@ -51,9 +51,9 @@ pub(crate) enum Event {
     // The following events come from the disk.
     /// A write has become durable, or has failed.
     WriteCompleted,
-    /// The result of [`Task::ReadLog`](crate::group::ports::Task::ReadLog).
+    /// The result of [`Task::ReadLog`](crate::group::event_loop::ports::Task::ReadLog).
     EntriesRead(Option<RequestId>, Result<Vec<Entry>, StorageError>),
-    /// A [`Task::ReadLog`](crate::group::ports::Task::ReadLog) has failed because of the disk or the system.
+    /// A [`Task::ReadLog`](crate::group::event_loop::ports::Task::ReadLog) has failed because of the disk or the system.
     EntriesUnreadable(Option<RequestId>, ReadEntries),
     /// A reader or the background check has found damage.
     DamageFound(DamagedPart, StorageError),
@@ -127,9 +127,9 @@ pub(crate) enum Event {
     },
     /// The listener has reported how many connections and frames it has refused.
     ListenerStats(ListenerStats),
-    /// The result of [`Task::MeasureResources`](crate::group::ports::Task::MeasureResources).
+    /// The result of [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
     ResourcesMeasured(Box<NodeResources>),
-    /// The result of [`Task::Fingerprint`](crate::group::ports::Task::Fingerprint).
+    /// The result of [`Task::Fingerprint`](crate::group::event_loop::ports::Task::Fingerprint).
     Fingerprint(
         raft_core::LogIndex,
         Result<crate::machine::fingerprint::Parts, StateError>,

@@ -11,22 +11,21 @@ use raft_net::{Abilities, DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
-use crate::delivery::lag::{Backlog, BacklogCounters};
 use crate::delivery::{RecoverError, Replica};
-use crate::group::clock::TickClock;
 use crate::group::compare::{Comparer, Notes};
 use crate::group::damage::Healing;
 use crate::group::disk_loss::DiskLossCheck;
+use crate::group::event_loop::clock::TickClock;
+use crate::group::event_loop::lifecycle::StopWaiters;
+use crate::group::event_loop::ports::Ports;
 use crate::group::formation::FormationState;
 use crate::group::formation::create_protocol;
-use crate::group::lifecycle::StopWaiters;
 use crate::group::membership::changes::Changes;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
 use crate::group::observer::{PublishedState, StatusPublisher};
 use crate::group::only_voter::describe_only_member;
-use crate::group::ports::Ports;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::proposals::router::ProposalRouter;
 use crate::group::reads::PendingReads;
@@ -36,7 +35,6 @@ use crate::group::report::resources::SnapshotProgress;
 use crate::group::serving::Serving;
 use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
-use crate::group::snapshots::file::{self, IncomingSnapshots};
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot};
 use crate::group::space::SpaceMonitor;
@@ -47,7 +45,9 @@ use crate::group::view::members::KnownMembers;
 use crate::group::view::{GroupView, Lifecycle, Link, Now};
 use crate::group::{Group, PendingOutput};
 use crate::machine::Machine;
+use crate::machine::snapshot_file::{self, IncomingSnapshots};
 use crate::metrics::Registry;
+use crate::shared::backlog::{Backlog, BacklogCounters};
 use crate::{Config, NodeFailure, StartError};
 
 /// A group that has been recovered from disk but is not running yet. `L` is the type of a connection to a peer.
@@ -234,8 +234,9 @@ impl<L: Link> RecoveredGroup<L> {
             first_index,
             snapshot: StoredSnapshot {
                 last: snapshot.unwrap_or(LogId::ZERO),
-                bytes: snapshot
-                    .map_or(0, |last| file::size_bytes(store.snapshots().as_ref(), last)),
+                bytes: snapshot.map_or(0, |last| {
+                    snapshot_file::size_bytes(store.snapshots().as_ref(), last)
+                }),
                 kind_on_disk: replica
                     .journal
                     .as_ref()
@@ -315,7 +316,7 @@ impl<L: Link> RecoveredGroup<L> {
         local
     }
 
-    /// Creates the group. Its first event must be [`Started`](crate::group::event::Event::Started).
+    /// Creates the group. Its first event must be [`Started`](crate::group::event_loop::event::Event::Started).
     pub(crate) fn into_group<P: Ports<Link = L>>(
         self,
         ports: P,

@@ -11,8 +11,8 @@ use raft_storage::{
     LogReader, LogStore, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
 };
 
-use super::{DamagedPart, is_damage, is_unreadable};
-use crate::group::event::Event;
+use crate::group::damage::{DamagedPart, is_damage, is_unreadable};
+use crate::group::event_loop::event::Event;
 use crate::node::Node;
 
 /// How many chunks of the snapshot one step of the check reads.
@@ -26,7 +26,7 @@ pub(crate) enum CheckPosition {
 }
 
 impl CheckPosition {
-    pub(super) fn start(snapshot: Option<LogId>) -> Self {
+    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
         snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
     }
 }

@@ -7,8 +7,8 @@ use std::time::Instant;
 use raft_core::{LogId, LogIndex, Term};
 use raft_net::lock;
 
-use super::AppendedProposals;
-use crate::group::proposals::Proposal;
+use crate::delivery::AppendedProposals;
+use crate::shared::proposal::Proposal;
 
 /// The waiting proposals. The node shares them with the applier, so it can time them out even if the state machine is
 /// blocked. No lock is held while application code runs.

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use raft_core::{Commit, Entry, LogIndex};
 
 use super::waiting::SharedProposals;
-use crate::group::proposals::watch::Watches;
-use crate::group::snapshots::sizes::{LogSizes, MIB};
+use crate::shared::log_sizes::{LogSizes, MIB};
+use crate::shared::proposal::local_outcome::Watches;
 
 /// The counters of committed entries that wait to be applied. The node adds entries, and the
 /// [`Applier`](crate::delivery::Applier) removes them once they are applied.
 pub(crate) struct BacklogCounters {
-    pub(super) proposals: SharedProposals,
-    pub(super) watches: Watches,
+    pub(crate) proposals: SharedProposals,
+    pub(crate) watches: Watches,
     unapplied_bytes: AtomicUsize,
     max_unapplied_bytes: usize,
     /// The total size of the entries applied since the node started, in bytes.
@@ -52,11 +52,11 @@ impl BacklogCounters {
         self.unapplied_bytes.load(Ordering::Acquire) >= self.max_unapplied_bytes
     }
 
-    pub(super) fn record_activity(&self) {
+    pub(crate) fn record_activity(&self) {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn set_beginning_index(&self, index: LogIndex) {
+    pub(crate) fn set_beginning_index(&self, index: LogIndex) {
         self.beginning_index.store(index.0, Ordering::Relaxed);
     }
 

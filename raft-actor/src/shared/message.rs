@@ -6,15 +6,15 @@ use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::digests::Report;
-use super::reads::{ConfirmedReads, ReadJob};
 use crate::NodeFailure;
-use crate::group::compare::set_aside::{SetAside, SetAsideError};
+use crate::delivery::compare::digests::Report;
+use crate::delivery::compare::set_aside::{SetAside, SetAsideError};
+use crate::delivery::reads::{ConfirmedReads, ReadJob};
 use crate::group::compare::{Notes, PinnedState};
-use crate::group::proposals::{Proposal, Settled};
 use crate::group::snapshots::NewLogStart;
-use crate::group::snapshots::file::{CapturedState, SnapshotKind};
 use crate::machine::disk::damage::Damage;
+use crate::machine::snapshot_file::{CapturedState, SnapshotKind};
+use crate::shared::proposal::{Proposal, Settled};
 
 /// A message that reports that a component of the node has failed.
 #[derive(Message)]

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - No method blocks or calls back into the group. Slow work runs as a [`Task`], whose result arrives as an
-//!   [`Event`](crate::group::event::Event).
+//!   [`Event`](crate::group::event_loop::event::Event).
 //! - Each recipient handles its messages in the order in which they were sent.
 
 use std::path::PathBuf;
@@ -19,12 +19,12 @@ use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
 pub(crate) use crate::delivery::ToDelivery;
-use crate::group::damage::watch::CheckPosition;
 use crate::group::membership::joining::{Invitation, JoinRequest};
-use crate::group::proposals::OwnSessionReply;
-use crate::group::snapshots::file::CapturedState;
 use crate::group::view::{Link, SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
+use crate::machine::snapshot_file::CapturedState;
+use crate::node::watched_store::CheckPosition;
+use crate::shared::proposal::OwnSessionReply;
 
 /// The interface between a group and the outside world. See the [module documentation](self).
 pub(crate) trait Ports: Sized + 'static {
@@ -66,7 +66,7 @@ pub(crate) trait Ports: Sized + 'static {
 
     /// Requests an event that is handled after the current one. The new event can overtake others if many are queued.
     fn wake(&mut self, wake: WakeReason);
-    /// Schedules [`Event::BatchTimerExpired`](crate::group::event::Event::BatchTimerExpired) after `time`, replacing
+    /// Schedules [`Event::BatchTimerExpired`](crate::group::event_loop::event::Event::BatchTimerExpired) after `time`, replacing
     /// any earlier timer. `None` only cancels the earlier timer.
     fn set_batch_timer(&mut self, time: Option<Duration>);
     /// Starts a background task, such as a disk read, outside the group.
@@ -88,9 +88,9 @@ pub(crate) struct WriteResults {
 /// An event that a group can schedule for itself, to be handled after the current event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WakeReason {
-    /// Requests [`Event::ProposalsQueued`](crate::group::event::Event::ProposalsQueued).
+    /// Requests [`Event::ProposalsQueued`](crate::group::event_loop::event::Event::ProposalsQueued).
     Proposals,
-    /// Requests [`Event::ReadsQueued`](crate::group::event::Event::ReadsQueued).
+    /// Requests [`Event::ReadsQueued`](crate::group::event_loop::event::Event::ReadsQueued).
     Reads,
 }
 

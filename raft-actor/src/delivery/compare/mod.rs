@@ -1,5 +1,9 @@
-//! The applier's part in comparisons: it exchanges [digests](crate::delivery::digests), and prepares the replacement of
+//! The applier's part in comparisons: it exchanges [digests](crate::delivery::compare::digests), and prepares the replacement of
 //! a disputed state.
+
+pub(crate) mod digests;
+pub(crate) mod pinning;
+pub(crate) mod set_aside;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -7,13 +11,13 @@ use std::time::{Duration, Instant};
 use raft_core::LogIndex;
 use raft_net::Frame;
 
-use super::{Applier, ApplierPorts};
 use crate::NodeFailure;
-use crate::delivery::message::FromDelivery;
+use crate::delivery::applier::{Applier, ApplierPorts};
+use crate::delivery::compare::set_aside::{SavedState, SetAside, SetAsideError};
 use crate::delivery::replica::Replica;
 use crate::group::compare::Notes;
-use crate::group::compare::set_aside::{SavedState, SetAside, SetAsideError};
 use crate::machine::disk::damage::Damage;
+use crate::shared::message::FromDelivery;
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);

@@ -37,7 +37,7 @@ pub(crate) struct Report {
 
 /// Compares this node's digests with those of its peers, to detect replicas that have diverged. See the [module](self).
 pub(crate) struct Digests {
-    pub(super) own_id: NodeId,
+    pub(crate) own_id: NodeId,
     /// This node's digests for the most recent entries, up to and including `last_index`.
     own_digests: VecDeque<u128>,
     last_index: LogIndex,

@@ -2,14 +2,14 @@
 
 use raft_core::{Commit, Input, NodeId, OpenMessage, Persist, Raft, WriteId};
 
-use super::{Group, Lifecycle};
 use crate::config::TICK;
 use crate::delivery::Apply;
-use crate::group::clock::ElapsedTicks;
-use crate::group::event::Event;
-use crate::group::ports::{Ports, ToDelivery, WriteResults};
-use crate::group::snapshots::file::SnapshotFilter;
+use crate::group::event_loop::clock::ElapsedTicks;
+use crate::group::event_loop::event::Event;
+use crate::group::event_loop::ports::{Ports, ToDelivery, WriteResults};
 use crate::group::view::Now;
+use crate::group::{Group, Lifecycle};
+use crate::machine::snapshot_file::SnapshotFilter;
 
 /// The writes and messages that are collected while one event is handled, and sent afterwards.
 #[derive(Default)]

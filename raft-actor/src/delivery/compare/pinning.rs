@@ -5,9 +5,9 @@ use std::io;
 use raft_core::LogId;
 use raft_storage::Snapshots;
 
-use super::{Replica, Stall};
+use crate::delivery::replica::{Replica, Stall};
 use crate::group::compare::PinnedState;
-use crate::group::snapshots::file;
+use crate::machine::snapshot_file;
 use crate::machine::stack::{DropOnLargeStack, with_large_stack};
 
 impl Replica {
@@ -62,7 +62,7 @@ impl Replica {
         last: LogId,
     ) -> Result<(), String> {
         self.retrying_restore(|replica| {
-            let opened = file::open(snapshots, last)?;
+            let opened = snapshot_file::open(snapshots, last)?;
             let versions = opened.ledger.versions();
             if !replica.supported.supports(versions) {
                 return Err(format!("this program does not support {versions}"));

@@ -5,8 +5,8 @@ use raft_core::LogId;
 use raft_net::{ForwardOutcome, NotApplied};
 
 use crate::UnknownCause;
-use crate::group::proposals::ProposalOutcome;
 use crate::ledger::{EntryOutcome, Request};
+use crate::shared::proposal::ProposalOutcome;
 use crate::{ApplyError, Cancellation, Committed, ProposalId, ProposeError, SessionId};
 
 /// The outcome of a committed proposal, together with the id of its log entry.
@@ -155,7 +155,7 @@ pub(crate) fn node_ended<T>() -> Result<T, ProposeError> {
 }
 
 /// Builds the outcome of `request` from the leader's `response`. The request was committed at `at`.
-pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
+pub(crate) fn from_response(request: &Request, at: LogId, response: Bytes) -> Settled {
     let (session, answer) = (SessionId(at.index.0), Ok(response));
     let outcome = match request {
         Request::OpenSession { .. } => EntryOutcome::SessionOpened { session },
@@ -169,7 +169,7 @@ pub(super) fn from_response(request: &Request, at: LogId, response: Bytes) -> Se
 }
 
 /// Builds the outcome of a request that the leader reports as committed but not applied.
-pub(super) fn from_not_applied(why: NotApplied) -> Settled {
+pub(crate) fn from_not_applied(why: NotApplied) -> Settled {
     let outcome = match why {
         NotApplied::AnswerForgotten { index, term } => EntryOutcome::ResponseForgotten {
             applied_at: LogId::new(term, index),

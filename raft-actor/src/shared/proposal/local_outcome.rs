@@ -115,8 +115,8 @@ mod tests {
 
     use super::*;
     use crate::SessionId;
-    use crate::group::proposals::{Budget, ReplyTo, Waiter};
     use crate::ledger::Request;
+    use crate::shared::proposal::{Budget, ReplyTo, Waiter};
 
     /// The end of the log when the watch begins, and the entry after it.
     const LAST: LogId = LogId {

@@ -16,15 +16,15 @@ use raft_net::Frame;
 use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
-use crate::delivery::digests::Report;
+use crate::delivery::compare::digests::Report;
 use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
-use crate::group::ports::{Ports, Task, ToDelivery, WakeReason};
-use crate::group::proposals::Proposed;
+use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::group::upgrade::has_version_switch;
 use crate::group::view::Lifecycle;
 use crate::group::view::Urgency;
 use crate::group::view::log_clock::LogTime;
+use crate::shared::proposal::Proposed;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the protocol's answer if the input is a

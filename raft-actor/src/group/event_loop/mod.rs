@@ -1,0 +1,13 @@
+//! The event loop of a [`Group`](super::Group): the path that every event takes.
+//!
+//! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
+//! around every event, and `effects` carries out the protocol's effects.
+
+pub(crate) mod clock;
+pub(crate) mod effects;
+pub(crate) mod event;
+pub(crate) mod lifecycle;
+pub(crate) mod manage;
+pub(crate) mod ports;
+pub(crate) mod start;
+pub(crate) mod turn;
