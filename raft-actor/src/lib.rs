@@ -98,7 +98,7 @@ pub mod testing;
 
 pub use api::actor::RaftActor;
 pub use api::blocking::block_on;
-pub use api::handle::{CommandError, Position, Raft, TypedRaft, Updates};
+pub use api::handle::{CommandError, Raft, TypedRaft, Updates};
 pub use config::Config;
 #[cfg(feature = "cli")]
 pub use config::args::ConfigArgs;
@@ -107,7 +107,6 @@ pub use config::step::Step;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{ProposeError, ReadError, StartError};
-pub use group::report::ClusterReport;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use ledger::fuzz;
@@ -124,6 +123,8 @@ pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,
 };
+pub use message::Position;
+pub use message::report::ClusterReport;
 pub use message::update::Update;
 pub use message::{Committed, Delivered, Propose, ReadValue, Subscribe};
 pub use raft_core::{LogId, LogIndex, NodeId, Term};
@@ -152,10 +153,10 @@ pub mod backup {
 
 /// Fingerprints of a state, and the results of [comparing](Raft::compare) the replicas.
 pub mod comparison {
-    pub use crate::group::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
     pub use crate::machine::fingerprint::{
         Fingerprint, FingerprintWriter, PartHash, fingerprint_of,
     };
+    pub use crate::message::compare::{Compare, CompareError, ComparedMember, Comparison, Verdict};
 }
 
 /// The less common errors, and the causes that errors contain.
@@ -167,7 +168,7 @@ pub mod errors {
     };
     pub use raft_storage::{OpenError, StorageError};
 
-    pub use crate::api::handle::NodeEnded;
+    pub use crate::error::NodeEnded;
     pub use crate::error::join::JoinError;
     pub use crate::error::{
         CodecError, MembershipError, NodeFailure, ReadTimeoutReason, SnapshotError, SubscribeError,
@@ -183,12 +184,12 @@ pub mod members {
     pub use crate::api::dry_run::{BeginDryRun, DryRun};
     pub use crate::api::handle::{Leadership, WatchLeadership};
     pub use crate::group::formation::ClusterFormation;
-    pub use crate::group::labels::{ClusterLabels, LabelError, SetLabel, WatchLabels};
-    pub use crate::group::upgrade::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
     pub use crate::message::change::{
         ChangeMembership, GetMembers, Invite, Leave, MembershipChanged, TransferLeadership,
     };
+    pub use crate::message::labels::{ClusterLabels, LabelError, SetLabel, WatchLabels};
     pub use crate::message::status::{MemberRole, MemberStatus, Members};
+    pub use crate::message::versions::{AllowUpgrade, GetVersions, VersionStatus, VersionSwitch};
 }
 
 /// Further messages for [`RaftActor`]. The methods of [`Raft`] send them for you.
@@ -213,9 +214,9 @@ pub mod members {
 /// | take a snapshot, stop a node | [`take_snapshot`](Raft::take_snapshot), [`shutdown`](Raft::shutdown), [`ended`](Raft::ended) | [`TakeSnapshot`], [`Shutdown`], [`WaitForEnd`] |
 pub mod messages {
     pub use crate::api::metrics::GetMetrics;
-    pub use crate::group::leaderless::GetMissingLeader;
-    pub use crate::group::report::{AdvertiseUrl, GetReport};
     pub use crate::message::health::{GetHealth, GetHealthWarnings};
+    pub use crate::message::missing_leader::GetMissingLeader;
+    pub use crate::message::report::{AdvertiseUrl, GetReport};
     pub use crate::message::watch::{StatusChanged, Watch, WatchStatus};
     pub use crate::message::{
         Consistency, GetStatus, ProposeBatch, Read, ReadIndex, Shutdown, TakeSnapshot, WaitForEnd,
@@ -227,12 +228,12 @@ pub mod monitoring {
     pub use raft_core::PeerState;
     pub use raft_net::{PeerStats, RoundTrip};
 
-    pub use crate::group::leaderless::{MissingLeader, MissingVoter};
-    pub use crate::group::membership::tolerance::{FailureTolerance, UnhealthyReason};
-    pub use crate::group::report::history::{HistoryEvent, HistoryKind};
-    pub use crate::group::report::resources::{NodeResources, SubscriberReport};
-    pub use crate::group::report::{MemberDetails, MemberReport};
     pub use crate::message::health::{Health, HealthWarning, NotReady};
+    pub use crate::message::missing_leader::{MissingLeader, MissingVoter};
+    pub use crate::message::report::{HistoryEvent, HistoryKind};
+    pub use crate::message::report::{MemberDetails, MemberReport};
+    pub use crate::message::report::{NodeResources, SubscriberReport};
+    pub use crate::message::status::{FailureTolerance, UnhealthyReason};
     pub use crate::message::status::{NodeStatus, Phase, ReplicationProgress};
     pub use crate::message::watch::NodeView;
 }

@@ -16,7 +16,7 @@ use actix::prelude::*;
 use tokio::sync::watch;
 
 use crate::api::unconfirmed::UnconfirmedCommands;
-use crate::delivery::{Delivery, ReadJob};
+use crate::delivery::Delivery;
 use crate::group::StopResult;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::{ProposalQueue, ProposalsQueued, QueuedReply};
@@ -26,6 +26,7 @@ use crate::message::reply::DeferredReply;
 use crate::metrics::Registry;
 use crate::node::parts::{Components, actor_died_error};
 use crate::node::{LeaveWithChannel, Node, QueueRead};
+use crate::shared::reads::ReadJob;
 use crate::{
     AllowUpgrade, Cancel, CloseSession, Committed, ForgetCursor, GetHealth, GetHealthWarnings,
     GetMissingLeader, GetStatus, GetVersions, Invite, Leave, MembershipError, NodeFailure,
@@ -219,7 +220,7 @@ impl Handler<Subscribe> for RaftActor {
         let (sent, node) = (self.delivery.send(message), ctx.address().downgrade());
         Box::pin(async move {
             let mut subscription = sent.await.unwrap_or(Err(SubscribeError::NodeEnded))?;
-            subscription.node = Some(node);
+            subscription.node = Some(node.recipient());
             Ok(subscription)
         })
     }
@@ -412,5 +413,55 @@ impl Handler<StopActors> for RaftActor {
             self.node.do_send(StopNodeActors);
             self.delivery.do_send(StopNodeActors);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::NodeId;
+
+    use super::*;
+
+    /// Makes the node's actor panic, as a bug would.
+    #[derive(Message)]
+    #[rtype(result = "()")]
+    struct PanicRequest;
+
+    impl Handler<PanicRequest> for crate::node::Node {
+        type Result = ();
+
+        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
+            panic!("as the test wants it");
+        }
+    }
+
+    impl Handler<PanicRequest> for RaftActor {
+        type Result = ();
+
+        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
+            self.node.do_send(PanicRequest);
+        }
+    }
+
+    #[actix::test]
+    async fn the_health_of_a_dead_node_is_reported() {
+        let port = 11_000 + std::process::id() % 1_000;
+        let config = crate::Config::new(NodeId(1))
+            .peers([(NodeId(1), format!("127.0.0.1:{port}"))])
+            .memory(crate::MemoryDisk::new());
+        let raft = RaftActor::spawn(config).unwrap();
+        let mut views = raft.send(crate::Watch).await.unwrap();
+        views.wait_for(|view| view.leader.is_some()).await.unwrap();
+        assert!(raft.send(GetHealth).await.unwrap().ready);
+        raft.do_send(PanicRequest);
+        let failed = |view: &NodeView| matches!(view.phase, Phase::Failed(_));
+        let seen = tokio::time::timeout(std::time::Duration::from_secs(10), views.wait_for(failed));
+        seen.await.expect("the failure was not shown").unwrap();
+        let health = raft.send(GetHealth).await.unwrap();
+        assert!(
+            !health.live && !health.ready && health.leader.is_none(),
+            "{health:?}"
+        );
+        raft.send(crate::Shutdown).await.unwrap().unwrap_err();
     }
 }

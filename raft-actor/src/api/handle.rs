@@ -24,14 +24,16 @@ use bytes::Bytes;
 use raft_core::{LogId, LogIndex};
 use tokio::sync::{oneshot, watch};
 
+use crate::message::Position;
 pub use channels::{CommandReceiver, CommandSender};
-pub use events::{Event, Events, Position};
+pub use events::{Event, Events};
 pub use leader_task::{Leadership, WatchLeadership};
 pub use session::Session;
 use system::{GetSharedState, NodeSystem, OnDrop, SharedState};
 pub use typed::{TypedEvent, TypedEvents, TypedRaft};
 pub use updates::{RecvAppliedError, Updates};
 
+use crate::error::NodeEnded;
 use crate::machine::{MachineKind, codec};
 use crate::message::IdSource;
 use crate::node::LeaveWithChannel;
@@ -84,12 +86,6 @@ pub struct Raft {
     machine_kind: MachineKind,
     pub(crate) shared: SharedState,
 }
-
-/// The error returned by a request to a node that has been shut down. [`Raft::ended`] says whether the node had failed,
-/// and why.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the node has ended")]
-pub struct NodeEnded;
 
 /// The error that [`Raft::apply`] returns for a typed command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

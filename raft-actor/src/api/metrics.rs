@@ -2,7 +2,7 @@
 
 use actix::prelude::*;
 
-use crate::metrics::Registry;
+use crate::metrics::{HttpMetrics, Registry};
 use crate::{Raft, RaftActor};
 
 /// Asks for the [metrics](crate::metrics) of this node as Prometheus text; see [`Raft::metrics`]. A failed node also
@@ -49,5 +49,13 @@ impl Handler<GetMetrics> for RaftActor {
 
     fn handle(&mut self, _: GetMetrics, _: &mut Self::Context) -> Self::Result {
         self.metrics.render()
+    }
+}
+
+impl HttpMetrics {
+    /// Returns the metrics for a server of `raft`, or `None` if that node has ended.
+    #[must_use]
+    pub fn of(raft: &Raft) -> Option<Self> {
+        raft.shared.metrics.clone().map(Self::new)
     }
 }

@@ -10,6 +10,7 @@ mod error;
 mod file;
 mod flags;
 pub(crate) mod program;
+pub(crate) mod renamed;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,7 +21,7 @@ use self::file::FileValues;
 use super::settings::SETTINGS;
 use super::wording::SettingSyntax;
 use super::{Config, StartMode, Store};
-use crate::deprecated::old_name_of;
+use crate::config::args::renamed::old_name_of;
 use crate::{ConfigError, NodeId};
 
 /// A setting that can come from a flag, an environment variable or a file.

@@ -12,7 +12,7 @@ use raft_net::{AddressProblem, TlsName, is_within_process};
 
 use super::Config;
 use super::wording::SettingSyntax;
-use crate::group::labels;
+use crate::message::labels;
 
 /// A setting's current value and its allowed range.
 pub(super) struct SettingRange {

@@ -210,7 +210,7 @@ impl Config {
     /// Sets a label that this node has from its start; see [`Raft::set_label`](crate::Raft::set_label).
     #[must_use]
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        crate::group::labels::set(&mut self.labels, name.into(), value.into());
+        crate::message::labels::set(&mut self.labels, name.into(), value.into());
         self
     }
 

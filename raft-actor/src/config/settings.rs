@@ -134,7 +134,7 @@ settings! {
         snapshots: SnapshotPolicy = SnapshotPolicy::default(),
         /// The addresses that were passed to `join`, or those of the other listed nodes.
         join_addresses: Vec<String> = Vec::new(),
-        labels: crate::group::labels::Labels = crate::group::labels::Labels::new(),
+        labels: crate::message::labels::Labels = crate::message::labels::Labels::new(),
         steps: StepHook = StepHook::default(),
         /// For how long a node with a database keeps a full snapshot after its last use.
         snapshot_pause: Duration = Duration::from_secs(5 * 60),

@@ -16,7 +16,7 @@ use super::Delivery;
 use super::records::{record_updates, to_delivered, to_update_batch};
 use super::subscription::{MAX_BATCH_EVENTS, SubscriptionLog};
 use crate::ledger::ApplyProgress;
-use crate::{NodeEnded, Raft, RaftActor, SubscriptionEnd, UpdateBatch};
+use crate::{NodeEnded, SubscriptionEnd, UpdateBatch};
 
 /// Reads the entries that a node has applied, from any position. [`Raft::applied_log`] and [`GetAppliedLog`] return it.
 ///
@@ -45,17 +45,6 @@ pub struct AppliedLog {
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<AppliedLog, NodeEnded>")]
 pub struct GetAppliedLog;
-
-impl Raft {
-    /// Returns a reader for the entries that this node has applied.
-    ///
-    /// # Errors
-    /// [`NodeEnded`] after a shutdown.
-    pub async fn applied_log(&self) -> Result<AppliedLog, NodeEnded> {
-        let sent = self.addr().send(GetAppliedLog).await;
-        sent.unwrap_or(Err(NodeEnded))
-    }
-}
 
 impl AppliedLog {
     /// Returns the index of the last entry that the node has applied.
@@ -95,15 +84,6 @@ type ReadResult = Result<(UpdateBatch, LogIndex), SubscriptionEnd>;
 #[derive(Message)]
 #[rtype(result = "ReadResult")]
 struct ReadAfter(LogIndex, usize);
-
-impl Handler<GetAppliedLog> for RaftActor {
-    type Result = ResponseFuture<Result<AppliedLog, NodeEnded>>;
-
-    fn handle(&mut self, message: GetAppliedLog, _: &mut Self::Context) -> Self::Result {
-        let sent = self.delivery.send(message);
-        Box::pin(async { sent.await.unwrap_or(Err(NodeEnded)) })
-    }
-}
 
 impl Handler<GetAppliedLog> for Delivery {
     type Result = Result<AppliedLog, NodeEnded>;

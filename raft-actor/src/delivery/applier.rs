@@ -33,15 +33,16 @@ use super::reads::WaitingReads;
 use super::replica::Replica;
 use super::subscription::SubscriptionLog;
 use crate::delivery::compare::digests::Digests;
-use crate::delivery::compare::set_aside::{self, SavedState, SetAside};
-use crate::group::proposals::router::AnswerSender;
-use crate::group::view::SendFailure;
+use crate::delivery::compare::set_aside::{self, SavedState};
 use crate::ledger::{ApplyProgress, EntryOutcome};
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::metrics::{DeliveryMetrics, Registry};
 use crate::shared::backlog::BacklogCounters;
+use crate::shared::link::SendFailure;
+use crate::shared::message::SetAside;
 use crate::shared::message::{Apply, FromDelivery, ToDelivery};
 use crate::shared::proposal::Settled;
+use crate::shared::proposal::peer_answers::AnswerSender;
 use crate::{NodeFailure, UnknownCause};
 
 /// How long the applier applies entries before it yields to other messages.

@@ -1,7 +1,7 @@
 //! The message handlers of [`Delivery`].
 
 use super::*;
-use crate::group::report::resources::GetSubscribers;
+use crate::shared::message::GetSubscribers;
 use crate::{GetHealthWarnings, SubscriberReport};
 
 impl Actor for Delivery {

@@ -31,22 +31,19 @@ use tokio::task::yield_now;
 
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::subscription::{Subscription, SubscriptionLog};
-use crate::group::view::{SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::message::{Destination, StopNodeActors, Subscribe};
 use crate::metrics::Registry;
 use crate::platform::time_since_boot;
 use crate::shared::backlog::BacklogCounters;
 use crate::shared::link::send_frame;
+use crate::shared::link::{SendFailure, Urgency};
 use crate::{ForgetCursor, NodeFailure, Position, SubscribeError};
 
-pub(crate) use crate::shared::message::{
-    AppendedProposals, Apply, ComponentFailed, FromDelivery, PeerDigest, Returned, StopDelivery,
-    ToDelivery,
-};
+use crate::shared::message::{ComponentFailed, FromDelivery, StopDelivery, ToDelivery};
 pub(crate) use applier::{Applier, ApplierPorts};
 use cursors::Cursors;
-pub(crate) use reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
+pub(crate) use replica::startup::recover_replica;
 pub(crate) use replica::{RecoverError, Replica};
 
 /// The maximum total size of the applied entries that are kept in memory for subscribers, in bytes.

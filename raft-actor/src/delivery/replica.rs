@@ -8,8 +8,6 @@ mod journal;
 mod replay;
 pub(crate) mod startup;
 
-use std::any::Any;
-
 use bytes::Bytes;
 use raft_core::{ClusterId, Entry, LogId, LogIndex, Violation};
 use raft_storage::{OpenedStore, Snapshots};
@@ -24,6 +22,7 @@ use crate::machine::stack::DropOnLargeStack;
 use crate::machine::{BytesStateMachine, EntryContext, Machine, codec, snapshot_check_of, stack};
 use crate::{ApplyError, NodeFailure};
 
+use crate::shared::reads::ReadState;
 pub(super) use journal::Batch;
 use journal::Journal;
 
@@ -40,7 +39,7 @@ pub(crate) struct Replica {
     /// The highest versions that the application supports.
     pub(super) supported: Versions,
     pub(super) upgrade_stall: Stall,
-    pub(crate) notes: crate::group::compare::Notes,
+    pub(crate) notes: crate::shared::notes::Notes,
     /// Whether the state can apply nothing more, and waits for a snapshot that replaces it.
     pub(super) is_halted: bool,
     /// The last entry of the log when this process started.
@@ -246,11 +245,13 @@ impl Replica {
         self.deadline_ms.map(|ms| self.ledger.timer_due_ms(ms))
     }
 
-    /// Returns the log time that a read sees. It stays before the next deadline until that timer has fired, so that
-    /// the time agrees with the state.
-    pub(crate) fn read_time_ms(&self) -> u64 {
+    pub(crate) fn read_state(&self) -> ReadState<'_> {
         let limit = self.deadline_ms.map_or(u64::MAX, |ms| ms.saturating_sub(1));
-        self.clock_ms.min(limit).max(self.ledger.log_time_ms())
+        ReadState {
+            machine: self.machine.as_deref(),
+            ledger: &self.ledger,
+            time_ms: self.clock_ms.min(limit).max(self.ledger.log_time_ms()),
+        }
     }
 
     /// Whether the node has a state machine. Only then can a snapshot replace earlier commands.
@@ -259,7 +260,9 @@ impl Replica {
     }
 
     /// If the state is in a database, returns the function that computes how much disk space a snapshot needs.
-    pub(crate) fn snapshot_space(&mut self) -> Option<crate::group::space::SnapshotSpaceFn> {
+    pub(crate) fn snapshot_space(
+        &mut self,
+    ) -> Option<crate::machine::disk::space::SnapshotSpaceFn> {
         Some(self.machine.as_mut()?.disk_hook()?.snapshot_space())
     }
 
@@ -295,13 +298,6 @@ impl Replica {
             );
         }
         self.upgrade_stall = stall;
-    }
-
-    /// Returns the state machine, or the database inside it, if one of them has the type `S`.
-    pub(crate) fn machine<S: 'static>(&self) -> Option<&S> {
-        let machine = self.machine.as_deref()?;
-        let inner = || machine.disk_machine()?.downcast_ref();
-        (machine as &dyn Any).downcast_ref().or_else(inner)
     }
 
     /// Calls `apply`, which applies entries, and then stores their effects. A database does both in one transaction,

@@ -36,7 +36,7 @@ use crate::delivery::Replica;
 use crate::delivery::batches::{BatchMemory, MAX_SUBSCRIPTIONS_WITHOUT_BUDGET, SMALL_BATCH_BYTES};
 use crate::delivery::recent::RecentEntries;
 use crate::delivery::records::{UpdateRecord, record_updates, to_delivered, to_update_batch};
-use crate::group::damage::{READ_RETRY_DELAY, is_damage, is_unreadable};
+use crate::error::storage::{READ_RETRY_DELAY, is_damage, is_unreadable};
 use crate::ledger::ApplyProgress;
 use crate::message::ending::SubscriptionControl;
 use crate::message::{Compacted, Destination, Subscriber, SubscriptionEnd};

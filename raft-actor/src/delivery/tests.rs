@@ -10,7 +10,9 @@ use raft_storage::MemoryDisk;
 use super::*;
 use crate::ledger::{EntryOutcome, Request as LedgerRequest};
 use crate::message::reply::{DeferredReply, deferred_reply};
+use crate::shared::message::{AppendedProposals, Apply, Returned};
 use crate::shared::proposal::{Budget, Proposal, ReplyTo, Settled, Waiter};
+use crate::shared::reads::{ConfirmedReads, ReadJob};
 use crate::{
     ApplyError, Committed, EntryContext, ProposeError, SnapshotWriter, StateMachine, UnknownCause,
     write_snapshot,

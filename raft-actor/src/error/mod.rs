@@ -2,6 +2,7 @@
 
 pub(crate) mod join;
 mod membership;
+pub(crate) mod storage;
 
 use std::time::Duration;
 
@@ -106,7 +107,7 @@ pub enum StartError {
 
 fn describe_restore(last: LogId, why: &str) -> String {
     match last {
-        crate::node::first_state::FIRST_ENTRY => format!("cannot use the first state: {why}"),
+        crate::machine::snapshot_file::FIRST_ENTRY => format!("cannot use the first state: {why}"),
         _ => format!(
             "cannot restore the snapshot through entry {last}: {why}. If `raftctl log verify` finds damage, keep the \
              data folder, and use `raftctl repair`"
@@ -543,3 +544,9 @@ impl From<StorageError> for NodeFailure {
         Self::Storage(error.to_string())
     }
 }
+
+/// The error returned by a request to a node that has been shut down. [`Raft::ended`] says whether the node had failed,
+/// and why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the node has ended")]
+pub struct NodeEnded;

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use raft_core::{NodeId, Raft};
 use raft_net::{Abilities, DisconnectReason, PeerEvent, Refusal};
 
-use super::{Group, Lifecycle};
+use super::Group;
 use crate::NodeFailure;
 use crate::group::event_loop::ports::Ports;
-use crate::group::view::Link;
+use crate::group::view::Lifecycle;
 use crate::group::view::Peer;
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::members::ConfigurationStatus;
+use crate::shared::link::Link;
 
 impl<P: Ports> Group<P> {
     /// Handles a connection that was opened, lost or refused.
@@ -314,7 +315,7 @@ impl<P: Ports> Group<P> {
         let links = self.view.peers.iter();
         let links = links.map(|(id, peer)| (*id, peer.link.clone())).collect();
         self.ports
-            .deliver(crate::delivery::ToDelivery::PeersChanged { links, voters });
+            .deliver(crate::shared::message::ToDelivery::PeersChanged { links, voters });
     }
 
     /// Handles an incoming connection. A node that is not yet known as a member is added as a provisional peer.

@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::NodeFailure;
 use crate::group::Group;
 use crate::group::event_loop::ports::{AfterMetadataWrite, Ports, Task};
+use crate::group::view::Lifecycle;
 use crate::group::view::members::initial_configuration;
-use crate::group::view::{Lifecycle, Link};
+use crate::shared::link::Link;
 
 /// The version of the encoding of [`ClusterFormation`].
 const ENCODING_VERSION: u8 = 1;

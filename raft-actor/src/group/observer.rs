@@ -14,12 +14,13 @@ use tracing::Span;
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
-use crate::group::leaderless::{LeaderlessMonitor, MissingLeader};
+use crate::group::leaderless::LeaderlessMonitor;
 use crate::group::membership::tolerance::{ToleranceMonitor, ToleranceNotice};
 use crate::group::serving::LeaderState;
 use crate::group::view::Lifecycle;
-use crate::group::view::Link;
+use crate::message::missing_leader::MissingLeader;
 use crate::metrics::{NodeMetrics, Registry, SnapshotEvent};
+use crate::shared::link::Link;
 use crate::{Health, HealthWarning, NodeFailure, NodeStatus, NodeView, NotReady, Phase};
 
 /// How often gauges are updated.

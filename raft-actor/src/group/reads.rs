@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogIndex, ReadId, ReadReady, Rejection};
 
 use crate::config::TICK;
-use crate::delivery::{ConfirmedReads, ReadJob, ReadTimeoutHandle, Replica, ToDelivery};
 use crate::error::ReadTimeoutReason;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, WakeReason};
@@ -22,7 +21,10 @@ use crate::ledger::Lookup;
 use crate::machine::call_catching_panic;
 use crate::message::reply::{DeferredReply, deferred_reply};
 use crate::message::{Consistency, Read, ReadIndex, ReadValue, Resolve};
+use crate::shared::message::ToDelivery;
 use crate::shared::proposal::{Budget, Settled, node_ended, to_committed};
+use crate::shared::reads::ReadState;
+use crate::shared::reads::{ConfirmedReads, ReadJob, ReadTimeoutHandle};
 use crate::{Committed, ProposeError, ReadError, UnknownCause};
 
 /// The maximum number of pending reads on one node.
@@ -52,7 +54,7 @@ impl ReadLimiter {
         timeout: Option<Duration>,
         requested_at: Instant,
         on_drop: fn() -> Result<T, E>,
-        run: impl FnOnce(Result<&Replica, ReadError>) -> Result<T, E> + Send + 'static,
+        run: impl FnOnce(Result<ReadState<'_>, ReadError>) -> Result<T, E> + Send + 'static,
     ) -> AcceptedRead<T, E> {
         let Some(permit) = self.budget.try_reserve(0) else {
             return (DeferredReply::ready(run(Err(ReadError::Busy))), None);
@@ -84,9 +86,9 @@ impl ReadLimiter {
             |replica| {
                 let replica = replica?;
                 let machine = replica.machine::<S>().ok_or(ReadError::NoSuchMachine)?;
-                let value = call_catching_panic(|| read(machine, replica.read_time_ms()))
+                let value = call_catching_panic(|| read(machine, replica.time_ms))
                     .map_err(ReadError::Panicked)?;
-                let index = replica.last_applied().index;
+                let index = replica.ledger.last_applied().index;
                 Ok(ReadValue { value, index })
             },
         )
@@ -95,7 +97,7 @@ impl ReadLimiter {
     pub(crate) fn read_index(&self, read: ReadIndex, now: Instant) -> AcceptedRead<LogIndex> {
         let ended = || Err(ReadError::NodeEnded);
         self.new_job(read.consistency, read.timeout, now, ended, |replica| {
-            Ok(replica?.last_applied().index)
+            Ok(replica?.ledger.last_applied().index)
         })
     }
 
@@ -107,12 +109,12 @@ impl ReadLimiter {
         if id.sequence == 0 {
             return (DeferredReply::ready(Err(ProposeError::SequenceZero)), None);
         }
-        let look_up = move |replica: Result<&Replica, ReadError>| match replica {
+        let look_up = move |replica: Result<ReadState<'_>, ReadError>| match replica {
             Ok(replica) => match replica.ledger.lookup(id) {
                 Lookup::NoOutcomeYet => Ok(None),
                 Lookup::Expired => Err(ProposeError::SessionExpired(id.session)),
                 Lookup::Found(outcome) => {
-                    let at = replica.last_applied();
+                    let at = replica.ledger.last_applied();
                     to_committed(Settled { at, outcome }, Some(id)).map(Some)
                 }
             },
@@ -301,7 +303,7 @@ mod tests {
     /// Creates one read, and the channel that receives its error.
     fn new_read(now: Instant) -> (Vec<ReadJob>, Receiver<Option<ReadError>>) {
         let (sender, caller) = channel();
-        let run = move |replica: Result<&Replica, ReadError>| sender.send(replica.err());
+        let run = move |replica: Result<ReadState<'_>, ReadError>| sender.send(replica.err());
         let reading = ReadLimiter::new(TIMEOUT);
         let (_, job) = reading.new_job(Consistency::Linearizable, None, now, || Ok(()), run);
         (vec![job.unwrap()], caller)

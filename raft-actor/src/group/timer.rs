@@ -1,19 +1,18 @@
 //! The entry that a leader writes when the state machine's timer is due.
 //!
 //! A timer fires at the first entry whose log time has reached its deadline (see `ledger/timer.rs`). So the entry only
-//! has to carry a log time. It asks to close session 0, which never exists, and therefore has no other effect.
+//! has to carry a log time. It is an [empty entry](crate::ledger::empty).
 //!
 //! Invariants:
 //! - The leader writes no entry before it has applied those of earlier leaders, in which the timer may have fired.
 //! - The leader writes no further entry until it has applied the previous one.
 
-use raft_core::{Input, LogId};
+use raft_core::LogId;
 
-use crate::SessionId;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
-use crate::ledger::{RECORDS_VERSION, Request};
-use crate::shared::proposal::Proposed;
+use crate::ledger::RECORDS_VERSION;
+use crate::ledger::empty::TIMER_SESSION;
 
 /// What a leader has done for the timer so far.
 #[derive(Default)]
@@ -50,18 +49,6 @@ impl<P: Ports> Group<P> {
             }
             return;
         }
-        self.timer.last_entry = self.write_empty_entry(SessionId(0));
-    }
-
-    /// Appends an entry that closes `session`, which must not exist.
-    pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
-        let (request, mut data): (Request, _) = (Request::Close { session }, Vec::new());
-        request.encode_into(self.log_time_ms(), &mut data);
-        match self.step(Input::Propose(vec![data.into()]))? {
-            Proposed::Appended {
-                first_index, term, ..
-            } => Some(LogId::new(term, first_index)),
-            _ => None,
-        }
+        self.timer.last_entry = self.write_empty_entry(TIMER_SESSION);
     }
 }

@@ -22,72 +22,8 @@ use crate::group::event_loop::ports::Ports;
 use crate::group::view::GroupView;
 use crate::ledger::{ApplyProgress, RECORDS_VERSION, Versions};
 use crate::machine::codec::NESTED_OPTIONS_VERSION;
+use crate::message::versions::{VersionStatus, VersionSwitch};
 use crate::shared::proposal::Proposed;
-
-/// Asks which versions the cluster uses, and which members prevent a switch to newer ones. Each node responds for
-/// itself, with a [`VersionStatus`].
-///
-/// There are two versions: that of your state machine ([`supported_version`](crate::StateMachine::supported_version)),
-/// and that of the library's own rules for replicated data. For both, all nodes switch at the same log entry.
-#[derive(Clone, Copy, Debug, actix::Message)]
-#[rtype(result = "VersionStatus")]
-pub struct GetVersions;
-
-/// The response to [`GetVersions`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct VersionStatus {
-    /// The current version of the state machine, as of the last log entry that this node has applied. You can safely
-    /// propose commands of this version: even a node that is behind switches to it before applying them.
-    pub machine: u32,
-    /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
-    /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
-    /// differently from `None`. From version 2 on, timers fire, subscribers see refusals, and replicas refuse commands
-    /// that are nested more than 1,000 levels deep. Earlier versions accept 65,536 levels.
-    pub library: u32,
-    /// The highest version of the state machine that this node [supports](crate::StateMachine::supported_version).
-    pub supported_machine: u32,
-    /// The highest [library version](Self::library) that this node supports.
-    pub supported_library: u32,
-    /// The other members that do not support this node's highest versions, or are not connected to this node. Once the
-    /// leader's list is empty, the leader can switch the cluster to the versions that it supports.
-    pub missing: Vec<NodeId>,
-    /// Whether this node switches the cluster to newer versions while it is the leader; see
-    /// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) and [`AllowUpgrade`].
-    pub automatic: bool,
-    /// Whether this node's software is too old for the current versions. The node then applies no further commands
-    /// until it is restarted with a newer release.
-    pub waits_for_program: bool,
-}
-
-/// Allows this node to switch the cluster to newer versions while it is the leader, even if
-/// [`Config::automatic_upgrade`](crate::Config::automatic_upgrade) is off. This lasts until the node is restarted. Send
-/// it to all nodes, because any of them can become the leader.
-#[derive(Clone, Copy, Debug, actix::Message)]
-#[rtype(result = "()")]
-pub struct AllowUpgrade;
-
-/// The content of a log entry that switches the cluster to newer versions, for tools that read a log.
-/// For all other [`EntryKind::Command`] entries, use [`LogEntryData`](crate::LogEntryData).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct VersionSwitch {
-    /// The new version of the state machine. It has no effect if a higher one is already in use.
-    pub machine: u32,
-    /// The new [library version](VersionStatus::library). It has no effect if a higher one is already in use.
-    pub library: u32,
-}
-
-impl VersionSwitch {
-    /// Decodes the data of a log entry of kind [`EntryKind::Command`]. Returns the [log
-    /// time](crate::EntryContext::log_time_ms) of the entry, in milliseconds, and the new versions, or `None` if the
-    /// entry does not switch versions.
-    #[must_use]
-    pub fn decode(data: &[u8]) -> Option<(u64, Self)> {
-        let (time_ms, Versions { library, machine }) = Versions::parse_switch(data)?;
-        Some((time_ms, Self { machine, library }))
-    }
-}
 
 /// The state that a node needs to switch the cluster to newer versions of the state machine and the library.
 pub(crate) struct UpgradeState {

@@ -17,6 +17,7 @@
 
 mod answers;
 mod digest;
+pub(crate) mod empty;
 mod encode;
 mod envelope;
 #[cfg(feature = "fuzzing")]

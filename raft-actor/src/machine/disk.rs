@@ -3,6 +3,7 @@
 pub(crate) mod damage;
 pub(crate) mod hook;
 pub(crate) mod prefix;
+pub(crate) mod space;
 
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -14,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::{ApplyError, EntryContext, SnapshotWriter};
 use crate::FingerprintWriter;
-use crate::group::space::Space;
+use crate::machine::disk::space::Space;
 use damage::Damage;
 pub use damage::damaged_database;
 

@@ -13,18 +13,12 @@
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
-use raft_core::{
-    ClusterId, InstallSnapshot, InvalidMessage, LogId, LogIndex, NodeId, SnapshotMeta,
-    TERM_LEAP_MAX, Term,
-};
-use raft_net::{ChunkSink, ChunkSource, SnapshotOffer, SnapshotReceiver};
+use raft_core::{ClusterId, LogId, LogIndex, SnapshotMeta, Term};
+use raft_net::{ChunkSource, SnapshotOffer};
 use raft_storage::{CHUNK_BYTES, SnapshotSink, SnapshotSource, Snapshots, StorageError};
 
-use crate::group::damage::substitute_id;
-use crate::group::space::SpaceMonitor;
 use crate::ledger::Ledger;
 use crate::machine::call_catching_panic;
 use crate::machine::disk::damage::{Damage, StateError};
@@ -162,7 +156,7 @@ impl CapturedState {
 /// The error for a snapshot that was written and cannot be read.
 pub(crate) const UNREADABLE_SNAPSHOT_ERROR: &str = "the state machine cannot read its own snapshot";
 
-fn error_text(error: StorageError) -> String {
+pub(crate) fn error_text(error: StorageError) -> String {
     error.to_string()
 }
 
@@ -353,166 +347,13 @@ impl ChunkSource for OutgoingSnapshot {
     }
 }
 
-/// Receives snapshots from peers, and writes them to files.
-#[derive(Clone)]
-pub(crate) struct IncomingSnapshots {
-    pub(crate) snapshots: Arc<dyn Snapshots>,
-    /// Whether this node has a state machine.
-    pub(crate) has_machine: bool,
-    pub(crate) filter: Arc<Mutex<SnapshotFilter>>,
-    pub(crate) space: Arc<SpaceMonitor>,
-}
+/// The entry at which the snapshot with a cluster's first state ends.
+pub(crate) const FIRST_ENTRY: LogId = LogId {
+    term: Term(1),
+    index: LogIndex(1),
+};
 
-impl IncomingSnapshots {
-    pub(crate) fn lock_filter(&self) -> MutexGuard<'_, SnapshotFilter> {
-        raft_net::lock(&self.filter)
-    }
-}
-
-/// A copy of the node's state after the last event that it handled. The threads that receive snapshots use the copy to
-/// refuse unneeded snapshots. Raft checks the accepted snapshots again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SnapshotFilter {
-    pub(crate) term: Term,
-    pub(crate) leader: Option<NodeId>,
-    /// The node needs no snapshot that ends at or before this index. During a [rebuild](crate::group::compare), this index can
-    /// be lower than Raft's commit index.
-    pub(crate) commit_index: LogIndex,
-    /// Why the node accepts no snapshot at all.
-    pub(crate) refusal: Option<&'static str>,
-    pub(crate) cluster: Option<ClusterId>,
-    /// The sender and the last entry of a snapshot that was refused because this node has committed more. After its
-    /// next event, the node checks that its log contains the same entry.
-    pub(crate) refused_snapshot: Option<(NodeId, LogId)>,
-}
-
-impl SnapshotFilter {
-    /// Checks whether `from` may send this snapshot. The message itself must already have been validated.
-    fn check_offer(&self, from: NodeId, message: &InstallSnapshot) -> Result<(), String> {
-        let (term, own) = (message.term, self.term);
-        if term < own {
-            return Err(format!(
-                "its term {term} is over, because this node is in term {own}"
-            ));
-        }
-        if term.0 - own.0 > TERM_LEAP_MAX {
-            return Err(InvalidMessage::TermBeyond.to_string());
-        }
-        if term == own && self.leader.is_some_and(|leader| leader != from) {
-            return Err(format!("node {from} is not the leader of term {term}"));
-        }
-        self.check_needed(message.snapshot.last)
-    }
-
-    /// Refuses a snapshot that this node does not need, so that it cannot replace the file of the node's own snapshot.
-    fn check_needed(&self, last: LogId) -> Result<(), String> {
-        let commit = self.commit_index;
-        if last.index <= commit {
-            return Err(format!(
-                "this node does not need it, because its log is committed up to entry {commit}"
-            ));
-        }
-        self.refusal.map_or(Ok(()), |why| Err(why.to_owned()))
-    }
-}
-
-impl SnapshotReceiver for IncomingSnapshots {
-    fn begin(&self, from: NodeId, offer: &SnapshotOffer) -> Result<Box<dyn ChunkSink>, String> {
-        let (mut filter, last) = (self.lock_filter(), offer.message.snapshot.last);
-        if last.index <= filter.commit_index && offer.message.term >= filter.term {
-            filter.refused_snapshot = Some((from, last));
-        }
-        filter.check_offer(from, &offer.message)?;
-        drop(filter);
-        let fits = self.space.check_offer(last.index, offer.bytes);
-        fits.map_err(|space| format!("on the receiving node, it {space}"))?;
-        let sink = self.snapshots.create(&offer.message.snapshot);
-        Ok(Box::new(IncomingFile {
-            incoming: self.clone(),
-            last,
-            sink: sink.map_err(error_text)?,
-        }))
-    }
-}
-
-struct IncomingFile {
-    incoming: IncomingSnapshots,
-    last: LogId,
-    sink: Box<dyn SnapshotSink>,
-}
-
-impl ChunkSink for IncomingFile {
-    fn write(&mut self, chunk: &Bytes) -> Result<(), String> {
-        self.sink.write(chunk).map_err(error_text)
-    }
-
-    fn finish(self: Box<Self>) -> Result<(), String> {
-        let (incoming, last) = (self.incoming, self.last);
-        let filter = incoming.lock_filter().clone();
-        filter.check_needed(last)?;
-        self.sink.finish().map_err(error_text)?;
-        // The snapshot will replace the whole log, so its content is checked first.
-        let opened = open(incoming.snapshots.as_ref(), last);
-        let checked = opened.and_then(|opened| match (opened.cluster, filter.cluster) {
-            (Some(theirs), Some(ours)) if theirs != ours => {
-                Err(format!("it belongs to cluster {theirs}"))
-            }
-            _ if opened.machine_reader.is_some() != incoming.has_machine => Err(
-                "it comes from another program: only one of the two programs has a state machine"
-                    .to_owned(),
-            ),
-            _ => Ok(()),
-        });
-        checked.inspect_err(|error| {
-            tracing::warn!(%last, "a received snapshot cannot be used: {error}");
-            if let Err(error) = incoming.snapshots.remove(last) {
-                tracing::warn!(%last, "cannot remove the received snapshot: {error}");
-            }
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_core::membership::Configuration;
-
-    use super::*;
-
-    fn snapshot_offer(term: u64, last: u64) -> InstallSnapshot {
-        let last = LogId::new(Term(term.min(3)), LogIndex(last));
-        let configuration = Arc::new(Configuration::of([1, 2, 3].map(NodeId)));
-        InstallSnapshot {
-            term: Term(term),
-            snapshot: SnapshotMeta {
-                last,
-                configuration,
-            },
-        }
-    }
-
-    /// If any peer could send a snapshot, that peer could overwrite the file of this node's own snapshot.
-    #[test]
-    fn only_the_leader_can_send_a_snapshot() {
-        let filter = SnapshotFilter {
-            term: Term(3),
-            leader: Some(NodeId(2)),
-            commit_index: LogIndex(100),
-            refusal: None,
-            refused_snapshot: None,
-            cluster: None,
-        };
-        let check_offer =
-            |from, term, last| filter.check_offer(NodeId(from), &snapshot_offer(term, last));
-        assert_eq!(check_offer(2, 3, 101), Ok(()));
-        assert_eq!(check_offer(3, 4, 101), Ok(()));
-        for (from, term, last, why) in [
-            (3, 3, 101, "is not the leader"),
-            (2, 2, 101, "is over"),
-            (2, 4 + TERM_LEAP_MAX, 101, "impossibly high"),
-            (2, 3, 100, "does not need it"),
-        ] {
-            let error = check_offer(from, term, last).unwrap_err();
-            assert!(error.contains(why), "{error}");
-        }
-    }
+/// Returns the id under which the substitute for the snapshot at `index` is stored. No entry has the term 0.
+pub(crate) fn substitute_id(index: LogIndex) -> LogId {
+    LogId::new(Term(0), index)
 }

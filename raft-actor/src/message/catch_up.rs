@@ -1,16 +1,13 @@
 //! Waiting until a subscriber has handled everything that a linearizable read must see.
-//!
-//! Invariant: the wait runs on the node's thread. So the caller needs no timer, and the wait ends even if the
-//! subscriber or the state machine is blocked.
 
 use std::time::Duration;
 
-use actix::WeakAddr;
+use actix::WeakRecipient;
 use actix::prelude::*;
 use raft_core::LogIndex;
 
 use super::ending::SubscriptionControl;
-use crate::{RaftActor, ReadError, ReadIndex, Subscription, SubscriptionEnd};
+use crate::{ReadError, Subscription, SubscriptionEnd};
 
 /// Why a subscriber is not known to have [caught up](Subscription::caught_up). Unless the subscription or the node has
 /// ended, you can repeat the call.
@@ -82,7 +79,7 @@ impl Subscription {
         let (node, control) = (self.node.clone(), self.ending.clone());
         async move {
             let caught_up = async {
-                let node = node.as_ref().and_then(WeakAddr::upgrade)?;
+                let node = node.as_ref().and_then(WeakRecipient::upgrade)?;
                 node.send(CatchUp(control.clone())).await.ok()
             };
             tokio::select! {
@@ -97,38 +94,4 @@ impl Subscription {
 /// Gets a read index, and waits until the subscriber has handled it.
 #[derive(Message)]
 #[rtype(result = "Result<LogIndex, CatchUpError>")]
-struct CatchUp(SubscriptionControl);
-
-impl Handler<CatchUp> for RaftActor {
-    type Result = ResponseFuture<Result<LogIndex, CatchUpError>>;
-
-    fn handle(&mut self, CatchUp(control): CatchUp, ctx: &mut Self::Context) -> Self::Result {
-        let read_index = ctx.address().send(ReadIndex::new());
-        let timeout = self.read_limiter.timeout;
-        Box::pin(async move {
-            let needed = match read_index.await {
-                Ok(Err(ReadError::NodeEnded)) | Err(_) => {
-                    return Err(SubscriptionEnd::NodeEnded.into());
-                }
-                Ok(read_index) => read_index?,
-            };
-            let mut position = control.watch_handled().ok_or(ReadError::Busy)?;
-            loop {
-                let handled = *position.borrow_and_update();
-                if handled >= needed {
-                    return Ok(needed);
-                }
-                if tokio::time::timeout(timeout, position.changed())
-                    .await
-                    .is_err()
-                {
-                    return Err(CatchUpError::Stalled {
-                        handled,
-                        needed,
-                        waited: timeout,
-                    });
-                }
-            }
-        })
-    }
-}
+pub(crate) struct CatchUp(pub(crate) SubscriptionControl);

@@ -1,17 +1,12 @@
 //! Requests that return or change the members, the voters or the leader. Any node accepts them.
-//!
-//! Each request to the leader has a message, a row in the table `leader_requests!`, and a method of [`Raft`].
 
 use std::time::Duration;
 
-use actix::{Handler, Message, ResponseFuture};
+use actix::Message;
 use raft_core::membership::{Configuration, MemberChange};
 use raft_core::{LogIndex, NodeId};
 
-use crate::group::event_loop::event::Event;
-use crate::group::membership::requests::{Op, Requester, Response};
-use crate::message::reply::Reply;
-use crate::{Members, MembershipError, Raft, RaftActor};
+use crate::{Members, MembershipError};
 
 /// The default time to wait for the leader's answer.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -226,137 +221,5 @@ impl Invite {
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
-    }
-}
-
-/// A message that the leader answers.
-pub(crate) trait LeaderRequest: Message {
-    /// Returns the event that makes a node send this request to its leader, and pass the response to `reply`.
-    fn into_event(self, reply: Reply<Self::Result>) -> Event;
-}
-
-/// Implements [`LeaderRequest`] and the handler of [`RaftActor`] for each row. Each row names a message, the variant of
-/// [`Response`] that contains the response, and a function that returns the message's [`Op`] and timeout.
-macro_rules! leader_requests {
-    ($($message:ty => $done:path, $request:expr;)*) => {$(
-        impl LeaderRequest for $message {
-            fn into_event(self, reply: Reply<Self::Result>) -> Event {
-                let request: fn(Self) -> (Op, Duration) = $request;
-                let (op, timeout) = request(self);
-                let answer = |result| match result {
-                    Ok($done(response)) => reply.send(Ok(response)),
-                    Ok(_) => reply.send(Err(MembershipError::Malformed)),
-                    Err(error) => reply.send(Err(error)),
-                };
-                Event::LeaderRequest(op, timeout, Requester::Caller(Box::new(answer)))
-            }
-        }
-
-        crate::api::actor::forward! { $message => node, Err(MembershipError::NodeEnded); }
-    )*};
-}
-
-leader_requests! {
-    ChangeMembership => Response::Changed,
-        |Self { steps, forced, timeout }| (Op::Change { steps, forced }, timeout.unwrap_or(DEFAULT_TIMEOUT));
-    TransferLeadership => Response::Transferred, |Self { to }| (Op::Transfer { target: to }, DEFAULT_TIMEOUT);
-    GetMembers => Response::Members, |_| (Op::GetMembers, DEFAULT_TIMEOUT);
-}
-
-impl Raft {
-    /// Removes another node from the cluster permanently; see [`ChangeMembership::remove`]. You can call this on any
-    /// node. To remove the local node, use [`leave`](Self::leave).
-    ///
-    /// # Errors
-    /// [`MembershipError`]. You can repeat the request.
-    pub async fn remove(&self, node: NodeId) -> Result<MembershipChanged, MembershipError> {
-        self.change(ChangeMembership::new().remove(node)).await
-    }
-
-    /// Promotes a learner to a voter as soon as its log is up to date. The call does not wait for the learner to catch
-    /// up; see [`ChangeMembership::promote`].
-    ///
-    /// # Errors
-    /// The same errors as [`remove`](Self::remove).
-    pub async fn promote(&self, node: NodeId) -> Result<MembershipChanged, MembershipError> {
-        self.change(ChangeMembership::new().promote(node)).await
-    }
-
-    /// Demotes a voter to a learner, which receives the log but does not vote; see [`ChangeMembership::demote`].
-    ///
-    /// # Errors
-    /// The same errors as [`remove`](Self::remove).
-    pub async fn demote(&self, node: NodeId) -> Result<MembershipChanged, MembershipError> {
-        self.change(ChangeMembership::new().demote(node)).await
-    }
-
-    /// Sets the leadership priority of a node. The default is 0, and the voter with the highest priority leads when it
-    /// is up to date; see [`ChangeMembership::priority`].
-    ///
-    /// # Errors
-    /// The same errors as [`remove`](Self::remove).
-    pub async fn set_priority(
-        &self,
-        node: NodeId,
-        priority: u32,
-    ) -> Result<MembershipChanged, MembershipError> {
-        self.change(ChangeMembership::new().priority(node, priority))
-            .await
-    }
-
-    /// Makes one or more membership changes in a single step; see [`ChangeMembership`].
-    ///
-    /// ```
-    /// # use raft_actor::{ChangeMembership, Config, MemberRole, MemoryDisk, MembershipError, NodeId, Raft};
-    /// # futures_executor::block_on(async {
-    /// # let peers = [(NodeId(1), "127.0.0.1:7001")];
-    /// # let config = Config::new(NodeId(1)).peers(peers).listen("127.0.0.1:0").memory(MemoryDisk::new());
-    /// let raft = Raft::start(config).await?;
-    /// let change = ChangeMembership::new().priority(NodeId(1), 7);
-    /// assert!(raft.change(change.clone()).await?.index.is_some());
-    /// // A repeated change has no effect.
-    /// assert_eq!(raft.change(change).await?.index, None);
-    ///
-    /// let members = raft.members().await?;
-    /// assert_eq!((members.members[0].role, members.members[0].priority), (Some(MemberRole::Voter), 7));
-    /// assert_eq!(raft.remove(NodeId(1)).await, Err(MembershipError::LastVoter));
-    /// # anyhow::Ok(())
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    /// The same errors as [`remove`](Self::remove).
-    pub async fn change(
-        &self,
-        change: ChangeMembership,
-    ) -> Result<MembershipChanged, MembershipError> {
-        let sent = self.addr().send(change).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
-    }
-
-    /// Transfers the leadership to `to`, or to the most suitable voter if `to` is `None`, and returns the new leader;
-    /// see [`TransferLeadership`].
-    ///
-    /// # Errors
-    /// [`MembershipError::NoCandidate`] if `to` is not a voter or there is no other voter,
-    /// [`MembershipError::NotTransferred`] if the other node did not take over, and [`MembershipError::NoLeader`] if
-    /// there is no leader.
-    pub async fn transfer_leadership(
-        &self,
-        to: impl Into<Option<NodeId>>,
-    ) -> Result<NodeId, MembershipError> {
-        let transfer = TransferLeadership { to: to.into() };
-        let sent = self.addr().send(transfer).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
-    }
-
-    /// Returns the members of the cluster, as the leader sees them, and how many of them can fail; see [`GetMembers`].
-    ///
-    /// # Errors
-    /// [`MembershipError::NoLeader`] if no leader is found within 10 s, and [`MembershipError::TimedOut`] if the leader
-    /// does not answer within this time.
-    pub async fn members(&self) -> Result<Members, MembershipError> {
-        let sent = self.addr().send(GetMembers).await;
-        sent.unwrap_or(Err(MembershipError::NodeEnded))
     }
 }

@@ -233,7 +233,7 @@ pub enum HealthWarning {
     #[error(
         "this node {} too little disk space for a snapshot, which {}",
         if free_bytes < needed_bytes { "has" } else { "will soon have" },
-        crate::group::space::describe(*.needed_bytes, *.free_bytes)
+        crate::machine::disk::space::describe(*.needed_bytes, *.free_bytes)
     )]
     #[non_exhaustive]
     LowDiskSpace {
@@ -245,7 +245,7 @@ pub enum HealthWarning {
     /// This node can only catch up with a snapshot, which does not fit on its disk. The leader keeps offering it.
     #[error(
         "this node refuses the leader's snapshot, which {}",
-        crate::group::space::describe(*.needed_bytes, *.free_bytes)
+        crate::machine::disk::space::describe(*.needed_bytes, *.free_bytes)
     )]
     #[non_exhaustive]
     SnapshotRefused {
@@ -341,7 +341,6 @@ fn describe_damage(can_heal: bool, can_be_replaced: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RaftActor;
 
     fn running_view() -> NodeView {
         NodeView {
@@ -412,48 +411,5 @@ mod tests {
                 .to_string()
                 .starts_with("the node has failed: delivery")
         );
-    }
-
-    /// Makes the node's actor panic, as a bug would.
-    #[derive(Message)]
-    #[rtype(result = "()")]
-    struct PanicRequest;
-
-    impl Handler<PanicRequest> for crate::node::Node {
-        type Result = ();
-
-        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
-            panic!("as the test wants it");
-        }
-    }
-
-    impl Handler<PanicRequest> for RaftActor {
-        type Result = ();
-
-        fn handle(&mut self, _: PanicRequest, _: &mut Self::Context) {
-            self.node.do_send(PanicRequest);
-        }
-    }
-
-    #[actix::test]
-    async fn the_health_of_a_dead_node_is_reported() {
-        let port = 11_000 + std::process::id() % 1_000;
-        let config = crate::Config::new(NodeId(1))
-            .peers([(NodeId(1), format!("127.0.0.1:{port}"))])
-            .memory(crate::MemoryDisk::new());
-        let raft = RaftActor::spawn(config).unwrap();
-        let mut views = raft.send(crate::Watch).await.unwrap();
-        views.wait_for(|view| view.leader.is_some()).await.unwrap();
-        assert!(raft.send(GetHealth).await.unwrap().ready);
-        raft.do_send(PanicRequest);
-        let failed = |view: &NodeView| matches!(view.phase, Phase::Failed(_));
-        let seen = tokio::time::timeout(std::time::Duration::from_secs(10), views.wait_for(failed));
-        seen.await.expect("the failure was not shown").unwrap();
-        let health = raft.send(GetHealth).await.unwrap();
-        assert!(
-            !health.live && !health.ready && health.leader.is_none(),
-            "{health:?}"
-        );
-        raft.send(crate::Shutdown).await.unwrap().unwrap_err();
     }
 }

@@ -2,14 +2,19 @@
 
 pub(crate) mod catch_up;
 pub(crate) mod change;
+pub(crate) mod compare;
 pub(crate) mod ending;
 pub(crate) mod health;
+pub(crate) mod labels;
+pub(crate) mod missing_leader;
 mod propose;
 mod read;
 pub(crate) mod reply;
+pub(crate) mod report;
 pub(crate) mod status;
 mod subscribe;
 pub(crate) mod update;
+pub(crate) mod versions;
 pub(crate) mod watch;
 
 use actix::Message;
@@ -17,15 +22,15 @@ use raft_core::LogId;
 
 use crate::{NodeFailure, NodeStatus, SnapshotError};
 
-pub(crate) use propose::IdSource;
 pub use propose::{
     Cancel, Cancellation, CloseSession, Committed, OpenSession, Propose, ProposeBatch, Resolve,
 };
+pub(crate) use propose::{IdSource, OnBusy};
 pub use read::{Consistency, Read, ReadIndex, ReadValue};
 pub(crate) use subscribe::Destination;
 pub use subscribe::{
-    Compacted, Delivered, DeliveredBatch, ForgetCursor, SnapshotReader, Subscribe, Subscriber,
-    Subscription, SubscriptionEnd,
+    Compacted, Delivered, DeliveredBatch, ForgetCursor, Position, SnapshotReader, Subscribe,
+    Subscriber, Subscription, SubscriptionEnd,
 };
 
 /// Asks for the [`NodeStatus`] of this node. A failed node also responds, until it is shut down.

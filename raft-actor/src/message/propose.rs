@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::codec::{self, Encoded};
-use crate::shared::proposal::OnBusy;
 use crate::{CodecError, ProposalId, ProposeError, SessionId};
 
 /// Proposes a command. Any node accepts it. A follower forwards it to the leader.
@@ -269,3 +268,14 @@ pub enum Cancellation {
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<Option<Committed>, ProposeError>")]
 pub struct Resolve(pub ProposalId);
+
+/// What happens to an accepted proposal if the leader is busy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnBusy {
+    /// The proposal fails with `Busy`.
+    Fail,
+    /// The proposal waits until its deadline. It keeps its position, which it would lose if the caller repeated it.
+    Wait,
+    /// Like `Wait`, after a leader has been busy. The error at the deadline is `Busy`.
+    KeepWaiting,
+}

@@ -6,7 +6,7 @@ use raft_core::{PeerState, PeerStatus};
 use raft_net::PeerStats;
 use serde::{Deserialize, Serialize};
 
-use crate::{FailureTolerance, NodeFailure};
+use crate::NodeFailure;
 
 /// The response to [`GetStatus`](crate::GetStatus): what a node knows about itself and its cluster.
 ///
@@ -180,5 +180,68 @@ impl From<PeerStatus> for ReplicationProgress {
             inflight,
             active,
         }
+    }
+}
+
+/// How many voters the cluster can lose and still commit commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureTolerance {
+    /// How many more voters can fail, in addition to those that are unhealthy now.
+    pub now: usize,
+    /// How many voters could fail if all were healthy: 1 with three or four voters, 2 with five or six.
+    pub possible: usize,
+    /// The number of voters. While several voters change (in a joint configuration), the old and the new voters are two
+    /// groups. `now`, `possible` and `voters` then describe the group that tolerates fewer failures.
+    pub voters: usize,
+    /// The unhealthy voters, each with the reason.
+    pub why: Vec<(NodeId, UnhealthyReason)>,
+}
+
+/// Why the leader considers a member unhealthy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnhealthyReason {
+    /// The leader has no connection to the member. The text is the result of the last attempt.
+    #[error("not connected: {0}")]
+    NotConnected(String),
+    /// The member is connected, but has not sent anything for two election timeouts.
+    #[error("silent")]
+    Silent,
+    /// The member refuses connections from the leader, for a reason that retrying does not fix. The text is the reason.
+    #[error("refuses the leader: {0}")]
+    Refuses(String),
+    /// The member needs entries that were removed from the log, and is receiving a snapshot.
+    #[error("receiving a snapshot")]
+    Snapshot,
+    /// The member is behind by this many entries, in one of two ways:
+    ///
+    /// - It has not acknowledged them: the number exceeds 10,000, the same entry has been unacknowledged for two election
+    ///   timeouts (for example because its disk hangs), or the leader has not yet found the last entry that both logs
+    ///   have in common.
+    /// - It has not applied them, and is therefore not [ready](crate::Health::ready). The leader can also be behind in
+    ///   this way. The number can be 0, for example if a read blocks the member's state machine.
+    #[error("{}", describe_lag(*.0))]
+    Behind(u64),
+}
+
+impl FailureTolerance {
+    /// Returns whether fewer voters can fail now than if all were healthy.
+    #[must_use]
+    pub fn is_reduced(&self) -> bool {
+        self.now < self.possible
+    }
+
+    /// Returns whether there is only one voter. Then only the disk of this voter is guaranteed to have all acknowledged
+    /// commands, because commits do not wait for learners.
+    #[must_use]
+    pub fn is_single_copy(&self) -> bool {
+        self.voters == 1
+    }
+}
+
+fn describe_lag(entries: u64) -> String {
+    match entries {
+        0 => "not ready, although it has applied all committed entries".to_owned(),
+        _ => format!("{entries} entries not acknowledged or not applied"),
     }
 }

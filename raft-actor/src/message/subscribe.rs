@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use actix::{Message, Recipient, WeakAddr};
+use actix::{Message, Recipient, WeakRecipient};
 use bytes::Bytes;
 use raft_core::{LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
@@ -12,8 +12,9 @@ use tokio::sync::oneshot;
 use crate::machine::codec;
 use crate::machine::disk::prefix;
 use crate::machine::snapshot_file::SnapshotContentReader;
+use crate::message::catch_up::CatchUp;
 use crate::message::ending::SubscriptionControl;
-use crate::{CodecError, Position, RaftActor, SubscribeError, UpdateBatch};
+use crate::{CodecError, SubscribeError, UpdateBatch};
 
 /// A committed command, as a subscriber receives it. Each subscription receives each command once and in log order,
 /// which is the same on every node. This includes commands that the state machine has refused. To tell them apart,
@@ -234,7 +235,7 @@ pub struct Subscription {
     pub next: LogIndex,
     pub(crate) ending: SubscriptionControl,
     /// Set when the response passes through [`RaftActor`].
-    pub(crate) node: Option<WeakAddr<RaftActor>>,
+    pub(crate) node: Option<WeakRecipient<CatchUp>>,
 }
 
 impl Subscription {
@@ -286,4 +287,20 @@ impl Delivered {
     pub fn command_as<C: DeserializeOwned>(&self) -> Result<C, CodecError> {
         codec::decode(prefix::strip(&self.command))
     }
+}
+
+/// Where a subscription starts in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// Starts at the first command of the cluster; see [`Subscribe::from_start`].
+    Start,
+    /// Starts at the given log index; see [`Subscribe::from_index`].
+    Index(LogIndex),
+    /// Starts at the next command that this node applies. Just after the node has started, this may be an old command;
+    /// see [`Subscribe::from_now`].
+    Now,
+    /// Starts where the last subscription with this name stopped on this node, or at the first command if the name is
+    /// new; see [`Subscribe::from_cursor`]. Do not use it for a state that is kept in memory: after a restart, the
+    /// cursor skips the commands that had built that state.
+    Cursor(String),
 }

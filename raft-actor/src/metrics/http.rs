@@ -16,11 +16,9 @@ pub struct HttpMetrics {
 }
 
 impl HttpMetrics {
-    /// Returns the metrics for a server of `raft`, or `None` if that node has ended.
-    #[must_use]
-    pub fn of(raft: &crate::Raft) -> Option<Self> {
-        let (registry, routes) = (raft.shared.metrics.clone()?, Mutex::default());
-        Some(Self { registry, routes })
+    pub(crate) fn new(registry: Registry) -> Self {
+        let routes = Mutex::default();
+        Self { registry, routes }
     }
 
     /// Counts a request. The caller must limit the number of different methods and routes.

@@ -12,7 +12,7 @@ use raft_net::{PeerStats, TlsStats};
 use super::registry::{Counter, Gauge, Histogram, Registry};
 use super::table::{NodeSeries, PeerSeries};
 use crate::FailureTolerance;
-use crate::group::space::Space;
+use crate::machine::disk::space::Space;
 
 /// The events that `raft_snapshots_total` counts.
 #[derive(Clone, Copy)]

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::registry::{Counter, Histogram, Registry};
 use crate::ProposeError;
 use crate::ledger::EntryOutcome;
-use crate::shared::proposal::ProposalOutcome;
 
 /// The number of proposals with each result, and the latency of the committed ones.
 pub(crate) struct ProposalMetrics {
@@ -63,12 +62,16 @@ impl ProposalMetrics {
     }
 
     /// Counts an answered proposal. `took` is the time since the node received it.
-    pub(crate) fn record_outcome(&self, outcome: &ProposalOutcome, took: Duration) {
-        let settled = match outcome {
-            Ok(settled) => settled,
+    pub(crate) fn record_outcome(
+        &self,
+        outcome: Result<&EntryOutcome, &ProposeError>,
+        took: Duration,
+    ) {
+        let outcome = match outcome {
+            Ok(outcome) => outcome,
             Err(error) => return self.record_error(error),
         };
-        self.count_result(match &settled.outcome {
+        self.count_result(match outcome {
             EntryOutcome::Applied {
                 response: Err(_), ..
             } => ProposalResult::Refused,

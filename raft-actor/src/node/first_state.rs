@@ -7,23 +7,17 @@
 use std::sync::Arc;
 
 use raft_core::membership::Configuration;
-use raft_core::{
-    ClusterId, Entry, EntryKind, HardState, LogId, LogIndex, SnapshotMeta, SnapshotWrite, Term,
-};
+use raft_core::{ClusterId, Entry, EntryKind, HardState, SnapshotMeta, SnapshotWrite};
 use raft_storage::Batch;
 use raft_storage::offline::FileKind;
 
 use super::spawn::{PreparedNode, random_cluster_id};
 use crate::config::wording::SettingSyntax;
 use crate::ledger::Ledger;
+use crate::machine::snapshot_file::FIRST_ENTRY;
 use crate::machine::snapshot_file::{CapturedMachine, CapturedState, SnapshotKind};
 use crate::machine::stack::DropOnLargeStack;
 use crate::{ClusterFormation, NodeFailure, SnapshotCheck, StartError};
-
-pub(crate) const FIRST_ENTRY: LogId = LogId {
-    term: Term(1),
-    index: LogIndex(1),
-};
 
 fn first_state_error(why: String) -> StartError {
     let last = FIRST_ENTRY;

@@ -7,7 +7,6 @@ pub(super) mod request;
 
 use std::time::Duration;
 
-use actix::prelude::*;
 use futures_util::future::join_all;
 use raft_core::membership::Configuration;
 use raft_core::{ClusterId, NodeId};
@@ -22,84 +21,13 @@ use crate::group::membership::joining::message::{
     InquiryAnswer, InquiryRequest, JoinRequest, MAX_ADDRESSES, Welcome,
 };
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
-use crate::machine::{BytesStateMachine, Machine};
+use crate::machine::Machine;
 use crate::node::spawn::PreparedNode;
-use crate::{Config, ConfigError, JoinError, RaftActor, StartError};
+use crate::{Config, ConfigError, JoinError, StartError};
 
 /// How long a node waits for a DNS lookup. A restarted member waits equally long for another node to report the
 /// members' addresses.
 pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-impl RaftActor {
-    /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
-    /// nodes then [`join`](Self::join). The node runs until [`Shutdown`](crate::Shutdown), as after
-    /// [`spawn`](Self::spawn).
-    ///
-    /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
-    /// cluster, and an accidental second cluster splits your data. In scripts, use [`Config::cluster`] or call
-    /// [`join`](Self::join), which also continue with an existing folder.
-    ///
-    /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
-    /// existing cluster connects in this time, the call fails, because this node probably belongs to that cluster and
-    /// has lost its data folder.
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
-    /// [`JoinError::Expected`] if an existing cluster expects one of its members at this address.
-    pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
-        start_as_first_node(config, None).await
-    }
-
-    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
-    /// [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
-    ///
-    /// # Errors
-    /// Those of [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
-    pub async fn lead_with(
-        config: Config,
-        machine: impl BytesStateMachine,
-    ) -> Result<Addr<Self>, StartError> {
-        start_as_first_node(config, Some(Box::new(machine))).await
-    }
-
-    /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
-    /// One reachable member is enough. A host name can resolve to several members. The node runs until
-    /// [`Shutdown`](crate::Shutdown), as after [`spawn`](Self::spawn).
-    ///
-    /// The leader assigns a new id to the node. This returns when the membership is committed and recorded on the
-    /// node's disk. The node then receives the log as a learner; see
-    /// [when it becomes a voter](crate::ChangeMembership::promote).
-    ///
-    /// Without addresses, the node waits until a member adds it with [`Invite`](crate::Invite). If the call is
-    /// interrupted, repeat it with the same configuration.
-    ///
-    /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
-    /// has moved.
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`JoinError`].
-    pub async fn join<A: Into<String>>(
-        config: Config,
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<Addr<Self>, StartError> {
-        let addresses = addresses.into_iter().map(Into::into).collect();
-        join_cluster(config, None, addresses).await
-    }
-
-    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see [`join`](Self::join)
-    /// and [`spawn_with`](Self::spawn_with).
-    ///
-    /// # Errors
-    /// Those of [`join`](Self::join) and [`spawn_with`](Self::spawn_with).
-    pub async fn join_with<A: Into<String>>(
-        config: Config,
-        addresses: impl IntoIterator<Item = A>,
-        machine: impl BytesStateMachine,
-    ) -> Result<Addr<Self>, StartError> {
-        let addresses = addresses.into_iter().map(Into::into).collect();
-        join_cluster(config, Some(Box::new(machine)), addresses).await
-    }
-}
 
 /// Resolves host names. A name can resolve to several nodes, including this one. Names that cannot be resolved are
 /// kept, so that dialling them reports the error.
@@ -145,13 +73,13 @@ pub(super) fn prepare_node(
     Ok((prepared, node))
 }
 
-pub(super) async fn start_as_first_node(
+pub(crate) async fn start_as_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
-) -> Result<Addr<RaftActor>, StartError> {
+) -> Result<(PreparedNode, NodeId), StartError> {
     let (mut prepared, node) = prepare_node(config, machine)?;
     if let Some(id) = node {
-        return prepared.start(id);
+        return Ok((prepared, id));
     }
     // Reject a list of peers now, before the folder records a single-node cluster that would contradict the list.
     if let Some(&id) = prepared.addresses.keys().find(|id| id.0 != 1) {
@@ -196,14 +124,14 @@ pub(super) async fn start_as_first_node(
         cluster,
         ..MetadataUpdate::default()
     })?;
-    prepared.start(id)
+    Ok((prepared, id))
 }
 
-pub(super) async fn join_cluster(
+pub(crate) async fn join_cluster(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     mut addresses: Vec<String>,
-) -> Result<Addr<RaftActor>, StartError> {
+) -> Result<(PreparedNode, NodeId), StartError> {
     // Ignore empty addresses, which result from a trailing separator in a list.
     addresses.retain(|address| !address.is_empty());
     let (mut prepared, node) = prepare_node(config, machine)?;
@@ -218,17 +146,17 @@ pub(super) async fn join_cluster(
     let (welcome, address, bound) = joining.run_until_admitted(listening).await?;
     prepared.listener = Some(bound);
     let id = record_admission(&mut prepared, &welcome, &address)?;
-    prepared.start(id)
+    Ok((prepared, id))
 }
 
 /// Starts the member `id`, after asking at its join addresses where the other members are.
 async fn continue_as_member(
     mut prepared: PreparedNode,
     id: NodeId,
-) -> Result<Addr<RaftActor>, StartError> {
+) -> Result<(PreparedNode, NodeId), StartError> {
     let addresses = prepared.config.join_addresses.clone();
     find_members(&mut prepared, &addresses).await?;
-    prepared.start(id)
+    Ok((prepared, id))
 }
 
 /// Checks the answer with which the leader at `address` has admitted this node, and records it. Returns the node's id.

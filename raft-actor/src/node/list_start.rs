@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use actix::Addr;
 use futures_util::future::{FutureExt, join_all};
 use raft_core::{ClusterId, NodeId};
 use raft_net::{AddressProblem, ConnectionAttempt, InquiryError, Limits, Tls, inquire};
@@ -23,7 +22,7 @@ use crate::group::membership::joining::message::{
 };
 use crate::group::only_voter::CLUSTER_DETECTION_WAIT;
 use crate::machine::Machine;
-use crate::{Config, JoinError, RaftActor, StartError};
+use crate::{Config, JoinError, StartError};
 
 /// How often a node repeats in its log for which nodes it waits.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
@@ -36,7 +35,7 @@ pub(super) async fn start_from_list(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     list: Vec<String>,
-) -> Result<Addr<RaftActor>, StartError> {
+) -> Result<(PreparedNode, NodeId), StartError> {
     check_list(&list)?;
     let (mut prepared, node) = prepare_node(config, machine)?;
     prepared.check_no_first_state()?;
@@ -44,7 +43,7 @@ pub(super) async fn start_from_list(
     prepared.config.join_addresses = list.iter().filter(|at| **at != own).cloned().collect();
     let Some(mut start) = ListStart::new(&prepared.config, &list, &prepared.store) else {
         // The running node asks the listed nodes if it cannot reach a member.
-        return prepared.start(node.unwrap_or_default());
+        return Ok((prepared, node.unwrap_or_default()));
     };
     if !start.is_listed() {
         tracing::warn!(
@@ -91,7 +90,7 @@ pub(super) async fn start_from_list(
         never = answer_others => never,
     };
     prepared.listener = Some(listening.listener.stop().await);
-    prepared.start(id?)
+    Ok((prepared, id?))
 }
 
 /// Explains that this node founds no cluster, because a member of `cluster` has tried to connect to it.

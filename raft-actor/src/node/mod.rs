@@ -9,9 +9,10 @@
 
 pub(crate) mod clocks;
 pub(crate) mod first_state;
-mod join;
+pub(crate) mod join;
 mod list_start;
 pub(crate) mod parts;
+pub(crate) mod resources;
 pub(crate) mod shell;
 pub(crate) mod spawn;
 pub(crate) mod watched_store;
@@ -24,19 +25,21 @@ use raft_core::{LogId, NodeId};
 use raft_net::{Inbound, Inquiry, PeerEvent, SnapshotArrived, SnapshotSent};
 
 use crate::config::TICK;
-use crate::delivery::{ComponentFailed, FromDelivery, ReadJob};
 use crate::group::event_loop::event::Event;
+use crate::group::membership::leader_request::LeaderRequest;
 use crate::group::membership::leaving::LeaveResult;
 use crate::group::proposals::queue::ProposalsQueued;
 use crate::group::report::exchange::ReportCaller;
 use crate::group::view::Now;
 use crate::group::{Group, StopResult};
 use crate::message::StopNodeActors;
-use crate::message::change::LeaderRequest;
+use crate::message::labels::{LabelError, SetLabel};
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::node::parts::actor_died_error;
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::write_report::StorageProgress;
+use crate::shared::message::{ComponentFailed, FromDelivery};
+use crate::shared::reads::ReadJob;
 use crate::{
     AdvertiseUrl, AllowUpgrade, ClusterReport, Compare, CompareError, Comparison, GetReport,
     GetStatus, GetVersions, Invite, Leave, MembershipError, NodeEnded, Shutdown, SnapshotError,
@@ -251,5 +254,13 @@ impl Handler<StopNodeActors> for Node {
 
     fn handle(&mut self, _: StopNodeActors, ctx: &mut Self::Context) {
         ctx.stop();
+    }
+}
+
+impl Handler<SetLabel> for Node {
+    type Result = Result<(), LabelError>;
+
+    fn handle(&mut self, label: SetLabel, _: &mut Self::Context) -> Self::Result {
+        self.group.set_label(label)
     }
 }

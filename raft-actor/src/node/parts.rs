@@ -11,7 +11,8 @@ use raft_storage::{Close, LogStorage, StorageError};
 use tokio::time::timeout;
 
 use crate::NodeFailure;
-use crate::delivery::{Delivery, StopDelivery};
+use crate::delivery::Delivery;
+use crate::shared::message::StopDelivery;
 
 /// How long to wait for connections to close. They close immediately unless their thread is busy.
 const CONNECTION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

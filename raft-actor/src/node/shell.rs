@@ -17,14 +17,12 @@ use raft_storage::{LogReads, Snapshots, Write};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
-use crate::RaftActor;
-use crate::group::damage::is_unreadable;
+use crate::error::storage::is_unreadable;
 use crate::group::event_loop::event::Event;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason, WriteResults};
 use crate::group::membership::joining::{
     InquiryAnswer, InquiryRequest, Invitation, JoinRequest, Reachability,
 };
-use crate::group::view::{SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::machine::call_catching_panic;
 use crate::machine::snapshot_file::{CapturedState, OutgoingSnapshot};
@@ -34,6 +32,7 @@ use crate::node::parts::Components;
 use crate::node::watched_store::WatchedStore;
 use crate::node::write_report::WriteReport;
 use crate::shared::link::send_frame;
+use crate::shared::link::{SendFailure, Urgency};
 use crate::shared::proposal::OwnSessionReply;
 
 /// How long a leader tries to reach a node that wants to join, after the lookup of its name.
@@ -45,7 +44,8 @@ const FINGERPRINT_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Implements [`Ports`], the interface through which the node's logic performs I/O, with real actors and connections.
 pub(crate) struct Shell {
     pub(crate) node: Addr<Node>,
-    pub(crate) raft_actor: Addr<RaftActor>,
+    /// Whether the actor that accepts the application's requests is running.
+    pub(crate) is_api_running: Box<dyn Fn() -> bool>,
     pub(crate) components: Components,
     pub(crate) log_reader: Addr<LogReads>,
     pub(crate) snapshots: Arc<WatchedStore>,
@@ -221,7 +221,7 @@ impl Ports for Shell {
             ("the log reader", self.log_reader.connected()),
             ("delivery", self.components.delivery.connected()),
             ("the listener", self.components.listener.connected()),
-            ("the actor for requests", self.raft_actor.connected()),
+            ("the actor for requests", (self.is_api_running)()),
         ];
         let mut parts = parts.into_iter();
         parts

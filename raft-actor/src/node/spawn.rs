@@ -13,16 +13,16 @@ use raft_net::{
 use raft_storage::{LogReads, LogStorage, MetadataUpdate, OpenedStore, offline, open_folder};
 use tokio::sync::watch;
 
-use crate::api::actor::RaftActor;
-use crate::api::unconfirmed::UnconfirmedCommands;
+use crate::NodeStatus;
 use crate::config::{StartMode, Store};
+use crate::delivery::recover_replica;
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
-use crate::group::event_loop::start::{RecoveredGroup, RecoveredNode, recover_replica};
-use crate::group::reads::ReadLimiter;
-use crate::group::report::resources::CountingReceiver;
+use crate::group::event_loop::start::GroupHandles;
+use crate::group::event_loop::start::{RecoveredGroup, RecoveredNode};
+use crate::group::report::progress::CountingReceiver;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
-use crate::machine::{BytesStateMachine, Machine};
+use crate::machine::Machine;
 use crate::node::Node;
 use crate::node::join::{join_cluster, start_as_first_node};
 use crate::node::list_start::start_from_list;
@@ -33,82 +33,10 @@ use crate::node::write_report::WriteReport;
 use crate::shared::log_sizes::LogSizes;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
-impl RaftActor {
-    /// Starts a node without a state machine, in the way that the configuration selects: from a list of addresses
-    /// ([`Config::cluster`]), with [`lead`](Self::lead) or [`join`](Self::join) if the setting `cluster_start` of
-    /// `ConfigArgs` says so, and otherwise as [`spawn`](Self::spawn) does.
-    ///
-    /// With a list of addresses, this returns when the node is a member. It waits without a timeout, and logs for
-    /// which nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
-    ///
-    /// ```
-    /// # use raft_actor::{Config, MemoryDisk, Propose, RaftActor};
-    /// # #[actix::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let config = Config::at("memory/alone:1").cluster(["memory/alone:1"]);
-    /// let raft = RaftActor::start(config.memory(MemoryDisk::new())).await?;
-    /// raft.send(Propose::new("one")).await??;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), [`lead`](Self::lead) and [`join`](Self::join).
-    /// [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list of addresses.
-    pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
-        start_as_configured(config, None).await
-    }
-
-    /// Starts a node with a state machine; see [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
-    ///
-    /// # Errors
-    /// Those of [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
-    pub async fn start_with(
-        config: Config,
-        machine: impl BytesStateMachine,
-    ) -> Result<Addr<Self>, StartError> {
-        start_as_configured(config, Some(Box::new(machine))).await
-    }
-
-    /// Starts a node without a state machine. Its subscribers receive the committed commands.
-    ///
-    /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million
-    /// log entries, and starts the actors of the node on threads of their own. A new cluster with a list of peers
-    /// starts when all of its nodes are running. After that, a majority is enough.
-    ///
-    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), or until it fails.
-    /// Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd) waits until it has stopped,
-    /// and returns the reason.
-    ///
-    /// # Errors
-    /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
-    /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
-    /// ([`ConfigError::NotBorn`]).
-    pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
-        start(config, None)
-    }
-
-    /// Starts a node with a state machine. Apart from that, it does the same as [`spawn`](Self::spawn).
-    ///
-    /// Pass a state machine in its initial state: the node restores the state from the last snapshot and the log,
-    /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
-    /// the same state machine.
-    ///
-    /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
-    /// restored.
-    pub fn spawn_with(
-        config: Config,
-        machine: impl BytesStateMachine,
-    ) -> Result<Addr<Self>, StartError> {
-        start(config, Some(Box::new(machine)))
-    }
-}
-
-async fn start_as_configured(
+pub(crate) async fn start_as_configured(
     config: Config,
     machine: Option<Box<dyn Machine>>,
-) -> Result<Addr<RaftActor>, StartError> {
+) -> Result<(PreparedNode, NodeId), StartError> {
     match config.start_mode.clone() {
         StartMode::Spawn => start(config, machine),
         StartMode::Lead => start_as_first_node(config, machine).await,
@@ -118,7 +46,10 @@ async fn start_as_configured(
 }
 
 /// Restarts the node that the data folder belongs to, or starts a new node with the configured peers.
-fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftActor>, StartError> {
+pub(crate) fn start(
+    config: Config,
+    machine: Option<Box<dyn Machine>>,
+) -> Result<(PreparedNode, NodeId), StartError> {
     let prepared = PreparedNode::new(config, machine)?;
     prepared.check_no_first_state()?;
     let identity = &prepared.store.identity;
@@ -127,9 +58,9 @@ fn start(config: Config, machine: Option<Box<dyn Machine>>) -> Result<Addr<RaftA
         (Some(id), None) if prepared.addresses.is_empty() => Err(ConfigError::Unborn { id }.into()),
         (Some(id), None) => {
             prepared.warn_of_join_settings();
-            prepared.start(id)
+            Ok((prepared, id))
         }
-        (Some(id), Some(_)) => prepared.start(id),
+        (Some(id), Some(_)) => Ok((prepared, id)),
     }
 }
 
@@ -147,6 +78,15 @@ pub(crate) struct PreparedNode {
     pub(crate) store: OpenedStore,
     /// The bound listener. It is `None` while the node has no id and a temporary listener answers requests.
     pub(crate) listener: Option<BoundListener>,
+}
+
+/// The parts of a running node that the application's requests go to.
+pub(crate) struct StartedNode {
+    pub(crate) node: Addr<Node>,
+    pub(crate) status: NodeStatus,
+    pub(crate) components: Components,
+    pub(crate) handles: GroupHandles,
+    pub(crate) has_database: bool,
 }
 
 impl PreparedNode {
@@ -258,8 +198,13 @@ impl PreparedNode {
         Ok(self.tls_files.clone().map(load).transpose()?)
     }
 
-    /// Starts the node. `id` is the node id recorded in its data folder.
-    pub(crate) fn start(self, id: NodeId) -> Result<Addr<RaftActor>, StartError> {
+    /// Starts the node. `id` is the node id recorded in its data folder. `create_api` runs on the node's thread, and
+    /// creates the actor that accepts the application's requests.
+    pub(crate) fn run<A: Actor<Context = Context<A>>>(
+        mut self,
+        id: NodeId,
+        create_api: impl FnOnce(StartedNode) -> A + Send + 'static,
+    ) -> Result<Addr<A>, StartError> {
         if !self.config.cluster_name.is_empty() {
             tracing::info!(node = %id, "the cluster's name is {:?}", self.config.cluster_name);
         }
@@ -269,23 +214,20 @@ impl PreparedNode {
         };
         let (cluster, now) = (random_cluster_id()?, Now::read());
         let (config, is_current_thread) = (self.config.clone(), self.config.current_thread);
-        let mut recovery = RecoveredGroup::with_replica(
-            config,
-            self.addresses,
-            self.replica,
-            self.store,
-            cluster,
-            now,
-        )?;
+        let state = self.replica.prepare_to_run(&self.store)?;
+        let mut recovery =
+            RecoveredGroup::recover(config, self.addresses, &state, self.store, cluster, now)?;
         recovery.0.view.known_members.tls_names = self.tls_names;
         let local = recovery.0.local_node(tls.clone(), &self.found);
         // The mailbox is unbounded from the start. A full one would delay messages until their futures are polled, and
         // so change the order of proposals.
         let (sender, receiver) = actix::dev::channel::channel(0);
         let run = move || {
-            let mut ctx = Context::with_receiver(receiver);
-            let actor = create_actors(&mut ctx, recovery, local, bound, tls);
-            ctx.run(actor);
+            let ctx = Context::with_receiver(receiver);
+            let api: Addr<A> = ctx.address();
+            let is_api_running = Box::new(move || api.connected());
+            let started = create_actors(is_api_running, recovery, self.replica, local, bound, tls);
+            ctx.run(create_api(started));
         };
         if is_current_thread {
             run();
@@ -327,12 +269,13 @@ fn open_store(config: &Config) -> Result<OpenedStore, StartError> {
 
 /// Creates the actors and the other components of the node. Called on the node's own thread.
 fn create_actors(
-    ctx: &mut Context<RaftActor>,
-    (start, replica, store, cursors): RecoveredNode<PeerSender>,
+    is_api_running: Box<dyn Fn() -> bool>,
+    (start, store, cursors): RecoveredNode<PeerSender>,
+    replica: Replica,
     local_node: LocalNode,
     bound: BoundListener,
     tls: Option<Tls>,
-) -> RaftActor {
+) -> StartedNode {
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
     shared.incoming_snapshots.space.start();
@@ -440,14 +383,14 @@ fn create_actors(
     };
     let components = Components {
         storage,
-        delivery: delivery.clone(),
+        delivery,
         listener,
         peer_senders,
         snapshot_sender: SnapshotSender::new(local_node.clone(), &limits),
     };
     let shell = Shell {
         node: address,
-        raft_actor: ctx.address(),
+        is_api_running,
         components: components.clone(),
         log_reader,
         snapshots: watched,
@@ -462,20 +405,11 @@ fn create_actors(
     };
     let now = Now::read();
     let group = start.into_group(shell, &shared, now);
-    RaftActor {
-        last_status: group.status(),
+    StartedNode {
+        status: group.status(),
         node: node_ctx.run(Node { group, timer: None }),
-        delivery,
-        queue: shared.queue,
-        read_limiter: ReadLimiter::new(config.propose_timeout),
-        unconfirmed: UnconfirmedCommands::new(config.propose_timeout),
         components,
-        published_state: shared.published_state,
-        metrics: shared.metrics,
-        propose_timeout: config.propose_timeout,
-        max_command_bytes: config.max_command_bytes,
-        tls_ca: config.tls_ca.clone(),
-        has_own_thread: !config.current_thread,
+        handles: shared,
         has_database,
     }
 }

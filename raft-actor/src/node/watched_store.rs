@@ -11,25 +11,14 @@ use raft_storage::{
     LogReader, LogStore, SnapshotInfo, SnapshotSink, SnapshotSource, Snapshots, StorageError,
 };
 
-use crate::group::damage::{DamagedPart, is_damage, is_unreadable};
+use crate::error::storage::{is_damage, is_unreadable};
+use crate::group::damage::CheckPosition;
+use crate::group::damage::DamagedPart;
 use crate::group::event_loop::event::Event;
 use crate::node::Node;
 
 /// How many chunks of the snapshot one step of the check reads.
 const CHUNKS_PER_STEP: u64 = 16;
-
-/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
-#[derive(Clone, Copy)]
-pub(crate) enum CheckPosition {
-    Snapshot { last: LogId, chunk: u64 },
-    Log(u64),
-}
-
-impl CheckPosition {
-    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
-        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
-    }
-}
 
 /// Reads the log and the snapshots of a store, and reports damage to the node.
 #[derive(Clone)]

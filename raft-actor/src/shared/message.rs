@@ -1,4 +1,4 @@
-//! The messages between the node and [`Delivery`](super::Delivery).
+//! The messages between the node and [`Delivery`](crate::delivery::Delivery).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,15 +6,20 @@ use actix::Message;
 use raft_core::{ClusterId, Commit, LogIndex, NodeId, SnapshotMeta, Term};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::FingerprintWriter;
 use crate::NodeFailure;
-use crate::delivery::compare::digests::Report;
-use crate::delivery::compare::set_aside::{SetAside, SetAsideError};
-use crate::delivery::reads::{ConfirmedReads, ReadJob};
-use crate::group::compare::{Notes, PinnedState};
-use crate::group::snapshots::NewLogStart;
+use crate::ledger::ApplyProgress;
 use crate::machine::disk::damage::Damage;
+use crate::machine::disk::space::SnapshotSpaceFn;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind};
+use crate::machine::stack::DropOnLargeStack;
+use crate::shared::notes::Notes;
 use crate::shared::proposal::{Proposal, Settled};
+use crate::shared::reads::{ConfirmedReads, ReadJob};
+use crate::{HealthWarning, SubscriberReport};
+use raft_core::LogId;
+use std::io;
+use std::path::PathBuf;
 
 /// A message that reports that a component of the node has failed.
 #[derive(Message)]
@@ -68,7 +73,7 @@ pub(crate) enum Apply {
 pub(crate) struct PeerDigest {
     pub(crate) from: NodeId,
     pub(crate) index: LogIndex,
-    pub(crate) report: Report,
+    pub(crate) report: DigestReport,
     pub(crate) announced: bool,
     /// Limits how many digests of this peer can wait in the mailbox.
     pub(crate) _permit: OwnedSemaphorePermit,
@@ -123,4 +128,67 @@ pub(crate) enum Returned {
     Superseded(Proposal),
     MayBeApplied(Proposal),
     WithOutcome(Proposal, Settled),
+}
+
+/// Asks `Delivery` for the warnings and for all subscribers.
+#[derive(Message)]
+#[rtype(result = "(Vec<HealthWarning>, Vec<SubscriberReport>)")]
+pub(crate) struct GetSubscribers;
+
+/// The state at a marker.
+pub(crate) struct PinnedState {
+    pub(crate) index: LogIndex,
+    pub(crate) log_time_ms: u64,
+    pub(crate) digest: u128,
+    /// The function that hashes the state. The wrapper holds `None` if the state machine has no fingerprints.
+    pub(crate) writer: Result<DropOnLargeStack<FingerprintWriter>, String>,
+}
+
+/// Asks the applier to check that it can restore a snapshot, and to save the state that the snapshot will replace.
+pub(crate) struct SetAside {
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) snapshot: LogId,
+    /// Whether the state is in a damaged database.
+    pub(crate) is_damaged: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetAsideError {
+    #[error("the snapshot must end after entry {0}")]
+    Outdated(LogIndex),
+    #[error(
+        "this node keeps its state, because it cannot restore the leader's snapshot: {0}. Check that both nodes run \
+         the same program"
+    )]
+    Restore(String),
+    /// Unlike a state in memory, a database usually fails for a reason that passes, such as a full disk.
+    #[error("this node keeps its database, because it cannot restore the leader's snapshot: {0}")]
+    RestoreDatabase(String),
+    #[error("this node cannot set its state aside: {0}")]
+    Write(#[from] io::Error),
+}
+
+/// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.
+pub(crate) struct NewLogStart {
+    pub(crate) first: LogIndex,
+    pub(crate) snapshot: LogId,
+}
+
+/// A node's digest at one entry.
+#[derive(Clone, Copy)]
+pub(crate) struct DigestReport {
+    pub(crate) digest: u128,
+    pub(crate) is_vote: bool,
+}
+
+/// What the node needs to know about the state with which the applier starts.
+pub(crate) struct RecoveredState {
+    pub(crate) progress: ApplyProgress,
+    /// The cluster id in the restored snapshot.
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) has_machine: bool,
+    pub(crate) has_fingerprints: bool,
+    /// If the state is in a database, the kind of the stored snapshot.
+    pub(crate) kind_on_disk: Option<SnapshotKind>,
+    pub(crate) snapshot_space: Option<SnapshotSpaceFn>,
 }

@@ -1,8 +1,12 @@
 //! What `group` and `delivery` share: the messages between them, and the values that these carry.
+//!
+//! The node and the applier can run on different threads, and neither imports the other. Start with [`message`].
 
 pub(crate) mod backlog;
 pub(crate) mod link;
 pub(crate) mod log_sizes;
 pub(crate) mod message;
+pub(crate) mod notes;
 pub(crate) mod proposal;
+pub(crate) mod reads;
 pub(crate) mod waiting;

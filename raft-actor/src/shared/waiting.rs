@@ -7,7 +7,7 @@ use std::time::Instant;
 use raft_core::{LogId, LogIndex, Term};
 use raft_net::lock;
 
-use crate::delivery::AppendedProposals;
+use crate::shared::message::AppendedProposals;
 use crate::shared::proposal::Proposal;
 
 /// The waiting proposals. The node shares them with the applier, so it can time them out even if the state machine is

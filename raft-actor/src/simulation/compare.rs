@@ -45,13 +45,13 @@ impl Node {
     /// The last entry of the snapshot that has made this node a copy.
     #[must_use]
     pub fn copied_at(&self) -> Option<LogIndex> {
-        self.group.comparer.note(raft_storage::notes::COPY)
+        self.group.notes.get(raft_storage::notes::COPY)
     }
 
     /// Whether the node has stored that the replicas differ, or is about to.
     #[must_use]
     pub fn has_noted_difference(&self) -> bool {
-        self.group.comparer.notes().differs_at.is_some()
+        self.group.notes.summary().differs_at.is_some()
     }
 
     /// The last entry that the state machine has applied.
@@ -67,6 +67,6 @@ impl Node {
 
     /// Looks at the state machine, even if the node answers no reads. Returns `None` unless it has the type `S`.
     pub fn inspect<S: 'static, R>(&self, look: impl FnOnce(&S) -> R) -> Option<R> {
-        self.applier.replica().machine().map(look)
+        self.applier.replica().read_state().machine().map(look)
     }
 }

@@ -34,10 +34,11 @@ use raft_net::{
 use raft_storage::{LogReader, MemoryDisk, Snapshots};
 use tokio::sync::oneshot::{self, Receiver};
 
-use crate::delivery::{Applier, ReadJob};
+use crate::delivery::Applier;
 use crate::group::Group;
 use crate::group::event_loop::event::Event;
 use crate::group::event_loop::start::RecoveredGroup;
+use crate::group::membership::leader_request::LeaderRequest;
 use crate::group::observer::PublishedState;
 use crate::group::proposals::queue::ProposalQueue;
 use crate::group::reads::ReadLimiter;
@@ -46,8 +47,8 @@ use crate::group::view::Lifecycle;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::snapshot_file::{self, SnapshotKind};
-use crate::message::change::LeaderRequest;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
+use crate::shared::reads::ReadJob;
 use crate::{
     BytesStateMachine, Cancel, Cancellation, ChangeMembership, Committed, Config, Health, Leave,
     MembershipChanged, MembershipError, NodeFailure, NodeStatus, OpenSession, Propose,
@@ -58,6 +59,7 @@ use crate::{
 pub use crate::machine::disk::hook::{DiskHook, DiskTransaction, MachineCall};
 pub use subscribers::{Received, SubscriberKind};
 
+use crate::delivery::recover_replica;
 use disk::SimDisk;
 use joining::Reach;
 use ports::{SharedQueues, SimApplierPorts, SimPorts};
@@ -243,8 +245,10 @@ impl Node {
         }
         let (machine, cluster) = (Box::new(machine), ClusterId(cluster));
         let read_limiter = ReadLimiter::new(config.propose_timeout);
-        let (start, replica, store, _) =
-            RecoveredGroup::recover(config, addresses, Some(machine), opened, cluster, now)?;
+        let mut replica = recover_replica(Some(machine), &opened, &config)?;
+        let state = replica.prepare_to_run(&opened)?;
+        let (start, store, _) =
+            RecoveredGroup::recover(config, addresses, &state, opened, cluster, now)?;
         let shared = start.create_handles(store.as_ref(), unapplied_bytes, now.instant);
         let (reader, snapshots) = (store.reader(), store.snapshots());
         let queues = SharedQueues::new(replica.progress());

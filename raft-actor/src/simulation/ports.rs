@@ -12,16 +12,19 @@ use raft_storage::ReadEntries;
 
 use super::subscribers::Subscribers;
 use super::{Bug, Output, TIME_SPENT, TimerEntry};
-use crate::delivery::compare::set_aside::{SavedState, SetAside};
+use crate::delivery::ApplierPorts;
+use crate::delivery::compare::set_aside::SavedState;
 use crate::delivery::subscription::SubscriptionLog;
-use crate::delivery::{ApplierPorts, FromDelivery};
 use crate::group::event_loop::event::Event;
 use crate::group::event_loop::ports::{
     AfterMetadataWrite, Ports, Task, ToDelivery, WakeReason, WriteResults,
 };
-use crate::group::view::{Link, Now, SendFailure, Urgency};
+use crate::group::view::Now;
 use crate::ledger::{ApplyProgress, Request};
 use crate::shared::backlog::Backlog;
+use crate::shared::link::{Link, SendFailure, Urgency};
+use crate::shared::message::FromDelivery;
+use crate::shared::message::SetAside;
 use crate::shared::proposal::OwnSessionReply;
 use crate::{NodeFailure, SessionId};
 

@@ -12,11 +12,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Event, Events, Position, RETRY_PAUSE, Raft};
+use super::{Event, Events, RETRY_PAUSE, Raft};
 use crate::api::unconfirmed::UnconfirmedCommands;
 use crate::group::proposals::queue::MAX_TIMEOUT;
 use crate::message::IdSource;
-use crate::shared::proposal::OnBusy;
+use crate::message::OnBusy;
+use crate::message::Position;
 use crate::{
     Committed, Delivered, Propose, ProposeError, RaftActor, SubscribeError, SubscriptionEnd,
 };

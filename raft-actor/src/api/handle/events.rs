@@ -20,27 +20,12 @@ use raft_core::LogIndex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Raft;
+use crate::message::Position;
 use crate::message::update::BatchIter;
 use crate::{
     Compacted, Delivered, DeliveredBatch, SnapshotReader, Subscribe, SubscribeError, Subscription,
     SubscriptionEnd, Update, UpdateBatch,
 };
-
-/// Where a subscription starts in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Position {
-    /// Starts at the first command of the cluster; see [`Subscribe::from_start`].
-    Start,
-    /// Starts at the given log index; see [`Subscribe::from_index`].
-    Index(LogIndex),
-    /// Starts at the next command that this node applies. Just after the node has started, this may be an old command;
-    /// see [`Subscribe::from_now`].
-    Now,
-    /// Starts where the last subscription with this name stopped on this node, or at the first command if the name is
-    /// new; see [`Subscribe::from_cursor`]. Do not use it for a state that is kept in memory: after a restart, the
-    /// cursor skips the commands that had built that state.
-    Cursor(String),
-}
 
 /// An event of a subscription, returned by [`Events::recv`].
 #[derive(Debug)]

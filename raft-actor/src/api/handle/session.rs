@@ -15,7 +15,7 @@ use super::{CommandError, RETRY_PAUSE, Raft};
 use crate::ledger::WINDOW;
 use crate::machine::codec;
 use crate::message::IdSource;
-use crate::shared::proposal::OnBusy;
+use crate::message::OnBusy;
 use crate::{
     Cancellation, Committed, ProposalId, Propose, ProposeError, SessionId, StateMachine,
     UnknownCause,

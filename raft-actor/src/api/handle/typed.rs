@@ -5,8 +5,9 @@ use std::marker::PhantomData;
 
 use raft_core::{LogIndex, Term};
 
-use super::{CommandError, Event, Events, Position, Raft};
+use super::{CommandError, Event, Events, Raft};
 use crate::machine::codec;
+use crate::message::Position;
 use crate::{
     CodecError, Delivered, Propose, ReadError, ReadValue, SnapshotReader, StateMachine,
     SubscribeError, SubscriptionEnd,

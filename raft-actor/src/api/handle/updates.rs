@@ -12,8 +12,9 @@ use futures_util::Stream;
 use raft_core::LogIndex;
 
 use super::events::BatchReceiver;
-use super::{Position, Raft, TypedRaft};
+use super::{Raft, TypedRaft};
 use crate::machine::disk::prefix;
+use crate::message::Position;
 use crate::{
     CatchUpError, CodecError, CommandOutcome, EntryContext, StateMachine, Subscribe,
     SubscribeError, Subscription, SubscriptionEnd, Update,

@@ -12,7 +12,7 @@ use crate::delivery::applier::{
     SLOW_TIME_SLICE,
 };
 use crate::delivery::replica::{Batch, Replica};
-use crate::group::damage::is_unreadable;
+use crate::error::storage::is_unreadable;
 use crate::ledger::{EntryOutcome, Lookup};
 use crate::machine::snapshot_file;
 use crate::machine::stack;
@@ -197,7 +197,7 @@ impl<P: ApplierPorts> Applier<P> {
             if has_callers {
                 settled.push((entry.id, settlement));
             }
-            self.is_at_marker = crate::group::compare::is_marker(entry);
+            self.is_at_marker = crate::ledger::empty::is_marker(entry);
             if self.is_at_marker || entry.id.index <= replica.notes.failed_batch {
                 break;
             }

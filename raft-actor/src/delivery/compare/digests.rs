@@ -20,6 +20,7 @@ use disagreement::DigestDisagreement;
 use raft_core::{LogIndex, NodeId};
 
 use crate::metrics::Registry;
+use crate::shared::message::DigestReport;
 use crate::{HealthWarning, NodeFailure};
 
 /// The number of recent entries for which this node keeps its own digest. If the leader asks for the digest of an older
@@ -28,13 +29,6 @@ const MAX_OWN_DIGESTS: usize = 65_536;
 /// The number of entries for which the digests of peers are kept.
 const MAX_COMPARED_ENTRIES: usize = 64;
 
-/// A node's digest at one entry.
-#[derive(Clone, Copy)]
-pub(crate) struct Report {
-    pub(crate) digest: u128,
-    pub(crate) is_vote: bool,
-}
-
 /// Compares this node's digests with those of its peers, to detect replicas that have diverged. See the [module](self).
 pub(crate) struct Digests {
     pub(crate) own_id: NodeId,
@@ -42,7 +36,7 @@ pub(crate) struct Digests {
     own_digests: VecDeque<u128>,
     last_index: LogIndex,
     /// The digests that each node has reported, by log index.
-    reported: BTreeMap<LogIndex, BTreeMap<NodeId, Report>>,
+    reported: BTreeMap<LogIndex, BTreeMap<NodeId, DigestReport>>,
     /// The indexes for which the leader has requested this node's digest, and which this node has not applied yet.
     unanswered: Vec<LogIndex>,
     /// The highest index for which this node has sent its digest. Digests go to all nodes, so each is sent only once.
@@ -98,7 +92,7 @@ impl Digests {
         &mut self,
         from: NodeId,
         index: LogIndex,
-        report: Report,
+        report: DigestReport,
         announced: bool,
     ) {
         let too_old = index.0 + MAX_OWN_DIGESTS as u64 <= self.last_index.0;
@@ -144,10 +138,10 @@ impl Digests {
 
     fn record_own(&mut self, index: LogIndex, digest: u128) {
         let is_vote = true;
-        self.record(self.own_id, index, Report { digest, is_vote });
+        self.record(self.own_id, index, DigestReport { digest, is_vote });
     }
 
-    fn record(&mut self, from: NodeId, index: LogIndex, report: Report) {
+    fn record(&mut self, from: NodeId, index: LogIndex, report: DigestReport) {
         self.reported.entry(index).or_default().insert(from, report);
         while self.reported.len() > MAX_COMPARED_ENTRIES {
             let ahead = self
@@ -208,7 +202,7 @@ impl Digests {
         now: Instant,
     ) -> Result<Option<(LogIndex, LogIndex)>, NodeFailure> {
         // Once all nodes agree on an entry, earlier entries no longer matter, because each digest covers them.
-        let agree = |reported: &BTreeMap<NodeId, Report>| {
+        let agree = |reported: &BTreeMap<NodeId, DigestReport>| {
             let mut digests = reported.values().map(|it| it.digest);
             let first = digests.next();
             let all_reported = voters.iter().all(|voter| reported.contains_key(voter));
@@ -267,7 +261,7 @@ enum Comparison {
 
 /// Compares the digests for one entry. With `counts_all`, digests that are no votes also count towards a majority.
 fn compare_digests(
-    reported: &BTreeMap<NodeId, Report>,
+    reported: &BTreeMap<NodeId, DigestReport>,
     own_id: NodeId,
     voters: &BTreeSet<NodeId>,
     counts_all: bool,
@@ -277,7 +271,7 @@ fn compare_digests(
     };
     let reports = voters.iter().filter_map(|voter| reported.get(voter));
     let count = |digest: u128| {
-        let counts = |it: &&Report| it.digest == digest && (it.is_vote || counts_all);
+        let counts = |it: &&DigestReport| it.digest == digest && (it.is_vote || counts_all);
         reports.clone().filter(counts).count()
     };
     let digests = reports.clone().map(|it| it.digest);
@@ -311,9 +305,9 @@ mod tests {
         majority: 9,
     });
 
-    fn vote(digest: u128) -> Report {
+    fn vote(digest: u128) -> DigestReport {
         let is_vote = true;
-        Report { digest, is_vote }
+        DigestReport { digest, is_vote }
     }
 
     fn node_digests(own: u64, through: u64, digest: impl Fn(u64) -> u128) -> Digests {
@@ -396,7 +390,7 @@ mod tests {
                 digests.record_peer_digest(
                     NodeId(id),
                     LogIndex(9),
-                    Report { digest, is_vote },
+                    DigestReport { digest, is_vote },
                     false,
                 );
             }

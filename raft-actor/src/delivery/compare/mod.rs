@@ -13,11 +13,12 @@ use raft_net::Frame;
 
 use crate::NodeFailure;
 use crate::delivery::applier::{Applier, ApplierPorts};
-use crate::delivery::compare::set_aside::{SavedState, SetAside, SetAsideError};
+use crate::delivery::compare::set_aside::SavedState;
 use crate::delivery::replica::Replica;
-use crate::group::compare::Notes;
 use crate::machine::disk::damage::Damage;
 use crate::shared::message::FromDelivery;
+use crate::shared::message::{SetAside, SetAsideError};
+use crate::shared::notes::Notes;
 
 /// The minimum interval at which the leader sends its digest (a hash of all applied entries) to its peers.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);

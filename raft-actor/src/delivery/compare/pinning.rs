@@ -6,9 +6,9 @@ use raft_core::LogId;
 use raft_storage::Snapshots;
 
 use crate::delivery::replica::{Replica, Stall};
-use crate::group::compare::PinnedState;
 use crate::machine::snapshot_file;
 use crate::machine::stack::{DropOnLargeStack, with_large_stack};
+use crate::shared::message::PinnedState;
 
 impl Replica {
     /// Pins the state for its fingerprint.

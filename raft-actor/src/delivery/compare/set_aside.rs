@@ -6,43 +6,19 @@
 
 use std::fs;
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use raft_core::{LogId, LogIndex};
+use raft_core::LogIndex;
 use raft_storage::{StateFolders, platform};
 
 const FOLDER: &str = "set-aside";
 const PARTIAL_NAME: &str = "unfinished";
-
-/// Asks the applier to check that it can restore a snapshot, and to save the state that the snapshot will replace.
-pub(crate) struct SetAside {
-    pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) snapshot: LogId,
-    /// Whether the state is in a damaged database.
-    pub(crate) is_damaged: bool,
-}
 
 /// The state to be saved.
 pub(crate) enum SavedState<'a> {
     Snapshot(&'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>),
     /// The files of the database, which is closed.
     Files,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum SetAsideError {
-    #[error("the snapshot must end after entry {0}")]
-    Outdated(LogIndex),
-    #[error(
-        "this node keeps its state, because it cannot restore the leader's snapshot: {0}. Check that both nodes run \
-         the same program"
-    )]
-    Restore(String),
-    /// Unlike a state in memory, a database usually fails for a reason that passes, such as a full disk.
-    #[error("this node keeps its database, because it cannot restore the leader's snapshot: {0}")]
-    RestoreDatabase(String),
-    #[error("this node cannot set its state aside: {0}")]
-    Write(#[from] io::Error),
 }
 
 /// Whether a state was set aside in this data folder.

@@ -1,5 +1,5 @@
-//! Applies the log before the node starts: from entry 1 if the snapshot or the database cannot provide the state, and
-//! up to the entry at which the replicas have differed.
+//! Recovers the replica before the node starts. This applies the log from entry 1 if the snapshot or the database cannot
+//! provide the state, and up to the entry at which the replicas have differed.
 //!
 //! Invariant: only entries that this node has applied before are applied, because only those are known to be committed.
 
@@ -9,8 +9,13 @@ use raft_storage::{LogReader, OpenedStore};
 use super::replay::MAX_READ_BYTES;
 use super::{RecoverError, Replica};
 use crate::ledger::Ledger;
+use crate::machine::Machine;
 use crate::machine::snapshot_file;
 use crate::machine::stack;
+use crate::shared::message::RecoveredState;
+use crate::shared::notes::Notes;
+use crate::{Config, NodeFailure, StartError};
+use raft_core::{Recovered, Term};
 
 pub(super) fn has_whole_log(store: &OpenedStore) -> bool {
     store.recovered.log_start.index == LogIndex::ZERO
@@ -26,6 +31,28 @@ pub(super) fn can_replace_damaged_snapshot(store: &OpenedStore, last: LogId) -> 
 }
 
 impl Replica {
+    /// Adopts the node's notes and applies what they require, just before the node starts.
+    pub(crate) fn prepare_to_run(
+        &mut self,
+        opened: &OpenedStore,
+    ) -> Result<RecoveredState, NodeFailure> {
+        (self.notes, self.last_at_start) = (Notes::of(&opened.cursors), opened.recovered.last);
+        let applied = self.apply_through_difference(opened.store.reader().as_ref());
+        applied.map_err(|message| NodeFailure::StateMachine {
+            index: self.last_applied().index,
+            message,
+        })?;
+        self.set_log_start(opened.recovered.log_start.index.next());
+        Ok(RecoveredState {
+            progress: self.progress(),
+            cluster: self.snapshot_cluster_id,
+            has_machine: self.has_machine(),
+            has_fingerprints: self.has_fingerprints(),
+            kind_on_disk: self.journal.as_ref().map(|journal| journal.kind_at_start),
+            snapshot_space: self.snapshot_space(),
+        })
+    }
+
     /// Applies the log through `last`. A database is cleared first; any other state machine must be in its initial state.
     pub(super) fn rebuild(&mut self, store: &OpenedStore, last: LogId) -> Result<(), RecoverError> {
         tracing::warn!(%last, "rebuilding the state from the log, which begins at entry 1");
@@ -107,4 +134,47 @@ impl Replica {
         }
         Ok(Ok(()))
     }
+}
+
+/// Recovers the replicated state from the snapshot or from the state machine's own storage. A node does this before it
+/// founds or joins a cluster, so that a node that cannot start replaces no member.
+///
+/// # Errors
+/// The state cannot be restored, or does not match the log.
+pub(crate) fn recover_replica(
+    machine: Option<Box<dyn Machine>>,
+    opened: &OpenedStore,
+    config: &Config,
+) -> Result<Replica, StartError> {
+    let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
+    let result = match replica.journal {
+        Some(_) => replica.recover_database(opened, config.data_folder()),
+        None => replica.recover(opened),
+    };
+    result.map_err(|error| match error {
+        RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
+        RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
+    })?;
+    let applied = replica.last_applied();
+    if term_at(recovered, applied.index) == Some(applied.term) {
+        return Ok(replica);
+    }
+    let log = match recovered.last {
+        LogId::ZERO => "the data folder has no log".to_owned(),
+        last => format!("the log, which ends at entry {last}, does not"),
+    };
+    Err(StartError::OwnDisk(format!(
+        "it includes entry {applied}, but {log}. Check that this is the right data folder, and that its volume is \
+         mounted. If so, delete the state machine's own database or files, and the node rebuilds them from the \
+         cluster's data. Keep a copy unless another node has that data"
+    )))
+}
+
+/// Returns the term of the entry at `index`, if the log contains that index.
+fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
+    if index > recovered.last.index || index < recovered.log_start.index {
+        return None;
+    }
+    let mut runs = std::iter::once(&recovered.log_start).chain(&recovered.terms);
+    runs.rfind(|run| run.index <= index).map(|run| run.term)
 }

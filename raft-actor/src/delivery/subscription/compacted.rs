@@ -8,7 +8,7 @@ use actix::MailboxError;
 use tokio::time::sleep;
 
 use super::{MAX_READ_ATTEMPTS, StopReason, Subscription};
-use crate::group::damage::READ_RETRY_DELAY;
+use crate::error::storage::READ_RETRY_DELAY;
 use crate::machine::snapshot_file::{self, SnapshotKind};
 use crate::message::Destination;
 use crate::{Compacted, SnapshotReader, SubscriptionEnd, UpdateBatch};

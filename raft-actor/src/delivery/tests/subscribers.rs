@@ -1,7 +1,7 @@
 //! Tests which events subscribers receive, from memory and after a compaction.
 
 use super::*;
-use crate::group::snapshots::NewLogStart;
+use crate::shared::message::NewLogStart;
 
 /// A subscriber actor that records the log indexes of the events that it receives.
 struct EventCollector(Arc<Mutex<Vec<u64>>>);

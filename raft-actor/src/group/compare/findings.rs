@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use raft_core::LogIndex;
 use raft_storage::notes::{COPY, MINORITY, OUTVOTED, REBUILD, TIE};
 
-use super::{ComparedMember, Comparison, Verdict};
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::serving::successor::Reason;
+use crate::message::compare::{ComparedMember, Comparison, Verdict};
 use crate::{HealthWarning, HistoryKind};
 
 /// The minimum time between two transfers of the leadership. An older release returns the leadership at once to a node
@@ -43,8 +43,21 @@ impl Findings {
 }
 
 impl<P: Ports> Group<P> {
+    /// Publishes the notes with which this node has started.
+    pub(crate) fn adopt_notes(&mut self) {
+        let (notes, serving) = (self.notes.summary(), &self.view.serving);
+        // A start treats the entries up to a difference as committed, but a repair may have shortened the log.
+        if notes.differs_at > Some(serving.last_at_start) {
+            self.set_note(TIE, Some(serving.progress.index));
+        } else if notes.outvoted_at.is_some() {
+            // An older release notes no difference when it is outvoted.
+            self.note_difference(serving.progress.index);
+        }
+        self.publish_notes();
+    }
+
     pub(crate) fn comparison_warning(&self) -> Option<HealthWarning> {
-        let notes = self.comparer.notes();
+        let notes = self.notes.summary();
         let outvoted = notes.outvoted_at.map(|index| HealthWarning::Outvoted {
             index,
             is_rebuilding: notes.is_rebuilding && self.comparer.rebuild.is_active(),
@@ -140,7 +153,7 @@ impl<P: Ports> Group<P> {
 
     /// Notes a difference at `index`, which this node must have applied.
     pub(crate) fn note_difference(&mut self, index: LogIndex) {
-        let before = self.comparer.note(TIE);
+        let before = self.notes.get(TIE);
         if before.is_none() {
             self.comparer.findings.differs_since = self.view.now.instant;
         }
@@ -149,7 +162,7 @@ impl<P: Ports> Group<P> {
 
     /// Forgets the difference, unless this node is outvoted: a restart must still bring back the state that differed.
     pub(super) fn clear_difference(&mut self) {
-        if self.comparer.note(OUTVOTED).is_none() {
+        if self.notes.get(OUTVOTED).is_none() {
             self.set_note(MINORITY, None);
             self.set_note(TIE, None);
         }
@@ -166,7 +179,7 @@ impl<P: Ports> Group<P> {
 
     /// Takes this node out of service, because its state differs at `index`, which it must have applied.
     pub(crate) fn become_outvoted(&mut self, index: LogIndex, why: &str) {
-        if self.incoming_snapshots.has_machine && self.comparer.note(OUTVOTED).is_none() {
+        if self.incoming_snapshots.has_machine && self.notes.get(OUTVOTED).is_none() {
             tracing::error!(%index, "this node no longer serves, because {why}");
             self.record(HistoryKind::Outvoted, self.view.id, why, None);
             // An older release does not delete this note when it finishes a rebuild.
@@ -178,7 +191,7 @@ impl<P: Ports> Group<P> {
 
     /// Lets an outvoted node serve again, unless an operator has decided in the meantime that its state is wrong.
     pub(crate) fn on_responses_agree(&mut self, index: LogIndex) {
-        let notes = self.comparer.notes();
+        let notes = self.notes.summary();
         if notes.outvoted_at.is_some_and(|at| at <= index) && !notes.is_rebuilding {
             tracing::warn!(%index, "this node serves again, because a majority has the same responses");
             self.set_note(OUTVOTED, None);

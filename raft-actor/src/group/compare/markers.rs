@@ -4,16 +4,13 @@
 
 use std::time::Duration;
 
-use raft_core::{Entry, EntryKind, LogId, LogIndex, NodeId};
+use raft_core::{LogId, LogIndex, NodeId};
 
 use super::{ReplicaStatus, STATUS_INTERVAL};
-use crate::SessionId;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
-use crate::ledger::Request;
+use crate::ledger::empty::MARKER_SESSION;
 
-/// A marker is an entry that closes this session. The session never exists, so a marker has no effect in any release.
-const MARKER_SESSION: SessionId = SessionId(u64::MAX);
 /// How long a comparison waits for a member that is behind and cannot serve.
 const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
 /// How long a comparison waits for a fingerprint. Without a limit, a fingerprint that never finishes would prevent all
@@ -21,16 +18,6 @@ const MAX_WAIT_FOR_MARKER: Duration = Duration::from_secs(10);
 const MAX_WAIT_FOR_FINGERPRINT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The shortest pause before a difference is checked again.
 const MIN_RECHECK_PAUSE: Duration = Duration::from_secs(5);
-
-#[inline]
-pub(crate) fn is_marker(entry: &Entry) -> bool {
-    entry.data.ends_with(&MARKER_SESSION.0.to_be_bytes())
-        && entry.kind == EntryKind::Command
-        && matches!(
-            Request::decode_borrowed(&entry.data),
-            Ok((_, Request::Close { .. }))
-        )
-}
 
 impl<P: Ports> Group<P> {
     /// Whether a running member has yet to deliver its result for the newest marker.
@@ -54,7 +41,7 @@ impl<P: Ports> Group<P> {
     /// Returns the index after which this node needs a comparison.
     pub(super) fn wanted_marker(&self) -> Option<LogIndex> {
         let (comparer, marker) = (&self.comparer, self.comparer.marker.0);
-        let (notes, view) = (comparer.notes(), &self.view);
+        let (notes, view) = (self.notes.summary(), &self.view);
         let differs = notes.differs_at.is_some();
         // The verdict probably changes if a member has missed the last comparison, or has begun a rebuild since.
         let has_changed =

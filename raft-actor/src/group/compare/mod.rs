@@ -20,26 +20,22 @@ mod status;
 mod tests;
 mod verdict;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raft_core::{LogId, LogIndex};
-use raft_storage::notes::{COPY, FAILED_BATCH};
+use raft_storage::notes::COPY;
 
-pub(crate) use self::markers::is_marker;
 pub(crate) use self::request::CompareReply;
-pub use self::request::{Compare, CompareError};
 pub(crate) use self::status::ReplicaStatus;
-pub use self::verdict::{ComparedMember, Comparison, Verdict};
+use crate::PartHash;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
-pub(crate) use crate::group::notes::Notes;
 use crate::group::report::summary::clean_text;
 use crate::machine::fingerprint::Parts;
-use crate::machine::stack::DropOnLargeStack;
+use crate::message::compare::Comparison;
 use crate::metrics::{Gauge, Registry};
-use crate::{FingerprintWriter, PartHash};
+use crate::shared::message::PinnedState;
 
 /// The name of the fingerprint's part that holds the ledger's digest.
 const RESPONSES: &str = "(responses)";
@@ -48,18 +44,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// every node sees all results of one comparison before the next comparison replaces them.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state at a marker.
-pub(crate) struct PinnedState {
-    pub(crate) index: LogIndex,
-    pub(crate) log_time_ms: u64,
-    pub(crate) digest: u128,
-    /// The function that hashes the state. The wrapper holds `None` if the state machine has no fingerprints.
-    pub(crate) writer: Result<DropOnLargeStack<FingerprintWriter>, String>,
-}
-
 /// A node's part in comparisons. See the [module documentation](self).
 pub(crate) struct Comparer {
-    pub(super) notes: BTreeMap<String, LogIndex>,
     has_fingerprints: bool,
     /// The markers up to this index are from before this node's current state.
     ignored_through: LogIndex,
@@ -89,7 +75,6 @@ pub(crate) struct Comparer {
 impl Comparer {
     pub(crate) fn new<L>(
         view: &crate::group::view::GroupView<L>,
-        notes: BTreeMap<String, LogIndex>,
         has_fingerprints: bool,
         metrics: &Registry,
     ) -> Self {
@@ -100,7 +85,6 @@ impl Comparer {
         let agreement_gauge = metrics.gauge("raft_last_agreement_timestamp_seconds", &[]);
         agreement_gauge.set(if is_scheduled { 0.0 } else { -1.0 });
         Self {
-            notes,
             has_fingerprints,
             ignored_through: LogIndex::ZERO,
             own: ReplicaStatus::default(),
@@ -143,7 +127,7 @@ impl<P: Ports> Group<P> {
         }
         comparer.record_marker(index, self.view.now.instant);
         comparer.has_fingerprints = !pinned.writer.as_ref().is_ok_and(|it| it.0.is_none());
-        comparer.own.is_copy = comparer.note(COPY).is_some();
+        comparer.own.is_copy = self.notes.get(COPY).is_some();
         comparer.own.version = comparer
             .has_fingerprints
             .then_some(self.ports.applied().supported.machine);
@@ -189,13 +173,6 @@ impl<P: Ports> Group<P> {
             return;
         }
         self.comparer.updated_at = now;
-        if self
-            .comparer
-            .note(FAILED_BATCH)
-            .is_some_and(|last| last <= self.ports.applied().index)
-        {
-            self.set_note(FAILED_BATCH, None);
-        }
         self.update_own_status();
         if self.is_comparing() {
             self.comparer.busy_at = Some(now);

@@ -18,12 +18,12 @@ use raft_core::{Input, InstallSnapshot, LogId, LogIndex, NodeId, SnapshotMeta};
 use raft_net::SnapshotArrived;
 use raft_storage::notes::{COPY, OUTVOTED, REBUILD, TIE};
 
-use crate::delivery::Apply;
-use crate::delivery::compare::set_aside::{SetAside, SetAsideError};
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, ToDelivery};
 use crate::group::view::Lifecycle;
 use crate::message::reply::Reply;
+use crate::shared::message::Apply;
+use crate::shared::message::{SetAside, SetAsideError};
 
 /// How long a leader waits before it sends a snapshot again.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -67,12 +67,12 @@ impl Rebuild {
 impl<P: Ports> Group<P> {
     /// Whether this node's state may be the only one of its kind, so that a snapshot must not simply replace it.
     pub(crate) fn is_state_disputed(&self) -> bool {
-        self.comparer.note(TIE).is_some() || self.view.serving.is_outvoted
+        self.notes.get(TIE).is_some() || self.view.serving.is_outvoted
     }
 
     /// Returns why this node accepts no snapshot now, if that is because its state is disputed.
     pub(crate) fn snapshot_refusal(&self) -> Option<&'static str> {
-        let (notes, rebuild) = (self.comparer.notes(), &self.comparer.rebuild);
+        let (notes, rebuild) = (self.notes.summary(), &self.comparer.rebuild);
         if notes.outvoted_at.is_some() && !notes.is_rebuilding {
             Some(
                 "the receiving node is outvoted, and keeps its state until an operator runs `raftctl compare --trust`",
@@ -93,9 +93,9 @@ impl<P: Ports> Group<P> {
 
     /// Whether this node has accepted the snapshot for its rebuild.
     pub(super) fn has_rebuild_snapshot(&self) -> bool {
-        let copied_at = self.comparer.note(COPY);
-        self.comparer.notes().is_rebuilding
-            && copied_at > self.comparer.note(REBUILD)
+        let copied_at = self.notes.get(COPY);
+        self.notes.summary().is_rebuilding
+            && copied_at > self.notes.get(REBUILD)
             && copied_at.is_some_and(|index| !self.snapshots.is_older_than(index))
     }
 
@@ -103,9 +103,9 @@ impl<P: Ports> Group<P> {
     /// already committed the snapshot's entries.
     pub(crate) fn wanted_snapshot(&self) -> Option<LogIndex> {
         let is_wanted = self.view.serving.is_outvoted
-            && self.comparer.notes().is_rebuilding
+            && self.notes.summary().is_rebuilding
             && !self.has_rebuild_snapshot();
-        let decided = self.comparer.note(REBUILD).filter(|_| is_wanted)?;
+        let decided = self.notes.get(REBUILD).filter(|_| is_wanted)?;
         Some(decided.max(self.comparer.rebuild.applied))
     }
 
@@ -120,7 +120,7 @@ impl<P: Ports> Group<P> {
     }
 
     pub(crate) fn on_state_set_aside(&mut self, result: Result<(), SetAsideError>) {
-        let is_rebuilding = self.comparer.notes().is_rebuilding;
+        let is_rebuilding = self.notes.summary().is_rebuilding;
         let rebuild = &mut self.comparer.rebuild;
         let Stage::Preparing(arrived, reply) = std::mem::take(&mut rebuild.stage) else {
             return;
@@ -173,7 +173,7 @@ impl<P: Ports> Group<P> {
         let comparer = &mut self.comparer;
         (comparer.own.marker, comparer.own.parts) = Default::default();
         (comparer.ignored_through, comparer.hashing) = (last, None);
-        if comparer.notes().is_rebuilding {
+        if self.notes.summary().is_rebuilding {
             // A node that is far behind also accepts a snapshot from before the decision.
             self.set_note(REBUILD, Some(last.prev()));
         }
@@ -191,7 +191,7 @@ impl<P: Ports> Group<P> {
             self.comparer.rebuild.stage = Stage::Idle;
         }
         let applied = self.ports.applied().index;
-        if self.has_rebuild_snapshot() && self.comparer.note(COPY) <= Some(applied) {
+        if self.has_rebuild_snapshot() && self.notes.get(COPY) <= Some(applied) {
             tracing::warn!("this node has rebuilt its state from the leader's snapshot");
             self.end_outvoting();
         }
@@ -215,7 +215,7 @@ impl<P: Ports> Group<P> {
 
     /// Sends a snapshot to each peer that has asked this leader for one after an operator's decision.
     pub(super) fn serve_rebuilds(&mut self) {
-        let (is_in_doubt, now) = (self.comparer.note(TIE).is_some(), self.view.now.instant);
+        let (is_in_doubt, now) = (self.notes.get(TIE).is_some(), self.view.now.instant);
         if !self.view.leads() || !self.view.can_serve(self.view.id) || is_in_doubt {
             return;
         }

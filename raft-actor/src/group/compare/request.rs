@@ -8,56 +8,16 @@ use std::time::{Duration, Instant};
 use raft_core::{LogIndex, NodeId, Raft};
 use raft_storage::notes::{COPY, OUTVOTED, REBUILD};
 
-use super::Comparison;
 use super::status::Decision;
+use crate::Comparison;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
+use crate::message::compare::{Compare, CompareError};
 use crate::message::reply::Reply;
 
 /// For how long a node repeats a decision to its peers.
 const DECISION_TIME: Duration = Duration::from_secs(5);
 const MAX_CALLERS: usize = 64;
-
-/// Compares the replicas now; see [`Raft::compare`](crate::Raft::compare). Create it with `default`.
-#[derive(Clone, Copy, Debug, Default, actix::Message)]
-#[rtype(result = "Result<Comparison, CompareError>")]
-#[non_exhaustive]
-pub struct Compare {
-    trusted: Option<NodeId>,
-}
-
-impl Compare {
-    /// Also makes all members that differ from `node` rebuild their states; see [`Raft::trust`](crate::Raft::trust).
-    #[must_use]
-    pub fn trusting(node: NodeId) -> Self {
-        Self {
-            trusted: Some(node),
-        }
-    }
-}
-
-/// Why the replicas were not compared.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum CompareError {
-    /// The node is a plain log.
-    #[error("this node has no state machine, so there is nothing to compare")]
-    NoStateMachine,
-    /// No comparison began within the [timeout](crate::Config::propose_timeout).
-    #[error(
-        "no comparison has begun: there is no leader that can serve, or its release is too old. Check `raftctl status`"
-    )]
-    NoLeader,
-    /// The node that was to be trusted is not a running voter, or was not compared. The text is the reason.
-    #[error("cannot trust node {0}, because {1}")]
-    CannotTrust(NodeId, String),
-    /// 64 callers already wait for a comparison.
-    #[error("too many callers wait for a comparison: try again later")]
-    Busy,
-    /// The node was shut down, or has failed.
-    #[error("the node has ended")]
-    NodeEnded,
-}
 
 pub(crate) type CompareReply = Reply<Result<Comparison, CompareError>>;
 
@@ -254,7 +214,7 @@ impl<P: Ports> Group<P> {
             trusted,
             ref wrong,
         } = *decision;
-        let is_replaced = self.comparer.note(COPY) > Some(index) || self.has_rebuild_snapshot();
+        let is_replaced = self.notes.get(COPY) > Some(index) || self.has_rebuild_snapshot();
         let requests = &mut self.comparer.requests;
         if index <= requests.decided_at || is_replaced {
             return;
@@ -266,7 +226,7 @@ impl<P: Ports> Group<P> {
             let why = format!("an operator has decided that node {trusted} is right");
             self.become_outvoted(index.min(applied), &why);
             self.comparer.rebuild.retry_now();
-            self.set_note(REBUILD, self.comparer.note(OUTVOTED).max(Some(index)));
+            self.set_note(REBUILD, self.notes.get(OUTVOTED).max(Some(index)));
         } else if trusted == self.view.id || self.has_same_fingerprint(trusted, index) {
             tracing::warn!(%index, "an operator has decided that this node's state is right");
             self.end_outvoting();

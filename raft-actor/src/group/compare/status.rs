@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::STATUS_INTERVAL;
 use crate::CodecError;
-use crate::delivery::compare::digests::Report;
 use crate::group::Group;
 use crate::group::event_loop::manage::{COMPARISON_TAG, DIGEST_WITHOUT_VOTE_TAG};
 use crate::group::event_loop::ports::Ports;
 use crate::machine::fingerprint::Parts;
+use crate::shared::message::DigestReport;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
@@ -73,7 +73,7 @@ impl ReplicaStatus {
 impl<P: Ports> Group<P> {
     pub(crate) fn update_own_status(&mut self) {
         let is_damaged = self.is_database_damaged();
-        let (notes, own) = (self.comparer.notes(), &mut self.comparer.own);
+        let (notes, own) = (self.notes.summary(), &mut self.comparer.own);
         own.is_halted = self.ports.applied().is_halted;
         own.is_outvoted = notes.outvoted_at.is_some() || own.is_halted;
         (own.is_rebuilding, own.is_in_minority) = (notes.is_rebuilding, notes.is_in_minority);
@@ -189,7 +189,7 @@ impl<P: Ports> Group<P> {
     pub(crate) fn receive_digest_without_vote(&mut self, from: NodeId, data: &[u8]) {
         if let Some((index, digest, announced)) = decode(DIGEST_WITHOUT_VOTE_TAG, data) {
             let is_vote = false;
-            self.forward_digest(from, index, Report { digest, is_vote }, announced);
+            self.forward_digest(from, index, DigestReport { digest, is_vote }, announced);
         }
     }
 }

@@ -8,11 +8,14 @@ use tokio::sync::oneshot;
 
 use super::status::Decision;
 use super::*;
-use crate::delivery::compare::set_aside::SetAsideError;
 use crate::group::serving::StatusReport;
 use crate::group::view::tests::cluster_views;
+use crate::ledger::empty::is_marker;
 use crate::message::reply::Reply;
+use crate::shared::message::SetAsideError;
+use crate::shared::notes::Notes;
 use crate::simulation::Node;
+use crate::{Compare, CompareError};
 use crate::{HealthWarning, LogId};
 
 const OLD_RELEASE: u64 = Abilities::PROGRESS_REPORTS | Abilities::COMPARISONS;
@@ -61,7 +64,7 @@ fn report(node: &mut Node, ids: [NodeId; 3], index: LogIndex, states: [u128; 3])
 fn differs_after(node: &mut Node, ids: [NodeId; 3], index: LogIndex, states: [u128; 3]) -> bool {
     report(node, ids, index, states);
     node.group().conclude_comparison();
-    node.group().comparer.notes().differs_at.is_some()
+    node.group().notes.summary().differs_at.is_some()
 }
 
 fn follow(node: &mut Node, index: LogIndex, trusted: NodeId, wrong: &[NodeId]) -> Notes {
@@ -71,7 +74,7 @@ fn follow(node: &mut Node, index: LogIndex, trusted: NodeId, wrong: &[NodeId]) -
         trusted,
         wrong,
     });
-    node.group().comparer.notes()
+    node.group().notes.summary()
 }
 
 /// Asks to trust a node, and lets `meanwhile` happen. Returns the nodes that are declared wrong, if there is a decision.
@@ -125,7 +128,7 @@ async fn a_verdict_does_not_count_without_this_node_or_against_a_decision() {
     follow(&mut node, MARKER, ids[0], &[ids[2]]);
     assert!(!differs_after(&mut node, ids, MARKER, [1, 1, 2]));
     node.group().on_responses_tied(LogIndex::ZERO, MARKER);
-    assert_eq!(node.group().comparer.notes().differs_at, None);
+    assert_eq!(node.group().notes.summary().differs_at, None);
     assert!(differs_after(&mut node, ids, MARKER.next(), [1, 1, 2]));
 }
 
@@ -134,7 +137,7 @@ async fn only_an_agreement_from_the_difference_on_and_without_a_decision_ends_th
     let (mut node, ids) = leader();
     let is_outvoted_after = |node: &mut Node, index| {
         node.group().on_responses_agree(index);
-        node.group().comparer.notes().outvoted_at.is_some()
+        node.group().notes.summary().outvoted_at.is_some()
     };
     node.group().become_outvoted(MARKER, "");
     assert!(is_outvoted_after(&mut node, MARKER.prev()));
@@ -171,7 +174,7 @@ async fn notes_that_an_older_release_or_a_repair_has_left_cause_no_rebuild() {
     for (last, differs_at) in [(MARKER, MARKER), (MARKER.prev(), LogIndex::ZERO)] {
         group.view.serving.last_at_start = last;
         group.adopt_notes();
-        assert_eq!(group.comparer.note(TIE), Some(differs_at));
+        assert_eq!(group.notes.get(TIE), Some(differs_at));
     }
 }
 
@@ -344,7 +347,7 @@ async fn a_snapshot_is_kept_during_its_trial_and_a_failed_trial_causes_a_pause()
 
     group.on_state_set_aside(Err(SetAsideError::RestoreDatabase("disk full".into())));
     assert_eq!(answer.try_recv(), Ok(false));
-    assert!(group.comparer.notes().is_rebuilding && group.snapshot_refusal().is_some());
+    assert!(group.notes.summary().is_rebuilding && group.snapshot_refusal().is_some());
     time_out(&mut node);
     assert_eq!(node.group().snapshot_refusal(), None);
 }

@@ -4,63 +4,15 @@
 //! - Copies, learners and members without a fingerprint have no vote in a comparison.
 //! - A majority needs at least two votes, so one edited database never puts another node in the minority.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raft_core::membership::Configuration;
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId};
 
 use super::status::ReplicaStatus;
-use crate::PartHash;
 use crate::machine::fingerprint::Parts;
-
-/// The result of comparing the replicas at one log entry; see [`Raft::compare`](crate::Raft::compare).
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Comparison {
-    /// The index of the entry after which the states were compared.
-    pub index: LogIndex,
-    /// Whether the replicas differ, and whether a majority agrees.
-    pub verdict: Verdict,
-    /// `false` if the state machine has no [fingerprint](crate::StateMachine::fingerprint), so that only its responses
-    /// were compared.
-    pub covers_state: bool,
-    /// All members, in the order of their ids.
-    pub members: Vec<ComparedMember>,
-}
-
-/// What a [`Comparison`] has found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Verdict {
-    /// All voters were compared, and no member differs.
-    Equal,
-    /// No difference was found, but not all voters were compared.
-    Incomplete,
-    /// A majority of the voters agrees, and other members differ from it. The majority can be wrong, so all nodes keep
-    /// serving until you [trust](crate::Raft::trust) one.
-    MinorityDiffers,
-    /// The replicas differ, and no majority agrees. All nodes keep serving until you [trust](crate::Raft::trust) one.
-    Tie,
-}
-
-/// One member in a [`Comparison`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ComparedMember {
-    /// The id of the member.
-    pub id: NodeId,
-    /// Why the member was not compared, or `None` if it was.
-    pub missing: Option<String>,
-    /// Whether the member's state came from another node's snapshot, and no comparison has confirmed it since. A copy
-    /// does not count towards the majority of a comparison.
-    pub is_copy: bool,
-    /// Whether the member's state differs from the state of a majority of the voters.
-    pub is_in_minority: bool,
-    /// The member's hash of each part of the state in which any members differ. The part `(responses)` covers all
-    /// responses so far.
-    pub parts: BTreeMap<String, PartHash>,
-}
+use crate::message::compare::{ComparedMember, Comparison, Verdict};
 
 impl Comparison {
     /// Compares what the members have reported for the marker at `index`.
@@ -170,7 +122,10 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::PartHash;
 
     /// Each word is the state of one member. `*` marks a copy, `~` a learner, `+` a newer version, and `-` no answer.
     fn compare(states: &str) -> (Verdict, Vec<u64>) {

@@ -1,7 +1,7 @@
 //! Repairs a damaged log or snapshot while the node runs.
 //!
 //! The state in memory or in the database is intact, so the node can replace a damaged snapshot with a new snapshot. A
-//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is [found](watch)
+//! new snapshot also makes damaged entries unnecessary, and the log is compacted beyond them. Damage is found
 //! by ordinary reads and by a slow background check.
 //!
 //! A follower may need the damaged bytes, and the next commit may depend on that follower. So the node must be able to
@@ -24,18 +24,17 @@ mod database;
 use std::time::{Duration, Instant};
 
 use raft_core::quorum::majority;
-use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId, Term};
+use raft_core::{Input, LogId, LogIndex, ReadFailure, RequestId};
 use raft_storage::{ReadEntries, StorageError};
 
 use crate::HealthWarning;
+use crate::error::storage::READ_RETRY_DELAY;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::serving::successor::Reason;
-use crate::group::snapshots::NewLogStart;
-use crate::node::watched_store::CheckPosition;
+use crate::machine::snapshot_file::substitute_id;
+use crate::shared::message::NewLogStart;
 
-/// The pause before an unreadable entry is read again.
-pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The minimum time between two transfers of the leadership. The other nodes may be damaged too.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time without a new snapshot, the node no longer claims that it is healing.
@@ -44,31 +43,6 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 const FOLLOWER_WAIT_TIME: Duration = Duration::from_secs(2);
 /// Before each pass, the background check pauses for the time that reading this many bytes would take.
 const REST_BYTES: u64 = 32 << 20;
-
-/// Whether a read has failed because of the disk or the system, and not because of what was requested.
-pub(crate) fn is_unreadable(error: &StorageError) -> bool {
-    use StorageError::{Damaged, Database, Io};
-    matches!(error, Damaged { .. } | Io { .. } | Database { .. })
-}
-
-/// Like [`is_unreadable`], but excludes a temporary lack of memory or file descriptors. The function compares texts,
-/// because RocksDB's errors have only a text.
-pub(crate) fn is_damage(error: &StorageError) -> bool {
-    let shortages = [
-        "Too many open files",
-        "No file descriptors",
-        "Cannot allocate memory",
-    ];
-    is_unreadable(error)
-        && !shortages
-            .iter()
-            .any(|text| error.to_string().contains(text))
-}
-
-/// Returns the id under which the substitute for the snapshot at `index` is stored. No entry has the term 0.
-pub(crate) fn substitute_id(index: LogIndex) -> LogId {
-    LogId::new(Term(0), index)
-}
 
 /// Where damage was found.
 pub(crate) enum DamagedPart {
@@ -320,5 +294,18 @@ impl<P: Ports> Group<P> {
                 tracing::info!("the log is readable again");
             }
         }
+    }
+}
+
+/// Where a pass of the background check continues. It reads the snapshot first, and then the log.
+#[derive(Clone, Copy)]
+pub(crate) enum CheckPosition {
+    Snapshot { last: LogId, chunk: u64 },
+    Log(u64),
+}
+
+impl CheckPosition {
+    pub(crate) fn start(snapshot: Option<LogId>) -> Self {
+        snapshot.map_or(Self::Log(0), |last| Self::Snapshot { last, chunk: 0 })
     }
 }

@@ -16,15 +16,17 @@ use raft_net::Frame;
 use raft_storage::ReadEntries;
 
 use crate::NodeFailure;
-use crate::delivery::compare::digests::Report;
-use crate::delivery::{Apply, PeerDigest};
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery, WakeReason};
 use crate::group::upgrade::has_version_switch;
 use crate::group::view::Lifecycle;
-use crate::group::view::Urgency;
 use crate::group::view::log_clock::LogTime;
+use crate::ledger::{Request, SessionId};
+use crate::shared::link::Urgency;
+use crate::shared::message::DigestReport;
+use crate::shared::message::{Apply, PeerDigest};
 use crate::shared::proposal::Proposed;
+use raft_core::LogId;
 
 impl<P: Ports> Group<P> {
     /// Passes an input to the protocol, and carries out the effects. Returns the protocol's answer if the input is a
@@ -140,6 +142,18 @@ impl<P: Ports> Group<P> {
         proposed
     }
 
+    /// Appends the [empty entry](crate::ledger::empty) that closes `session`.
+    pub(crate) fn write_empty_entry(&mut self, session: SessionId) -> Option<LogId> {
+        let (request, mut data): (Request, _) = (Request::Close { session }, Vec::new());
+        request.encode_into(self.log_time_ms(), &mut data);
+        match self.step(Input::Propose(vec![data.into()]))? {
+            Proposed::Appended {
+                first_index, term, ..
+            } => Some(LogId::new(term, first_index)),
+            _ => None,
+        }
+    }
+
     /// Handles a frame from a peer.
     pub(crate) fn handle_frame(&mut self, from: NodeId, frame: Frame) {
         match frame {
@@ -162,7 +176,7 @@ impl<P: Ports> Group<P> {
                 announced,
             } => {
                 let is_vote = !self.has_damaged_database(from);
-                self.forward_digest(from, index, Report { digest, is_vote }, announced);
+                self.forward_digest(from, index, DigestReport { digest, is_vote }, announced);
             }
             Frame::Manage { request, data } => self.handle_manage(from, request, &data),
             Frame::Managed { request, data } => self.handle_managed(from, request, &data),
@@ -176,7 +190,7 @@ impl<P: Ports> Group<P> {
         &mut self,
         from: NodeId,
         index: LogIndex,
-        report: Report,
+        report: DigestReport,
         announced: bool,
     ) {
         if (!announced || self.view.leader() == Some(from))

@@ -9,7 +9,7 @@ use raft_net::{
 };
 use raft_storage::{ReadEntries, StorageError};
 
-use crate::delivery::FromDelivery;
+use crate::group::damage::CheckPosition;
 use crate::group::damage::DamagedPart;
 use crate::group::event_loop::ports::AfterMetadataWrite;
 use crate::group::membership::joining::{InquiryAnswer, Invitation, JoinRequest, Reachability};
@@ -19,7 +19,7 @@ use crate::group::report::exchange::ReportCaller;
 use crate::machine::disk::damage::StateError;
 use crate::machine::snapshot_file::WrittenSnapshot;
 use crate::message::reply::Reply;
-use crate::node::watched_store::CheckPosition;
+use crate::shared::message::FromDelivery;
 use crate::{
     GetReport, Invite, Leave, MembershipError, NodeFailure, NodeResources, ProposeError, SessionId,
     SnapshotError,

@@ -1,9 +1,10 @@
 //! The event loop of a [`Group`](super::Group): the path that every event takes.
 //!
 //! Read `event` and `ports` first: they describe what can happen to a group, and what it can do. `turn` has the steps
-//! around every event, and `effects` carries out the protocol's effects.
+//! around every event, `dispatch` calls the features, and `effects` carries out the protocol's effects.
 
 pub(crate) mod clock;
+pub(crate) mod dispatch;
 pub(crate) mod effects;
 pub(crate) mod event;
 pub(crate) mod lifecycle;

@@ -18,12 +18,12 @@ use raft_core::{
 use raft_net::{Abilities, Claim, Frame, LocalNode, PeerCertificate};
 use raft_storage::{MetadataUpdate, ReadEntries, StorageError};
 
-pub(crate) use crate::delivery::ToDelivery;
+use crate::group::damage::CheckPosition;
 use crate::group::membership::joining::{Invitation, JoinRequest};
-use crate::group::view::{Link, SendFailure, Urgency};
 use crate::ledger::ApplyProgress;
 use crate::machine::snapshot_file::CapturedState;
-use crate::node::watched_store::CheckPosition;
+use crate::shared::link::{Link, SendFailure, Urgency};
+pub(crate) use crate::shared::message::ToDelivery;
 use crate::shared::proposal::OwnSessionReply;
 
 /// The interface between a group and the outside world. See the [module documentation](self).

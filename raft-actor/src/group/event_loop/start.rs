@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raft_core::membership::Configuration;
-use raft_core::{ClusterId, LogId, LogIndex, NodeId, Raft, Recovered, Term};
+use raft_core::{ClusterId, LogId, LogIndex, NodeId, Raft};
 use raft_net::{Abilities, DiskState, LocalNode, Tls};
 use raft_storage::{LogStore, OpenedStore};
 
 use crate::config::TICK;
-use crate::delivery::{RecoverError, Replica};
-use crate::group::compare::{Comparer, Notes};
+use crate::group::compare::Comparer;
 use crate::group::damage::Healing;
 use crate::group::disk_loss::DiskLossCheck;
 use crate::group::event_loop::clock::TickClock;
@@ -24,6 +23,7 @@ use crate::group::membership::changes::Changes;
 use crate::group::membership::joining::{Admissions, Invitations, MemberSearch};
 use crate::group::membership::leaving::LeaveState;
 use crate::group::membership::requests::PendingRequests;
+use crate::group::notes::StoredNotes;
 use crate::group::observer::{PublishedState, StatusPublisher};
 use crate::group::only_voter::describe_only_member;
 use crate::group::proposals::queue::ProposalQueue;
@@ -31,10 +31,11 @@ use crate::group::proposals::router::ProposalRouter;
 use crate::group::reads::PendingReads;
 use crate::group::refused::RefusalTracker;
 use crate::group::report::exchange::Reporter;
-use crate::group::report::resources::SnapshotProgress;
+use crate::group::report::progress::SnapshotProgress;
 use crate::group::serving::Serving;
 use crate::group::serving::handover::HandoverState;
 use crate::group::snapshots::checkpoints::MARGIN_FACTOR;
+use crate::group::snapshots::incoming::IncomingSnapshots;
 use crate::group::snapshots::retention::Retention;
 use crate::group::snapshots::{SnapshotSchedule, StoredSnapshot};
 use crate::group::space::SpaceMonitor;
@@ -42,12 +43,13 @@ use crate::group::timer::TimerState;
 use crate::group::upgrade::UpgradeState;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;
-use crate::group::view::{GroupView, Lifecycle, Link, Now};
+use crate::group::view::{GroupView, Lifecycle, Now};
 use crate::group::{Group, PendingOutput};
-use crate::machine::Machine;
-use crate::machine::snapshot_file::{self, IncomingSnapshots};
+use crate::machine::snapshot_file;
 use crate::metrics::Registry;
 use crate::shared::backlog::{Backlog, BacklogCounters};
+use crate::shared::link::Link;
+use crate::shared::message::RecoveredState;
 use crate::{Config, NodeFailure, StartError};
 
 /// A group that has been recovered from disk but is not running yet. `L` is the type of a connection to a peer.
@@ -77,82 +79,33 @@ pub(crate) struct GroupHandles {
     pub(crate) snapshot_progress: SnapshotProgress,
 }
 
-/// Everything that is recovered from disk at startup: the group, the replicated state, the log store, and the saved
-/// positions of named subscribers.
+/// Everything that is recovered from disk at startup: the group, the log store, and the saved positions of named
+/// subscribers.
 pub(crate) type RecoveredNode<L> = (
     RecoveredGroup<L>,
-    Replica,
     Box<dyn LogStore>,
     BTreeMap<String, LogIndex>,
 );
 
-/// Recovers the replicated state from the snapshot or from the state machine's own storage. A node does this before it
-/// founds or joins a cluster, so that a node that cannot start replaces no member.
-///
-/// # Errors
-/// The state cannot be restored, or does not match the log.
-pub(crate) fn recover_replica(
-    machine: Option<Box<dyn Machine>>,
-    opened: &OpenedStore,
-    config: &Config,
-) -> Result<Replica, StartError> {
-    let (mut replica, recovered) = (Replica::new(machine), &opened.recovered);
-    let result = match replica.journal {
-        Some(_) => replica.recover_database(opened, config.data_folder()),
-        None => replica.recover(opened),
-    };
-    result.map_err(|error| match error {
-        RecoverError::MachineStorage(why) => StartError::OwnDisk(why),
-        RecoverError::Snapshot { last, reason: why } => StartError::Restore { last, why },
-    })?;
-    let applied = replica.last_applied();
-    if term_at(recovered, applied.index) == Some(applied.term) {
-        return Ok(replica);
-    }
-    let log = match recovered.last {
-        LogId::ZERO => "the data folder has no log".to_owned(),
-        last => format!("the log, which ends at entry {last}, does not"),
-    };
-    Err(StartError::OwnDisk(format!(
-        "it includes entry {applied}, but {log}. Check that this is the right data folder, and that its volume is \
-         mounted. If so, delete the state machine's own database or files, and the node rebuilds them from the \
-         cluster's data. Keep a copy unless another node has that data"
-    )))
-}
-
 impl<L: Link> RecoveredGroup<L> {
-    /// Recovers the replica and the group in one step; see [`with_replica`](Self::with_replica).
-    #[cfg(feature = "simulation")]
-    pub(crate) fn recover(
-        config: Config,
-        addresses: BTreeMap<NodeId, String>,
-        machine: Option<Box<dyn Machine>>,
-        opened: OpenedStore,
-        cluster: ClusterId,
-        now: Now,
-    ) -> Result<RecoveredNode<L>, StartError> {
-        let replica = recover_replica(machine, &opened, &config)?;
-        Self::with_replica(config, addresses, replica, opened, cluster, now)
-    }
-
     /// Recovers the protocol from the disk. `addresses` are the configured peers. `cluster` is a random id, which the
     /// cluster gets if it is new and this node becomes its first leader.
     ///
     /// # Errors
     /// The configuration contradicts the disk.
-    pub(crate) fn with_replica(
+    pub(crate) fn recover(
         config: Config,
         addresses: BTreeMap<NodeId, String>,
-        mut replica: Replica,
+        state: &RecoveredState,
         opened: OpenedStore,
         cluster: ClusterId,
         now: Now,
     ) -> Result<RecoveredNode<L>, StartError> {
         let id = opened.identity.node.unwrap_or_default();
         let mut core_config = config.to_core_config(id, []);
-        if !replica.has_machine() {
+        if !state.has_machine {
             core_config.compaction_margin_entries = config.retention.unwrap_or(u64::MAX);
-        } else if replica.journal.is_some() {
+        } else if state.kind_on_disk.is_some() {
             core_config.compaction_margin_entries = core_config
                 .compaction_margin_entries
                 .saturating_mul(MARGIN_FACTOR);
@@ -166,16 +119,9 @@ impl<L: Link> RecoveredGroup<L> {
         let (notes, cursors) = cursors
             .into_iter()
             .partition(|(name, _)| name.starts_with(raft_storage::notes::PREFIX));
-        (replica.notes, replica.last_at_start) = (Notes::of(&notes), recovered.last);
-        let applied = replica.apply_through_difference(store.reader().as_ref());
-        applied.map_err(|message| NodeFailure::StateMachine {
-            index: replica.last_applied().index,
-            message,
-        })?;
         describe_only_member(id, &config, identity.known.as_mut(), &mut recovered);
         let snapshot = recovered.snapshot.as_ref().map(|snapshot| snapshot.last);
-        recovered.applied = replica.last_applied().index;
-        replica.set_log_start(recovered.log_start.index.next());
+        recovered.applied = state.progress.index;
         // Each process uses a different seed for election timeouts, so that nodes do not repeatedly campaign at the
         // same time.
         core_config.seed = (identity.incarnation.0 as u64) ^ identity.starts.rotate_left(32);
@@ -185,7 +131,7 @@ impl<L: Link> RecoveredGroup<L> {
             last: recovered.last,
         };
         let (first_index, last) = (recovered.log_start.index.next(), recovered.last.index);
-        let progress = replica.progress();
+        let progress = state.progress;
         let log_clock = LogClock::recover(store.reader().as_ref(), &progress, last)
             .map_err(NodeFailure::from)?;
         let life = match &identity.known {
@@ -210,7 +156,7 @@ impl<L: Link> RecoveredGroup<L> {
             now,
             id,
             incarnation: identity.incarnation,
-            cluster: identity.cluster.or(replica.snapshot_cluster_id),
+            cluster: identity.cluster.or(state.cluster),
             own_address: config.advertised_address().or(recorded).unwrap_or_default(),
             core_config,
             life,
@@ -237,18 +183,15 @@ impl<L: Link> RecoveredGroup<L> {
                 bytes: snapshot.map_or(0, |last| {
                     snapshot_file::size_bytes(store.snapshots().as_ref(), last)
                 }),
-                kind_on_disk: replica
-                    .journal
-                    .as_ref()
-                    .map(|journal| journal.kind_at_start),
+                kind_on_disk: state.kind_on_disk,
             },
             last_index: last,
-            has_machine: replica.has_machine(),
-            has_fingerprints: replica.has_fingerprints(),
+            has_machine: state.has_machine,
+            has_fingerprints: state.has_fingerprints,
             notes,
-            space: Arc::new(SpaceMonitor::new(folder, replica.snapshot_space())),
+            space: Arc::new(SpaceMonitor::new(folder, state.snapshot_space)),
         };
-        Ok((start, replica, store, cursors))
+        Ok((start, store, cursors))
     }
 
     /// Creates the handles that the group shares with the node's other components. At most `max_unapplied_bytes` of
@@ -341,7 +284,8 @@ impl<L: Link> RecoveredGroup<L> {
             queue: Rc::clone(&shared.queue),
             backlog: Backlog::new(Arc::clone(&shared.backlog_counters)),
             admissions: Admissions::new(config, uses_tls, now.instant),
-            comparer: Comparer::new(&view, self.notes, self.has_fingerprints, &shared.metrics),
+            notes: StoredNotes(self.notes),
+            comparer: Comparer::new(&view, self.has_fingerprints, &shared.metrics),
             invitations: Invitations::default(),
             search: MemberSearch::new(config),
             snapshots: SnapshotSchedule::new(
@@ -374,15 +318,6 @@ impl<L: Link> RecoveredGroup<L> {
             stop_waiters: StopWaiters::default(),
         }
     }
-}
-
-/// Returns the term of the entry at `index`, if the log contains that index.
-fn term_at(recovered: &Recovered, index: LogIndex) -> Option<Term> {
-    if index > recovered.last.index || index < recovered.log_start.index {
-        return None;
-    }
-    let mut runs = std::iter::once(&recovered.log_start).chain(&recovered.terms);
-    runs.rfind(|run| run.index <= index).map(|run| run.term)
 }
 
 /// Fails if the configured peers differ from the members of a cluster that still has its first members. After a change

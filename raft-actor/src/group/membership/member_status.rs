@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::membership::Configuration;
 use raft_core::{NodeId, PeerState, Role, Status};
 
-use crate::group::membership::tolerance::{FailureTolerance, UnhealthyReason, compute_tolerance};
-use crate::group::view::{GroupView, Link};
+use crate::group::membership::tolerance::compute_tolerance;
+use crate::group::view::GroupView;
+use crate::message::status::{FailureTolerance, UnhealthyReason};
+use crate::shared::link::Link;
 use crate::{MemberRole, MemberStatus, Members};
 
 /// A node that lacks more entries than this is unhealthy. A busy cluster commits this many in a fraction of a second.

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod joining;
+pub(crate) mod leader_request;
 pub(crate) mod leaving;
 pub(crate) mod member_status;
 pub(crate) mod requests;

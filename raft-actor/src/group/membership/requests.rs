@@ -25,7 +25,8 @@ use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::queue::MAX_TIMEOUT;
-use crate::group::view::{Lifecycle, Urgency};
+use crate::group::view::Lifecycle;
+use crate::shared::link::Urgency;
 use crate::{CodecError, Members, MembershipChanged, MembershipError};
 
 /// The maximum number of this node's requests that wait for an answer.

@@ -16,10 +16,10 @@ use super::changes::QUEUE_TIMEOUT;
 use super::joining::{
     Admissions, InquiryAnswer, Invitation, Invitations, JoinRequest, MemberSearch,
 };
-use super::tolerance::UnhealthyReason;
 use crate::group::view::Peer;
 use crate::group::view::tests::{View, cluster_views, follower_view, run_protocol};
 use crate::message::reply::Reply;
+use crate::message::status::UnhealthyReason;
 use crate::{Config, MembershipError};
 
 /// Commits a membership change. `views` holds the state of each node, and the first one is the leader's.

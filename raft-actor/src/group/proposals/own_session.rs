@@ -9,12 +9,12 @@
 //! - This node confirms a sequence number to the cluster only when it knows the outcome. Other numbers stay
 //!   outstanding, so that their outcomes can be looked up while the session exists.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::ledger::WINDOW;
+use crate::shared::proposal::sequences::{OutstandingSequences, SequenceTracker};
 use crate::{ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// How many sequence numbers the node may use, counted from the lowest outstanding one.
@@ -46,23 +46,6 @@ enum OwnSessionState {
         last_used_at: Instant,
         outstanding: Arc<OutstandingSequences>,
     },
-}
-
-/// The sequence numbers of a session whose outcomes are not known.
-#[derive(Debug)]
-pub(crate) struct OutstandingSequences {
-    /// The lowest outstanding sequence number. Written under the lock, but read lock-free once for each proposal.
-    lowest_pending: AtomicU64,
-    /// For each sequence number starting at `lowest_pending`, whether its outcome is known.
-    is_outcome_known: Mutex<VecDeque<bool>>,
-}
-
-/// Tracks one sequence number whose outcome is not known yet. The number stays outstanding unless
-/// [`mark_done`](Self::mark_done) is called.
-#[derive(Debug)]
-pub(crate) struct SequenceTracker {
-    sequence: u64,
-    outstanding: Arc<OutstandingSequences>,
 }
 
 /// The id for a proposal, and the tracker that records when the proposal's outcome is known.
@@ -208,40 +191,6 @@ impl OwnSession {
         if matches!(&self.state, OwnSessionState::Open { id, .. } if *id == session) {
             self.state = OwnSessionState::NotOpen;
         }
-    }
-}
-
-impl OutstandingSequences {
-    fn lock_done(&self) -> MutexGuard<'_, VecDeque<bool>> {
-        raft_net::lock(&self.is_outcome_known)
-    }
-
-    pub(crate) fn lowest_pending(&self) -> u64 {
-        self.lowest_pending.load(Ordering::Acquire)
-    }
-}
-
-impl SequenceTracker {
-    /// The lowest outstanding sequence number of the session.
-    pub(crate) fn lowest_pending(&self) -> u64 {
-        self.outstanding.lowest_pending()
-    }
-
-    /// Records that the outcome is known, so that the cluster may forget it.
-    pub(crate) fn mark_done(self) {
-        let mut done = self.outstanding.lock_done();
-        let mut lowest_pending = self.outstanding.lowest_pending();
-        let at = usize::try_from(self.sequence - lowest_pending).unwrap_or(usize::MAX);
-        if let Some(done) = done.get_mut(at) {
-            *done = true;
-        }
-        while done.front() == Some(&true) {
-            done.pop_front();
-            lowest_pending += 1;
-        }
-        self.outstanding
-            .lowest_pending
-            .store(lowest_pending, Ordering::Release);
     }
 }
 

@@ -26,7 +26,7 @@ use raft_core::quorum::majority;
 
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, WakeReason};
-use crate::group::view::Link as _;
+use crate::shared::link::Link as _;
 
 /// The maximum number of proposals that the leader holds back to form a larger batch.
 pub(crate) const MAX_HELD: usize = 256;

@@ -17,9 +17,10 @@ use actix::dev::OneshotSender;
 
 use crate::ledger::Request;
 use crate::message::IdSource;
+use crate::message::OnBusy;
 use crate::message::reply::{DeferredReply, Reply, deferred_reply};
 use crate::shared::proposal::batch::replies;
-use crate::shared::proposal::{Budget, OnBusy, Permit, Proposal, ReplyTo, Waiter, node_ended};
+use crate::shared::proposal::{Budget, Permit, Proposal, ReplyTo, Waiter, node_ended};
 use crate::{
     Cancel, Cancellation, CloseSession, Committed, NodeFailure, OpenSession, Propose, ProposeBatch,
     ProposeError, SessionId, metrics,

@@ -24,27 +24,24 @@ use bytes::Bytes;
 use raft_core::{NodeId, Term};
 use raft_net::{Answer as PeerAnswer, ForwardOutcome, Forwarded, Frame, NotApplied};
 
-pub(crate) use forwarding::AnswerSender;
 use order::{OwnRun, PeerRun, RunMark, RunState};
 
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::proposals::own_session::OwnSession;
 use crate::group::proposals::pacing::BatchPacer;
-use crate::group::view::{Lifecycle, SendFailure};
+use crate::group::view::Lifecycle;
 use crate::ledger::Request;
-use crate::shared::proposal::{Budget, OnBusy, PeerReply, Proposal, ReplyTo};
+use crate::message::OnBusy;
+use crate::shared::link::SendFailure;
+use crate::shared::proposal::peer_answers::{
+    AnswerSender, MAX_FRAME_BYTES, MAX_FRAME_ITEMS, MAX_IN_FLIGHT,
+};
+use crate::shared::proposal::{Budget, PeerReply, Proposal, ReplyTo};
 use crate::{ProposeError, SessionId, UnknownCause};
 
-/// The maximum number of proposals or answers in one frame.
-const MAX_FRAME_ITEMS: usize = 512;
 /// How many low bits of a request number hold the request counter. The high bits hold the node's start count.
 const REQUEST_COUNTER_BITS: u32 = 40;
-/// The maximum total size of the commands in one frame. The command that reaches the limit is still included.
-const MAX_FRAME_BYTES: usize = 128 << 10;
-/// The maximum number of unanswered forwarded proposals. Further proposals wait, so that they do not displace Raft's
-/// own messages from the send queue to the leader.
-const MAX_IN_FLIGHT: usize = 16 << 10;
 /// The maximum total size of unanswered forwarded proposals. The proposal that reaches the limit is still sent.
 const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 /// How long to stop forwarding to a node that has refused proposals, unless a new leader is known earlier.

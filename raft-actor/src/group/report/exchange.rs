@@ -12,15 +12,17 @@ use raft_core::NodeId;
 use raft_net::{Abilities, Frame};
 
 use super::history::History;
-use super::resources::{NodeResources, SnapshotProgress};
 use super::summary::{self, Summary};
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
-use crate::group::labels::Labels;
+use crate::group::report::progress::SnapshotProgress;
 use crate::group::serving::REPORT_INTERVAL;
-use crate::group::view::{Link, Peer};
+use crate::group::view::Peer;
+use crate::message::labels::Labels;
 use crate::message::reply::Reply;
+use crate::message::report::NodeResources;
 use crate::metrics::RecentMean;
+use crate::shared::link::Link;
 use crate::{ClusterReport, GetReport, NodeEnded};
 
 /// How long a report waits for the peers and for this node's resources.

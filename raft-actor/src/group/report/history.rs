@@ -17,54 +17,7 @@ use crate::group::event_loop::ports::Ports;
 
 const MAX_EVENTS_PER_KIND: usize = 32;
 
-/// Something that has happened in the cluster; see [`ClusterReport::history`](crate::ClusterReport::history).
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct HistoryEvent {
-    /// Counts the events in the order in which this node has learned of them, from 1 at its start.
-    pub sequence: u64,
-    /// When the event happened, on this node's clock.
-    pub time: SystemTime,
-    /// What has happened.
-    pub kind: HistoryKind,
-    /// The node that the event is about, such as the new leader.
-    pub node: NodeId,
-    /// The term in which the event happened.
-    pub term: Term,
-    /// Why it happened, or what has changed. The text is for people, and can change.
-    pub cause: String,
-    /// The time before the event without a leader, without a connection, or spent on the snapshot.
-    pub duration: Option<Duration>,
-}
-
-/// The kind of a [`HistoryEvent`].
-// Nodes send these numbers to each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum HistoryKind {
-    /// The node was elected because there was no leader.
-    Election = 1,
-    /// The node was elected at the request of the previous leader.
-    Transfer = 2,
-    /// The node has stopped leading by its own decision.
-    SteppedDown = 3,
-    /// The node has written a snapshot.
-    SnapshotTaken = 4,
-    /// The node has received a snapshot from the leader.
-    SnapshotInstalled = 5,
-    /// The reporting node has lost its connection to the node.
-    ConnectionLost = 6,
-    /// The reporting node is connected to the node again, or follows it again in the same term.
-    ConnectionRegained = 7,
-    /// The node was added or removed, or its role or priority has changed.
-    MemberChanged = 8,
-    /// The node has appended the entry that switches the cluster to newer [versions](crate::VersionStatus).
-    VersionSwitched = 9,
-    /// The state of the node was [found wrong](crate::HealthWarning::Outvoted).
-    Outvoted = 10,
-}
-
+use crate::message::report::{HistoryEvent, HistoryKind};
 use HistoryKind::*;
 
 /// The kinds that a node shares if they are about itself. Each node observes the other kinds on its own.

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant, SystemTime};
 use raft_core::quorum::majority;
 use raft_core::{LogIndex, NodeId, Raft};
 
-use super::summary::{MemberView, Summary, clean_text, is_valid_url};
+use super::summary::{MemberView, Summary, clean_text};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::tolerance::compute_tolerance;
 use crate::ledger::Versions;
+use crate::message::labels::is_valid_url;
 use crate::metrics::duration_limits;
 use crate::{
     ClusterReport, MemberDetails, MemberReport, MemberRole, MemberStatus, NodeResources,
@@ -29,7 +30,7 @@ impl<P: Ports> Group<P> {
         let url = reporter
             .labels
             .as_ref()
-            .and_then(|it| it.get(crate::group::labels::URL));
+            .and_then(|it| it.get(crate::message::labels::URL));
         let space = self
             .incoming_snapshots
             .space

@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use crate::group::event_loop::manage::SUMMARY_TAG as TAG;
 use crate::group::membership::member_status::truncate_reason;
+use crate::message::labels::is_valid_url;
 use crate::{CodecError, MemberRole, UnhealthyReason};
 
 /// The maximum number of events in a summary.
 pub(super) const MAX_SHARED_EVENTS: usize = 32;
 const MAX_LATENCY_BUCKETS: usize = 20;
-const MAX_URL_BYTES: usize = 300;
 
 /// A node's answer to the request for a report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -97,12 +97,6 @@ impl Summary {
             && summary.latency_counts.len() <= MAX_LATENCY_BUCKETS;
         is_short.then_some(summary)
     }
-}
-
-pub(crate) fn is_valid_url(url: &str) -> bool {
-    (url.starts_with("http://") || url.starts_with("https://"))
-        && url.len() <= MAX_URL_BYTES
-        && url.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// Shortens a text, and replaces its control characters.

@@ -3,10 +3,11 @@
 use raft_net::{Abilities, Frame};
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::*;
 use crate::group::view::tests::follower_view;
 use crate::message::reply::Reply;
 use crate::simulation::{Node, Output};
+use crate::{ClusterReport, GetReport, NodeEnded, NodeId, NodeResources, UnhealthyReason};
+use std::time::{Duration, SystemTime};
 
 const NEW: NodeId = NodeId(2);
 const OLD: NodeId = NodeId(3);

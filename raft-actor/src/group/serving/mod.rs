@@ -31,10 +31,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::TICK;
 use crate::group::event_loop::manage::STATUS_REPORT_TAG as REPORT_TAG;
-use crate::group::labels::Labels;
 use crate::group::view::log_clock::LogTime;
 use crate::group::view::{GroupView, Lifecycle, Peer};
 use crate::ledger::{ApplyProgress, Versions};
+use crate::message::labels::Labels;
 
 /// How often a node sends a status report to its peers.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(100);

@@ -20,8 +20,9 @@ use raft_core::{Input, LogIndex, NodeId, Raft};
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::serving::StatusReport;
-use crate::group::view::{GroupView, Lifecycle, Link};
+use crate::group::view::{GroupView, Lifecycle};
 use crate::ledger::Versions;
+use crate::shared::link::Link;
 
 /// The minimum time before a node transfers the leadership again because of a failed snapshot. The limit is needed
 /// because an older release returns the leadership at once to a node with a higher priority.

@@ -12,6 +12,7 @@
 //! - If a snapshot cannot be written or read back, the node logs this and tries again later. The log keeps its entries.
 
 pub(crate) mod checkpoints;
+pub(crate) mod incoming;
 pub(crate) mod retention;
 mod transfer;
 
@@ -21,23 +22,18 @@ use std::time::{Duration, Instant};
 use raft_core::{Input, LogId, LogIndex, NodeId, Persist, SnapshotMeta, WriteId};
 
 use crate::group::Group;
-use crate::group::damage::substitute_id;
 use crate::group::event_loop::ports::{Ports, Task, ToDelivery};
 use crate::group::snapshots::checkpoints::Checkpoints;
 use crate::group::snapshots::retention::Retention;
 use crate::group::view::Lifecycle;
 use crate::machine::disk::damage::{Damage, StateError};
+use crate::machine::snapshot_file::substitute_id;
 use crate::machine::snapshot_file::{CapturedState, SnapshotKind, WrittenSnapshot};
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
 use crate::shared::log_sizes::MIB;
+use crate::shared::message::NewLogStart;
 use crate::{HealthWarning, SnapshotError};
-
-/// Reports that the log now begins at index `first_index`, and that `snapshot` covers the entries before it.
-pub(crate) struct NewLogStart {
-    pub(crate) first: LogIndex,
-    pub(crate) snapshot: LogId,
-}
 
 /// The delay before retrying a snapshot that could not be written. It doubles with each consecutive failure.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

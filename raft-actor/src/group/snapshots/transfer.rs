@@ -8,10 +8,10 @@ use raft_net::{SnapshotArrived, SnapshotSent};
 use super::{SnapshotSchedule, SnapshotStage};
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
-use crate::group::view::Link;
 use crate::machine::snapshot_file::SnapshotKind;
 use crate::message::reply::Reply;
 use crate::metrics::SnapshotEvent;
+use crate::shared::link::Link;
 
 impl SnapshotSchedule {
     pub(crate) fn is_sending_to(&self, id: NodeId) -> bool {

@@ -21,9 +21,8 @@ use crate::group::serving::{PeerReportState, Serving};
 use crate::group::view::departure::PeerExitDetector;
 use crate::group::view::log_clock::LogClock;
 use crate::group::view::members::KnownMembers;
+use crate::shared::link::Link;
 use crate::{Config, NodeFailure};
-
-pub(crate) use crate::shared::link::{Link, SendFailure, Urgency};
 
 /// The time of one event. Everything that the event causes happens at this time.
 #[derive(Clone, Copy, Debug)]

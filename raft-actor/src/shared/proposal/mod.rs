@@ -7,13 +7,14 @@
 //! - A proposal without an id is sent to a log at most once. A proposal with an id can be sent repeatedly. The caller
 //!   is told that the proposal was not applied only if no copy was ever sent, or if the ledger of proposal outcomes
 //!   confirms this.
-//! - An outcome that this node has found in its ledger is never reported as unknown; see [`watch`].
-//! - Commands are applied in the order in which this node has accepted them; see `router/order.rs`.
+//! - An outcome that this node has found in its ledger is never reported as unknown; see [`local_outcome`].
 
 pub(crate) mod batch;
 mod budget;
 pub(crate) mod local_outcome;
 pub(crate) mod outcome;
+pub(crate) mod peer_answers;
+pub(crate) mod sequences;
 
 pub(crate) use budget::{Budget, Permit};
 pub(crate) use outcome::{Settled, node_ended, to_committed};
@@ -25,12 +26,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Rejection, Term};
 
-use crate::group::proposals::own_session::SequenceTracker;
 use crate::ledger::{EntryOutcome, Request};
 use crate::machine::codec::Encoded;
+use crate::message::OnBusy;
 use crate::message::reply::Reply;
 use crate::shared::proposal::batch::BatchReply;
 use crate::shared::proposal::local_outcome::Watch;
+use crate::shared::proposal::sequences::SequenceTracker;
 use crate::{Cancellation, Committed, ProposalId, ProposeError, SessionId, UnknownCause};
 
 /// The outcome of a proposal.
@@ -98,17 +100,6 @@ pub(crate) struct Proposal {
     /// Receives the outcome from this node's ledger.
     pub(crate) watch: Option<Arc<Watch>>,
     pub(crate) waiter: Waiter,
-}
-
-/// What happens to an accepted proposal if the leader is busy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnBusy {
-    /// The proposal fails with `Busy`.
-    Fail,
-    /// The proposal waits until its deadline. It keeps its position, which it would lose if the caller repeated it.
-    Wait,
-    /// Like `Wait`, after a leader has been busy. The error at the deadline is `Busy`.
-    KeepWaiting,
 }
 
 /// The caller that waits for an outcome.
@@ -283,7 +274,8 @@ impl Proposal {
             }
         }
         if let Some(metrics) = &self.waiter.permit.budget.metrics {
-            metrics.record_outcome(&outcome, clock.elapsed_since(self.waiter.start));
+            let outcome = outcome.as_ref().map(|settled| &settled.outcome);
+            metrics.record_outcome(outcome, clock.elapsed_since(self.waiter.start));
         }
         if let Some(ticket) = self.ticket
             && !matches!(outcome, Err(ProposeError::Unknown { .. }))

@@ -392,7 +392,7 @@ impl<M: StateMachine<Response: Debug>, V: PartialEq + Debug> Subject<'_, M, V> {
                 "after entry {entry}, the next deadline is {found:?} instead of {deadline_ms:?}"
             )
         })?;
-        if replica.replica.machine::<M>().is_none() {
+        if replica.replica.read_state().machine::<M>().is_none() {
             return Ok(());
         }
         let found = inspect(replica, &self.view)?;
@@ -427,6 +427,7 @@ fn inspect<M: 'static, T>(replica: &TestReplica, get: &Getter<'_, M, T>) -> Resu
     let value = call_catching_panic(|| {
         get(replica
             .replica
+            .read_state()
             .machine()
             .expect("the replica has this type"))
     });

@@ -25,8 +25,9 @@ use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::event_loop::ports::{Ports, Task};
 use crate::group::membership::changes::{Action, Origin, RequestFailure};
-use crate::group::view::{GroupView, Lifecycle, Link};
+use crate::group::view::{GroupView, Lifecycle};
 use crate::ledger::Versions;
+use crate::shared::link::Link;
 use crate::{Config, MembershipError};
 
 /// The maximum number of nodes that join at the same time.

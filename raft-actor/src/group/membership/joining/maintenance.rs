@@ -11,7 +11,8 @@ use crate::config::step::Step;
 use crate::group::Group;
 use crate::group::event_loop::ports::Ports;
 use crate::group::membership::changes::{Action, Origin};
-use crate::group::view::{GroupView, Lifecycle, Link};
+use crate::group::view::{GroupView, Lifecycle};
+use crate::shared::link::Link;
 
 /// How often a leader checks whether members have new addresses or must be removed.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

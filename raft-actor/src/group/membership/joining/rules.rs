@@ -9,7 +9,8 @@ use raft_net::{PeerCertificate, Refusal, Tls, TlsName};
 use super::admission::Admissions;
 use super::message::JoinRequest;
 use crate::MembershipError;
-use crate::group::view::{GroupView, Link};
+use crate::group::view::GroupView;
+use crate::shared::link::Link;
 
 /// The result of checking a valid request to join.
 pub(super) enum JoinDecision {

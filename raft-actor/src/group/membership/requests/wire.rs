@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{LeaderAnswer, Op, Response};
-use crate::group::membership::tolerance::{FailureTolerance, UnhealthyReason};
+use crate::message::status::{FailureTolerance, UnhealthyReason};
 use crate::{
     CodecError, MemberRole, MemberStatus, Members, MembershipChanged, MembershipError,
     ReplicationProgress,

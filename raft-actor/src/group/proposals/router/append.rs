@@ -16,7 +16,7 @@ use raft_core::{Input, Raft, Rejection};
 use raft_net::Abilities;
 
 use super::*;
-use crate::delivery::AppendedProposals;
+use crate::shared::message::AppendedProposals;
 use crate::shared::proposal::Proposed;
 
 impl<P: Ports> Group<P> {

@@ -3,9 +3,9 @@
 use raft_core::LogId;
 
 use super::*;
-use crate::delivery::Returned;
 use crate::group::view::GroupView;
 use crate::ledger::EntryOutcome;
+use crate::shared::message::Returned;
 use crate::shared::proposal::DUPLICATE_BIT;
 use crate::shared::proposal::outcome::{Settled, from_not_applied, from_response};
 

@@ -4,7 +4,7 @@ use raft_net::{Forwarded, NotApplied};
 
 use super::*;
 use crate::ledger::Request;
-use crate::shared::proposal::OnBusy;
+use crate::message::OnBusy;
 
 const NOT_LEADER: ForwardOutcome = ForwardOutcome::NotLeader { leader: None };
 const EXPIRED: ForwardOutcome = ForwardOutcome::NotApplied {

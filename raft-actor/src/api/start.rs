@@ -1,0 +1,172 @@
+//! The functions that start a node and return its [`RaftActor`].
+
+use actix::Addr;
+use raft_core::NodeId;
+
+use super::unconfirmed::UnconfirmedCommands;
+use crate::group::reads::ReadLimiter;
+use crate::node::join::{join_cluster, start_as_first_node};
+use crate::node::spawn::{PreparedNode, start, start_as_configured};
+use crate::{BytesStateMachine, Config, RaftActor, StartError};
+
+impl RaftActor {
+    /// Starts a node without a state machine, in the way that the configuration selects: from a list of addresses
+    /// ([`Config::cluster`]), with [`lead`](Self::lead) or [`join`](Self::join) if the setting `cluster_start` of
+    /// `ConfigArgs` says so, and otherwise as [`spawn`](Self::spawn) does.
+    ///
+    /// With a list of addresses, this returns when the node is a member. It waits without a timeout, and logs for
+    /// which nodes. To interrupt it, drop the future. You can repeat it with the same configuration.
+    ///
+    /// ```
+    /// # use raft_actor::{Config, MemoryDisk, Propose, RaftActor};
+    /// # #[actix::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let config = Config::at("memory/alone:1").cluster(["memory/alone:1"]);
+    /// let raft = RaftActor::start(config.memory(MemoryDisk::new())).await?;
+    /// raft.send(Propose::new("one")).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`spawn`](Self::spawn), [`lead`](Self::lead) and [`join`](Self::join).
+    /// [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list of addresses.
+    pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
+        Self::run(start_as_configured(config, None).await?)
+    }
+
+    /// Starts a node with a state machine; see [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    ///
+    /// # Errors
+    /// Those of [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
+    pub async fn start_with(
+        config: Config,
+        machine: impl BytesStateMachine,
+    ) -> Result<Addr<Self>, StartError> {
+        Self::run(start_as_configured(config, Some(Box::new(machine))).await?)
+    }
+
+    /// Starts a node without a state machine. Its subscribers receive the committed commands.
+    ///
+    /// Call it within an actix system. It opens the data folder, which blocks for about half a second for each million
+    /// log entries, and starts the actors of the node on threads of their own. A new cluster with a list of peers
+    /// starts when all of its nodes are running. After that, a majority is enough.
+    ///
+    /// The node runs until it receives [`Shutdown`](crate::Shutdown) or [`Leave`](crate::Leave), or until it fails.
+    /// Dropping the returned address does not stop it. [`WaitForEnd`](crate::WaitForEnd) waits until it has stopped,
+    /// and returns the reason.
+    ///
+    /// # Errors
+    /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
+    /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
+    /// ([`ConfigError::NotBorn`]).
+    pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
+        Self::run(start(config, None)?)
+    }
+
+    /// Starts a node with a state machine. Apart from that, it does the same as [`spawn`](Self::spawn).
+    ///
+    /// Pass a state machine in its initial state: the node restores the state from the last snapshot and the log,
+    /// unless the state machine [stores it itself](BytesStateMachine::is_persistent). All nodes of a cluster must use
+    /// the same state machine.
+    ///
+    /// # Errors
+    /// Those of [`spawn`](Self::spawn), and [`StartError::Restore`] or [`StartError::OwnDisk`] if the state cannot be
+    /// restored.
+    pub fn spawn_with(
+        config: Config,
+        machine: impl BytesStateMachine,
+    ) -> Result<Addr<Self>, StartError> {
+        Self::run(start(config, Some(Box::new(machine)))?)
+    }
+
+    /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
+    /// nodes then [`join`](Self::join). The node runs until [`Shutdown`](crate::Shutdown), as after
+    /// [`spawn`](Self::spawn).
+    ///
+    /// **With an empty data folder, call this only once for each cluster, and by hand.** Each such call creates a new
+    /// cluster, and an accidental second cluster splits your data. In scripts, use [`Config::cluster`] or call
+    /// [`join`](Self::join), which also continue with an existing folder.
+    ///
+    /// The first node has the id 1. Before it creates the cluster, it listens for at least 1.5 s. If a node of an
+    /// existing cluster connects in this time, the call fails, because this node probably belongs to that cluster and
+    /// has lost its data folder.
+    ///
+    /// # Errors
+    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
+    /// [`JoinError::Expected`] if an existing cluster expects one of its members at this address.
+    pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
+        Self::run(start_as_first_node(config, None).await?)
+    }
+
+    /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
+    /// [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
+    ///
+    /// # Errors
+    /// Those of [`lead`](Self::lead) and [`spawn_with`](Self::spawn_with).
+    pub async fn lead_with(
+        config: Config,
+        machine: impl BytesStateMachine,
+    ) -> Result<Addr<Self>, StartError> {
+        Self::run(start_as_first_node(config, Some(Box::new(machine))).await?)
+    }
+
+    /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
+    /// One reachable member is enough. A host name can resolve to several members. The node runs until
+    /// [`Shutdown`](crate::Shutdown), as after [`spawn`](Self::spawn).
+    ///
+    /// The leader assigns a new id to the node. This returns when the membership is committed and recorded on the
+    /// node's disk. The node then receives the log as a learner; see
+    /// [when it becomes a voter](crate::ChangeMembership::promote).
+    ///
+    /// Without addresses, the node waits until a member adds it with [`Invite`](crate::Invite). If the call is
+    /// interrupted, repeat it with the same configuration.
+    ///
+    /// Whenever the running node cannot reach a member, it asks at `addresses` every few seconds whether that member
+    /// has moved.
+    ///
+    /// # Errors
+    /// Those of [`spawn`](Self::spawn), and [`JoinError`].
+    pub async fn join<A: Into<String>>(
+        config: Config,
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<Addr<Self>, StartError> {
+        let addresses = addresses.into_iter().map(Into::into).collect();
+        Self::run(join_cluster(config, None, addresses).await?)
+    }
+
+    /// Joins a cluster with a state machine, or continues with the cluster in the data folder; see [`join`](Self::join)
+    /// and [`spawn_with`](Self::spawn_with).
+    ///
+    /// # Errors
+    /// Those of [`join`](Self::join) and [`spawn_with`](Self::spawn_with).
+    pub async fn join_with<A: Into<String>>(
+        config: Config,
+        addresses: impl IntoIterator<Item = A>,
+        machine: impl BytesStateMachine,
+    ) -> Result<Addr<Self>, StartError> {
+        let addresses = addresses.into_iter().map(Into::into).collect();
+        Self::run(join_cluster(config, Some(Box::new(machine)), addresses).await?)
+    }
+
+    /// Starts the actors of the member `id`.
+    fn run((prepared, id): (PreparedNode, NodeId)) -> Result<Addr<Self>, StartError> {
+        let config = prepared.config.clone();
+        prepared.run(id, move |started| Self {
+            last_status: started.status,
+            node: started.node,
+            delivery: started.components.delivery.clone(),
+            queue: started.handles.queue,
+            read_limiter: ReadLimiter::new(config.propose_timeout),
+            unconfirmed: UnconfirmedCommands::new(config.propose_timeout),
+            components: started.components,
+            published_state: started.handles.published_state,
+            metrics: started.handles.metrics,
+            propose_timeout: config.propose_timeout,
+            max_command_bytes: config.max_command_bytes,
+            tls_ca: config.tls_ca,
+            has_own_thread: !config.current_thread,
+            has_database: started.has_database,
+        })
+    }
+}

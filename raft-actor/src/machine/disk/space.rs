@@ -1,0 +1,43 @@
+//! The free disk space that a snapshot needs.
+
+use raft_storage::FolderSpace;
+
+const MIB: u64 = 1 << 20;
+
+/// The limit on the space that must stay free for the log. Below this limit, the reserve is a quarter of the bytes that
+/// a snapshot writes.
+const MAX_RESERVE_BYTES: u64 = 256 * MIB;
+
+/// A state machine's [`snapshot_space`](crate::DiskStateMachine::snapshot_space).
+pub(crate) type SnapshotSpaceFn = fn(u64) -> u64;
+
+/// The free space that a snapshot needs, and the space that is free.
+#[derive(Clone, Copy, Debug, Default, thiserror::Error)]
+#[error("{}", describe(*.needed_bytes, *.free_bytes))]
+pub(crate) struct Space {
+    pub(crate) needed_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
+/// Describes how much space a snapshot needs, and what the operator can do. The text completes a sentence whose subject
+/// is the snapshot.
+pub(crate) fn describe(needed_bytes: u64, free_bytes: u64) -> String {
+    let (needed, free) = (needed_bytes.div_ceil(MIB), free_bytes / MIB);
+    format!(
+        "needs {needed} MiB of free disk space, and {free} MiB are free: free some space, or enlarge the disk"
+    )
+}
+
+impl Space {
+    /// Adds the reserve for the log to the `bytes` that a snapshot writes.
+    pub(crate) fn new(bytes: u64, folder: &FolderSpace) -> Self {
+        Self {
+            needed_bytes: bytes.saturating_add(MAX_RESERVE_BYTES.min(bytes / 4)),
+            free_bytes: folder.free_bytes,
+        }
+    }
+
+    pub(crate) fn missing_bytes(self) -> Option<u64> {
+        (self.free_bytes < self.needed_bytes).then(|| self.needed_bytes - self.free_bytes)
+    }
+}

@@ -1,0 +1,59 @@
+//! Measures the disk usage and the subscribers of a node, for a report.
+//!
+//! Invariant: the node's thread never waits for the disk or the applier.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::LogId;
+use raft_storage::{FolderSpace, Snapshots as _, folder_bytes};
+
+use super::shell::Shell;
+use crate::group::event_loop::event::Event;
+use crate::shared::message::GetSubscribers;
+use crate::{HealthWarning, NodeResources};
+
+/// The maximum length of [`NodeResources::subscribers`].
+const MAX_LISTED_SUBSCRIBERS: usize = 32;
+
+impl Shell {
+    /// Carries out [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).
+    pub(crate) fn measure_resources(&self, folder: Option<PathBuf>, snapshot: Option<LogId>) {
+        let (snapshots, node) = (Arc::clone(&self.snapshots), self.node.clone());
+        let sent = self.components.delivery.send(GetSubscribers);
+        actix_rt::spawn(async move {
+            let (mut warnings, mut subscribers) = sent.await.unwrap_or_default();
+            let subscriber_count = subscribers.len();
+            subscribers.sort_by_key(|it| (it.name.is_none(), it.position));
+            subscribers.truncate(MAX_LISTED_SUBSCRIBERS);
+            let measured = actix_rt::task::spawn_blocking(move || {
+                let snapshot = snapshot.and_then(|last| snapshots.open(last).ok());
+                let snapshot_bytes = snapshot.map(|source| source.info().bytes);
+                let space = folder.as_deref().and_then(FolderSpace::measure);
+                let database_bytes = space.map(|it| it.database_bytes).filter(|bytes| *bytes > 0);
+                let other_bytes = snapshot_bytes.unwrap_or(0) + database_bytes.unwrap_or(0);
+                let used = folder.as_deref().map(folder_bytes);
+                let has_old_state = folder
+                    .as_deref()
+                    .is_some_and(crate::delivery::compare::set_aside::exists);
+                warnings.extend(has_old_state.then_some(HealthWarning::StateSetAside));
+                NodeResources {
+                    age: Duration::ZERO,
+                    checked_ago: None,
+                    warnings,
+                    log_bytes: used.map(|used| used.saturating_sub(other_bytes)),
+                    database_bytes,
+                    snapshot_bytes,
+                    free_bytes: folder
+                        .as_deref()
+                        .and_then(raft_storage::platform::free_bytes),
+                    subscriber_count,
+                    subscribers,
+                }
+            });
+            let resources = measured.await.unwrap_or_default();
+            node.do_send(Event::ResourcesMeasured(Box::new(resources)));
+        });
+    }
+}

@@ -1,0 +1,36 @@
+//! What the node's notes tell the applier.
+
+use std::collections::BTreeMap;
+
+use raft_core::LogIndex;
+use raft_storage::notes::{COPY, FAILED_BATCH, MINORITY, OUTVOTED, REBUILD, TIE};
+
+/// What the [notes](raft_storage::notes) mean together.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Notes {
+    pub(crate) is_copy: bool,
+    /// The last entry at which this node has seen the replicas differ.
+    pub(crate) differs_at: Option<LogIndex>,
+    pub(crate) is_in_minority: bool,
+    pub(crate) outvoted_at: Option<LogIndex>,
+    /// Whether an operator has decided that this node's state is to be replaced.
+    pub(crate) is_rebuilding: bool,
+    /// Up to this index, each entry has its own transaction, so that a failure names the entry that has caused it.
+    pub(crate) failed_batch: LogIndex,
+}
+
+impl Notes {
+    pub(crate) fn of(notes: &BTreeMap<String, LogIndex>) -> Self {
+        let note = |name| notes.get(name).copied();
+        let (differs_at, outvoted_at) = (note(TIE), note(OUTVOTED));
+        // Older releases and the offline tools change `TIE` and `OUTVOTED` without the notes that depend on them.
+        Self {
+            is_copy: note(COPY).is_some(),
+            differs_at,
+            is_in_minority: differs_at.and(note(MINORITY)).is_some(),
+            outvoted_at,
+            is_rebuilding: outvoted_at.is_some() && note(REBUILD) >= outvoted_at,
+            failed_batch: note(FAILED_BATCH).unwrap_or_default(),
+        }
+    }
+}
