@@ -54,12 +54,6 @@ impl Child {
         })
     }
 
-    /// Kills the process and starts it again with the same arguments.
-    pub(crate) fn restart(&mut self) -> Result<()> {
-        self.kill()?;
-        self.start_again()
-    }
-
     pub(crate) fn kill(&mut self) -> Result<()> {
         self.process.signal(Signal::KILL);
         self.process.wait(Duration::from_secs(10))?;

@@ -1,11 +1,9 @@
 //! Starts a cluster of child processes and measures its performance.
 //!
 //! - [`comparing`] writes while the replicas are compared
-//! - [`database`] compares clusters whose databases differ in size
 //! - [`scenarios`] a slow disk, a snapshot, and a follower that returns
 
 pub(crate) mod comparing;
-pub(crate) mod database;
 pub(crate) mod scenarios;
 
 use std::path::Path;
@@ -100,10 +98,6 @@ pub(crate) struct Setup {
     pub(crate) tls: bool,
     /// The number of subscribers per node.
     pub(crate) subscribers: usize,
-    /// Whether the nodes run a state machine that counts commands. Snapshots are then disabled.
-    pub(crate) tally: bool,
-    /// Whether the nodes keep their state in SQLite.
-    pub(crate) database: bool,
     /// Whether each node runs on the same thread as its clients and subscribers. This is always the case if `memory` is
     /// set.
     pub(crate) here: bool,
@@ -224,10 +218,6 @@ impl Cluster {
         for id in 1..=voters.len() {
             let mut arguments = vec![format!("--id={id}"), format!("--peers={}", peers.join(","))];
             arguments.extend(proxy(id));
-            if self.setup.tally {
-                let flags = "--tally --snapshot-every-entries=0 --snapshot-every-bytes=0";
-                arguments.extend(flags.split(' ').map(String::from));
-            }
             self.start_node(&format!("node-{id}"), arguments, authority.as_ref())?;
         }
         if self.setup.outside {
@@ -270,7 +260,6 @@ impl Cluster {
             arguments.push(format!("--slow-store={}", setup.store));
         }
         arguments.extend(setup.http.map(|_| "--http".to_owned()));
-        arguments.extend(setup.database.then(|| "--database".to_owned()));
         arguments.extend(setup.here.then(|| "--here".to_owned()));
         arguments.extend((setup.sync_inline == Some(true)).then(|| "--sync-inline=on".to_owned()));
         if let Some(authority) = authority {
@@ -390,51 +379,6 @@ impl Cluster {
             .map_or(Ok(()), |disk| self.slow_down(disk))
     }
 
-    /// Repeats `workload`, without its warm-up, until at least `commands` commands are committed in total.
-    pub(crate) fn fill_log(&mut self, commands: u64, mut workload: Workload) -> Result<()> {
-        workload.warm_up_ms = 0;
-        while self.committed_count < commands {
-            self.measure(ClientLocation::Leader, workload)?;
-        }
-        Ok(())
-    }
-
-    /// Replays the whole log to a new subscriber on a follower, and returns the duration in seconds.
-    pub(crate) fn measure_replay(&mut self) -> Result<f64> {
-        let states = self.wait_for_leader()?;
-        let (child, node) = self.find_node(ClientLocation::Follower, &states)?;
-        let commands = self.committed_count;
-        self.children[child].send(Request::Replay { node, commands })?;
-        match self.children[child].receive(Duration::from_secs(150))? {
-            Response::Replayed { seconds } => Ok(seconds),
-            other => bail!("expected the result of a replay, got {other:?}"),
-        }
-    }
-
-    /// Kills and restarts a follower. Returns the time from the kill until it has applied all entries again, and the
-    /// index of the last entry.
-    pub(crate) fn restart_follower(&mut self) -> Result<(Duration, u64)> {
-        let states = self.wait_for_leader()?;
-        let (child, node) = self.find_node(ClientLocation::Follower, &states)?;
-        let applied = states.iter().flatten().map(|state| state.applied).max();
-        let applied = applied.context("no node")?;
-        let child = &mut self.children[child];
-        let start = Instant::now();
-        child.restart()?;
-        loop {
-            let state = *child.node_states()?.get(node).context("no such node")?;
-            if state.running && state.applied >= applied {
-                return Ok((start.elapsed(), applied));
-            }
-            ensure!(
-                start.elapsed() < Duration::from_secs(120),
-                "{} did not reach entry {applied}: {state:?}",
-                child.name
-            );
-            thread::sleep(Duration::from_millis(2));
-        }
-    }
-
     /// Finds the node that the clients use at the location `at`. Returns the index of the node's child process, and the
     /// node's index within that process.
     fn find_node(&self, at: ClientLocation, states: &[Vec<NodeState>]) -> Result<(usize, usize)> {
@@ -491,6 +435,20 @@ impl Cluster {
                 "the nodes have no common leader: {states:?}"
             );
             thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Waits until all nodes are ready and have applied the same entries.
+    fn wait_until_applied(&mut self) -> Result<Vec<Vec<NodeState>>> {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        loop {
+            let states = self.wait_for_leader()?;
+            let mut all = states.iter().flatten();
+            if all.all(|state| state.ready && state.applied == states[0][0].applied) {
+                return Ok(states);
+            }
+            ensure!(Instant::now() < deadline, "a node is behind: {states:?}");
+            thread::sleep(Duration::from_millis(5));
         }
     }
 

@@ -8,20 +8,16 @@
 //! - [`clusters`] reuses a cluster for consecutive workloads
 //! - [`node`] a child: runs a node, and clients on request
 //! - [`subscribers`] subscribers that count deliveries
-//! - [`command_counter`] a minimal state machine
 //! - [`key_value`] key-value state machines in memory and on disk
 //! - [`bare`] the same databases without replication
 //! - [`commands`] the commands that clients propose
-//! - [`metered_sqlite`] a state machine on SQLite that records what the database costs
 //! - [`clients`] closed-loop and open-loop clients
 //! - [`protocol`] messages between parent and child, one line of JSON each
 //! - [`child`] the parent's handle to a child
 //! - [`delay`] a proxy that imitates the latency of a network
 //! - [`slow_store`] a log store that imitates a slow disk
 //! - [`certificates`] certificates for clusters with TLS
-//! - [`hardware`] the hardware's lower bound on the latency of a proposal
 //! - [`report`] formats the table, JSON and metrics
-//! - [`storage`] the log store alone, compared with a plain file (`bench storage`)
 
 mod bare;
 mod certificates;
@@ -29,19 +25,15 @@ mod child;
 mod clients;
 mod cluster;
 mod clusters;
-mod command_counter;
 mod commands;
 mod delay;
-mod hardware;
 mod key_value;
 mod matrix;
-mod metered_sqlite;
 mod node;
 mod protocol;
 mod report;
 mod run;
 mod slow_store;
-mod storage;
 mod subscribers;
 
 use std::process::ExitCode;
@@ -73,17 +65,6 @@ enum Command {
     /// Runs the HTTP clients of a cluster.
     #[command(hide = true)]
     HttpClients,
-    /// Compares the log store alone with a plain file.
-    Storage(storage::Options),
-    /// Fills a log store with entries. The storage benchmark runs this in a child process.
-    #[command(hide = true)]
-    StorageFill(storage::FillOptions),
-    /// Opens a log store, and prints the time and memory that this took.
-    #[command(hide = true)]
-    StorageOpen(storage::Folder),
-    /// Writes and compacts many log entries, and prints the disk and memory use.
-    #[command(hide = true)]
-    StorageVolume(storage::VolumeOptions),
 }
 
 fn main() -> ExitCode {
@@ -100,11 +81,5 @@ fn run_command(arguments: Arguments) -> anyhow::Result<bool> {
         Some(Command::Node(options)) => node::run_node(&options).map(|()| true),
         Some(Command::Nodes(options)) => node::run_cluster(&options).map(|()| true),
         Some(Command::HttpClients) => node::run_http_clients().map(|()| true),
-        Some(Command::Storage(options)) => storage::run_storage_benchmarks(&options),
-        Some(Command::StorageFill(options)) => storage::fill_store(&options).map(|()| true),
-        Some(Command::StorageOpen(folder)) => storage::open_and_print_cost(&folder).map(|()| true),
-        Some(Command::StorageVolume(options)) => {
-            storage::write_and_compact(&options).map(|()| true)
-        }
     }
 }

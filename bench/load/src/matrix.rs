@@ -1,12 +1,10 @@
 //! `bench matrix`: runs every group of benchmarks in several rounds, and computes summary metrics over all rounds.
 //!
 //! - [`plan`] the clusters and the measurements on each
-//! - [`logs`] replay, restart and opening
 //! - [`ratios`] computes the metrics that are reported
 //!
 //! Each group is measured once per round on a new cluster, so that all groups start with equally long logs.
 
-mod logs;
 mod plan;
 mod ratios;
 
@@ -21,11 +19,10 @@ use bench_common::{
 use processes::{Outcome, write_measurements};
 use raft_storage::StoreKind;
 
-use crate::cluster::{Setup, database};
+use crate::cluster::Setup;
 use crate::clusters::ClusterCache;
-use crate::hardware::HardwareLatency;
 use plan::{BenchmarkGroup, Experiment, WorkloadSpec};
-use ratios::{CATCH_UP_FIGURES, HARDWARE_LATENCY_KEY, QUORUM_LATENCY_KEY};
+use ratios::CATCH_UP_FIGURES;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -43,15 +40,12 @@ pub(crate) struct Options {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=600))]
     secs: Option<u64>,
     /// Measure only the groups whose name contains one of these strings. These groups run only on request:
-    /// five nodes, clients outside, TLS, replay, opening, database and memory.
+    /// five nodes, clients outside, TLS and memory.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The number of keys in the large states [default: 1000000; 100000 with --quick].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     large_keys: Option<u64>,
-    /// The number of commands for the largest database [default: 3000000; 300000 with --quick].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
-    database_commands: Option<u64>,
     /// Where to create the nodes' data folders, which are removed afterwards [default: the target folder].
     #[arg(long)]
     data: Option<PathBuf>,
@@ -76,11 +70,6 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
     );
     let mut matrix = MatrixRunner {
         window_ms: options.secs.unwrap_or(if options.quick { 1 } else { 2 }) * 1_000,
-        database_commands: options.database_commands.unwrap_or(if options.quick {
-            300_000
-        } else {
-            3_000_000
-        }),
         data_folder: create_data_folder(options.data.as_deref())?,
         retry_policy: RetryPolicy {
             max_unrelated_cpu_share: 0.1,
@@ -90,8 +79,8 @@ pub(crate) fn run_matrix(options: &Options) -> Result<bool> {
         },
     };
     let settings = format!(
-        "{} {} {} {} {large_keys}",
-        options.quick, options.rounds, matrix.window_ms, matrix.database_commands
+        "{} {} {} {large_keys}",
+        options.quick, options.rounds, matrix.window_ms
     );
     let mut rounds = Rounds::resume(&target.join("bench-matrix"), &settings, &[])?;
     let machine = Machine::detect(&matrix.data_folder)?;
@@ -160,7 +149,6 @@ fn series_of_group(group: &BenchmarkGroup, rounds: &Rounds) -> Vec<Series> {
 /// The settings that all experiments of a run share.
 struct MatrixRunner {
     window_ms: u64,
-    database_commands: u64,
     /// The folder in which the clusters store their data.
     data_folder: PathBuf,
     retry_policy: RetryPolicy,
@@ -168,30 +156,12 @@ struct MatrixRunner {
 
 impl MatrixRunner {
     fn run_experiment(&mut self, experiment: &Experiment) -> Result<Trial> {
-        let numbers = match *experiment {
-            Experiment::Workloads(ref setup, ref workloads) => {
-                return self.measure_workloads(setup, workloads, false);
-            }
-            Experiment::CatchUp(ref setup, ref workloads) => {
-                return self.measure_workloads(setup, workloads, true);
-            }
-            Experiment::Replay { store, entry_count } => {
-                logs::measure_replay_and_restart(store, entry_count, &self.data_folder)?
-            }
-            Experiment::OpenLog { store, entry_count } => {
-                logs::time_open(store, entry_count, &self.data_folder)?
-            }
-            Experiment::Database(store) => {
-                database::compare_sizes(store, self.database_commands, &self.data_folder)?
-            }
-        };
-        let mut trial = Trial::new(Vec::new());
-        trial.numbers.extend(
-            numbers
-                .into_iter()
-                .map(|(name, value)| (name.to_owned(), value)),
-        );
-        Ok(trial)
+        let (setup, workloads) = experiment.parts();
+        self.measure_workloads(
+            setup,
+            workloads,
+            matches!(experiment, Experiment::CatchUp(..)),
+        )
     }
 
     fn measure_workloads(
@@ -212,36 +182,12 @@ impl MatrixRunner {
             };
             let cluster =
                 clusters.get_or_start(setup.for_workload(&workload), &self.data_folder)?;
-            // Measure the disk and network latency before and after the workload, as the reference for a single
-            // client's latency.
-            let single_client = !setup.memory
-                && setup.keys.is_none()
-                && *spec == WorkloadSpec::propose(ClientLocation::Leader, 1);
-            let hardware =
-                || HardwareLatency::measure(&self.data_folder, Duration::from_millis(400));
             let trial = self.retry_policy.measure_trial(|| {
-                let before = single_client.then(hardware).transpose()?;
-                let mut trial = Trial::new(vec![cluster.measure(spec.client_location, workload)?]);
-                if let Some(before) = before {
-                    let after = hardware()?;
-                    let bound = f64::midpoint(before.min_latency_us(), after.min_latency_us());
-                    let quorum = f64::midpoint(before.quorum_write_us, after.quorum_write_us);
-                    trial.numbers = [
-                        (HARDWARE_LATENCY_KEY.into(), bound),
-                        (QUORUM_LATENCY_KEY.into(), quorum),
-                    ]
-                    .into();
-                }
-                Ok(trial)
+                Ok(Trial::new(vec![
+                    cluster.measure(spec.client_location, workload)?,
+                ]))
             })?;
             println!("{}", trial.rows[0]);
-            if single_client {
-                println!(
-                    "           one write on each of three disks and a round trip: {:.0} µs; with a minimal leader and \
-                     two followers: {:.0} µs",
-                    trial.numbers[HARDWARE_LATENCY_KEY], trial.numbers[QUORUM_LATENCY_KEY]
-                );
-            }
             if follower_returns && Some(spec) == workloads.last() {
                 let rate = (trial.rows[0].commits_per_s / 2).max(1);
                 let steady = WorkloadSpec::at_rate(ClientLocation::Leader, rate);
@@ -261,7 +207,6 @@ impl MatrixRunner {
                 );
             }
             all.rows.extend(trial.rows);
-            all.numbers.extend(trial.numbers);
             // In a list of rising rates, the remaining rates would not be sustained either.
             let only_rates = workloads.iter().all(|spec| spec.rate.is_some());
             if only_rates && all.rows.iter().any(|row| !row.measured.held) {

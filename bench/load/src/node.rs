@@ -14,8 +14,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use bench_common::{Measurement, MeasurementWindow, Responses, Workload};
 use futures_util::future::try_join_all;
 use raft_actor::{
-    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, OnDisk, Phase,
-    RaftActor, Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
+    Config, ConfigArgs, GetHealth, GetMetrics, GetStatus, MemoryDisk, NodeId, Phase, RaftActor,
+    Role, Shutdown, SnapshotError, TakeSnapshot, TransferLeadership,
 };
 use raft_storage::StoreKind;
 use tokio::sync::mpsc;
@@ -24,10 +24,8 @@ use tokio::task::JoinHandle;
 use crate::clients;
 use crate::cluster::SecondThreadNodes;
 use crate::cluster::comparing::compare_during;
-use crate::command_counter::CommandCounter;
 use crate::commands::{Commands, fill_state};
 use crate::key_value::State;
-use crate::metered_sqlite::{MeteredSqlite, Usage, propose_rows};
 use crate::protocol::{HttpClients, NodeState, Request, Response, WriteCounts};
 use crate::{delay, slow_store, subscribers};
 
@@ -53,12 +51,6 @@ pub(crate) struct NodeOptions {
     /// The key-value state machine.
     #[arg(long, value_enum, default_value_t)]
     state: State,
-    /// Run a state machine that counts commands.
-    #[arg(long)]
-    tally: bool,
-    /// Run a state machine on SQLite.
-    #[arg(long)]
-    database: bool,
     /// Run the node on the same thread as its clients and subscribers.
     #[arg(long)]
     here: bool,
@@ -110,13 +102,7 @@ pub(crate) fn run_node(options: &NodeOptions) -> Result<()> {
         config = config.custom_store(move |id| slow_store::open(&folder, id, kind));
     }
     System::new().block_on(async {
-        let raft = if options.database {
-            RaftActor::spawn_with(config, OnDisk::<MeteredSqlite>::new())?
-        } else if options.tally {
-            RaftActor::spawn_with(config, CommandCounter::default())?
-        } else {
-            options.state.start(config, &options.join).await?
-        };
+        let raft = options.state.start(config, &options.join).await?;
         // By default the subscribers have their own thread, as in a typical application.
         let arbiter = if options.here {
             Arbiter::current()
@@ -230,7 +216,6 @@ impl LocalNode {
             term: status.term.0,
             applied: status.applied.0,
             log_entries: status.last.index.0.saturating_sub(status.log_start.0),
-            since_snapshot: status.applied.0.saturating_sub(status.snapshot.0),
             delivered: delivered.map(|count| count.load(Ordering::Relaxed)).min(),
             http: self.http,
         })
@@ -277,15 +262,6 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 let measured = wait_for_clients(&members, clients, window, None).await;
                 measured.map(Response::Measured)
             }
-            Request::Replay { node, commands } => {
-                let raft = raft(node).context("no such node")?;
-                let seconds = subscribers::measure_replay(&raft, commands).await;
-                seconds.map(|seconds| Response::Replayed { seconds })
-            }
-            Request::ProposeRows { count } => {
-                let proposed = propose_rows(&raft(0).context("no such node")?, count).await;
-                proposed.map(|()| Response::Done)
-            }
             Request::Fill { keys } => {
                 let filled = fill_state(&raft(0).context("no such node")?, keys).await;
                 filled.map(|()| Response::Done)
@@ -315,7 +291,6 @@ async fn serve_requests(members: Vec<LocalNode>, same_thread: bool) -> Result<()
                 slow_store::set_delay(ms);
                 Ok(Response::Done)
             }
-            Request::Usage => Usage::read().map(Response::Usage),
             Request::Stop => {
                 for member in &members {
                     let stopped = member.raft.send(Shutdown).await.context(NO_RESPONSE)?;

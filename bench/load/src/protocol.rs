@@ -8,8 +8,6 @@ use std::net::SocketAddr;
 use bench_common::{Measurement, Workload};
 use serde::{Deserialize, Serialize};
 
-use crate::metered_sqlite::Usage;
-
 /// How clients use HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -44,10 +42,6 @@ pub(crate) enum Request {
     },
     /// Sets each key once. The child responds with [`Response::Done`].
     Fill { keys: u64 },
-    /// Replays a log of `commands` commands to a new subscriber. The child responds with [`Response::Replayed`].
-    Replay { node: usize, commands: u64 },
-    /// Adds `count` rows to the database. The child responds with [`Response::Done`].
-    ProposeRows { count: u64 },
     /// Takes a snapshot. The child responds with [`Response::Done`] when it is on disk.
     Snapshot,
     /// Takes a snapshot later. The child responds with [`Response::Done`] at once.
@@ -58,8 +52,6 @@ pub(crate) enum Request {
     FinishComparing,
     /// Adds this time to every sync of the log. The child responds with [`Response::Done`].
     SlowDisk { ms: u64 },
-    /// Asks which resources a node with a database has used. The child responds with [`Response::Usage`].
-    Usage,
     /// Shuts the nodes down cleanly. The child responds with [`Response::Stopped`] and exits.
     Stop,
 }
@@ -71,16 +63,11 @@ pub(crate) enum Response {
     WriteCounts(WriteCounts),
     WindowBoundary,
     Measured(Measurement),
-    /// A replay has finished. `seconds` is the time from subscribing until the last delivery.
-    Replayed {
-        seconds: f64,
-    },
     /// The duration of each comparison that has ended during the measurement.
     Compared {
         seconds: Vec<f64>,
     },
     Done,
-    Usage(Usage),
     Stopped,
     /// The request failed with this error message.
     Failed(String),
@@ -101,8 +88,6 @@ pub(crate) struct NodeState {
     pub(crate) applied: u64,
     /// The number of entries in the log.
     pub(crate) log_entries: u64,
-    /// The number of applied entries that the latest snapshot or checkpoint does not cover.
-    pub(crate) since_snapshot: u64,
     /// The number of commands that the slowest subscriber has received; `None` if there are no subscribers.
     pub(crate) delivered: Option<u64>,
     /// The address of the node's HTTP server, if it has one.

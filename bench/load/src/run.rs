@@ -142,8 +142,6 @@ impl Options {
             apart: self.apart,
             tls: self.tls,
             subscribers: self.subscribers.unwrap_or(usize::from(!has_state)),
-            tally: false,
-            database: false,
             here: self.here,
             sync_inline: self.sync_inline,
         }

@@ -46,20 +46,6 @@ impl Codec {
         Ok(())
     }
 
-    /// Encodes `batches` AppendEntries messages of `size` entries, once for each of two followers.
-    ///
-    /// # Errors
-    /// A frame could not be encoded.
-    pub fn encode(&mut self, batches: usize, size: usize) -> Result<()> {
-        for _ in 0..batches {
-            let frame = self.next_append_entries(size);
-            for _ in &self.decoders {
-                self.encoder.encode(&frame)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Encodes and decodes `batches` frames of `size` forwarded proposals, and the frames with their outcomes.
     ///
     /// # Errors

@@ -1,18 +1,14 @@
-//! Runs each component of raft-actor in isolation, in one process. The micro-benchmarks time this code, and
-//! `instructions` counts its instructions.
+//! Runs each component of raft-actor in isolation, in one process, so that `instructions` can count its instructions.
 //!
 //! - [`protocol`] three Raft instances on one thread
 //! - [`codec`] encoding and decoding the frames of a batch
 //! - [`storage`] writing a batch to memory, RocksDB or segments
-//! - [`node`] whole nodes (proposal queue, protocol, storage, deduplication, delivery): one alone, or three over
-//!   loopback
-//! - [`mailbox`] actor messages and other communication between threads
+//! - [`node`] whole nodes (proposal queue, protocol, storage, deduplication, delivery)
 //!
 //! A component is created, warmed up with one run, and then run for a given number of batches of [`BATCH_SIZE`]
 //! commands of [`PAYLOAD_BYTES`] random bytes.
 
 pub mod codec;
-pub mod mailbox;
 pub mod node;
 pub mod protocol;
 pub mod storage;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use Group::{Log, Memory, Million, Reads, Writes};
+use Group::{Log, Million, Reads, Writes};
 
 /// A kind of work. All systems of a group receive the same requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -15,8 +15,6 @@ pub(crate) enum Group {
     Million,
     /// A log without a state machine.
     Log,
-    /// A log in memory, without a network.
-    Memory,
 }
 
 impl fmt::Display for Group {
@@ -66,7 +64,6 @@ pub(crate) const COMPARISONS: &[Comparison] = &[
     compare(Log, "ours_log", "etcd", &[]),
     compare(Log, "ours_log", "nats_stream", &[]),
     compare(Log, "ours_http_client", "nats_stream", &[]),
-    compare(Memory, "ours_memory", "openraft_memory", &[]),
 ];
 
 const fn compare(

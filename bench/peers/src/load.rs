@@ -32,8 +32,6 @@ pub(crate) struct Job {
     /// The folder for the system's data, configuration and logs.
     pub(crate) folder: PathBuf,
     pub(crate) ports: Vec<u16>,
-    /// Whether the system runs inside the client process, so that its CPU time includes that of the clients.
-    pub(crate) embedded: bool,
     /// The process ids of the system's servers.
     pub(crate) server_pids: Vec<u32>,
     pub(crate) load: Workload,
@@ -80,13 +78,8 @@ pub(crate) async fn run_closed_loop<C: Client>(clients: Vec<C>, job: &Job) -> Re
         all.record_error(format!("{unfinished} requests were never answered"));
     }
     let measured = all.summarize(window.end - window.start, None);
-    let at = if job.embedded {
-        ClientLocation::Leader
-    } else {
-        ClientLocation::Outside
-    };
-    let mut row = start.build_row(&end, at, job.load, measured);
-    (row.processes[0].clients, row.processes[0].leads) = (true, job.embedded);
+    let mut row = start.build_row(&end, ClientLocation::Outside, job.load, measured);
+    row.processes[0].clients = true;
     Ok(row)
 }
 
@@ -143,7 +136,6 @@ mod tests {
 
     async fn measure(response_for: fn(u64) -> Option<Result<(), &'static str>>) -> Row {
         let job = Job {
-            embedded: true,
             load: Workload::proposals(2, 16, 200),
             ..Job::default()
         };

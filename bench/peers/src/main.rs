@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 
-/// Compares raft-actor with etcd, hiqlite, NATS JetStream and openraft.
+/// Compares raft-actor with etcd, hiqlite and NATS JetStream.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {

@@ -75,11 +75,6 @@ const MODES: &[RunMode] = &[
         arguments: "--http-client",
         description: "like `ours_rocksdb`, without a state machine",
     },
-    RunMode {
-        name: "ours_memory",
-        arguments: "--memory",
-        description: "raft-actor, three nodes and the clients in one process, log in memory",
-    },
 ];
 
 pub(crate) fn find_mode(name: &str) -> Option<&'static RunMode> {
@@ -104,9 +99,7 @@ pub(crate) fn run_bench(
     let client_counts = plan.client_counts(subject);
     let clients: Vec<_> = client_counts.iter().map(usize::to_string).collect();
     let mut command = command(&plan.bench_path);
-    if subject.group != Group::Memory {
-        command.args(["--store", plan.store.name()]);
-    }
+    command.args(["--store", plan.store.name()]);
     match subject.group {
         Group::Reads => command.args(["--reads", "leader"]),
         _ => command.args(["--payload", &plan.payload_bytes.to_string()]),

@@ -1,7 +1,6 @@
 //! The systems that raft-actor is compared with. Each has a small module that implements a common trait.
 //!
-//! The runner starts a system's servers and then, for each number of clients, a client process that connects to them. A
-//! system without ports has no servers. All its members run in the client process.
+//! The runner starts a system's servers and then, for each number of clients, a client process that connects to them.
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -9,8 +8,6 @@ mod etcd;
 pub(crate) mod hiqlite;
 #[cfg(feature = "nats")]
 mod nats;
-#[cfg(feature = "openraft")]
-mod openraft;
 
 use std::future::Future;
 use std::path::Path;
@@ -46,9 +43,7 @@ pub(crate) trait System: Sync {
     fn ports(&self) -> usize;
 
     /// Returns the commands that start the servers. Server `i` must accept clients at `ports[i]`.
-    fn server_commands(&self, _folder: &Path, _ports: &[u16]) -> Result<Vec<Command>> {
-        Ok(Vec::new())
-    }
+    fn server_commands(&self, folder: &Path, ports: &[u16]) -> Result<Vec<Command>>;
 
     /// Runs the clients. This is called in a client process.
     fn run_clients<'a>(&'a self, job: &'a Job) -> MeasurementFuture<'a>;
@@ -67,8 +62,6 @@ pub(crate) fn all() -> Vec<&'static dyn System> {
         &nats::Nats::KeyValue,
         #[cfg(feature = "nats")]
         &nats::Nats::Stream,
-        #[cfg(feature = "openraft")]
-        &openraft::Openraft,
     ]
 }
 
@@ -95,8 +88,8 @@ fn parse_version(text: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Returns the newest version of a dependency in Cargo.lock. hiqlite uses an older openraft than the measured one.
-#[cfg(any(feature = "hiqlite", feature = "openraft"))]
+/// Returns the newest version of a dependency in Cargo.lock.
+#[cfg(feature = "hiqlite")]
 fn locked_version(krate: &str) -> &'static str {
     let lock = include_str!("../Cargo.lock");
     let name = format!("name = \"{krate}\"");
@@ -151,10 +144,10 @@ mod tests {
         assert_eq!(parse_version("no number here\n"), None);
     }
 
-    #[cfg(feature = "openraft")]
+    #[cfg(feature = "hiqlite")]
     #[test]
     fn crate_versions_come_from_the_lock_file() {
-        assert!(locked_version("openraft").starts_with("0.10."));
+        assert!(locked_version("hiqlite").starts_with("0."));
         assert_eq!(locked_version("no-such-crate"), "unknown");
     }
 }

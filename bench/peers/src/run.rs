@@ -28,7 +28,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "writes,reads,million,log,memory"
+        default_value = "writes,reads,million,log"
     )]
     only: Vec<Group>,
     /// The limit on attempts for a measurement that other processes disturb.
@@ -255,7 +255,6 @@ impl SystemRunner<'_> {
             peer: system.name().to_owned(),
             folder: self.data_folder.clone(),
             ports: free_ports(system.ports())?,
-            embedded: system.ports() == 0,
             keys: self.plan.keys(subject.group),
             ..Job::default()
         };

@@ -5,7 +5,7 @@
 //! - [`starting`] the exit codes and messages of failed starts
 //! - [`identity`] nodes with a wrong id or data folder
 //! - [`copies`] copies of running nodes, and nodes that move
-//! - [`wire`] invalid input on a node's port
+//! - [`dialing`] a peer with an incompatible protocol version
 //! - [`membership`] founding, joining and leaving a cluster with `demo-chat`
 //! - [`recovery`] `raftctl recover` after the loss of a majority, and backups of a running node
 //! - [`guard`] no node outlives the harness
@@ -17,13 +17,13 @@
 
 mod clusters;
 mod copies;
+mod dialing;
 mod guard;
 mod identity;
 mod membership;
 mod plain;
 mod recovery;
 mod starting;
-mod wire;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -10,7 +10,6 @@ use raft_actor::{Compare, RaftActor, Verdict};
 
 use super::Cluster;
 use crate::protocol::{Request, Response};
-use crate::storage::folder_size;
 
 const MAX_P99_FACTOR: f64 = 2.0;
 const MAX_GROWTH_MIB: u64 = 100;
@@ -81,4 +80,18 @@ impl Cluster {
             .map(|child| format!("/proc/{}/status", child.pid()));
         files.map(|file| read_proc_field(&file, "VmHWM:")).collect()
     }
+}
+
+/// Returns the total size of the files in a folder and its subfolders.
+fn folder_size(folder: &std::path::Path) -> Result<u64> {
+    let mut bytes = 0;
+    for file in fs::read_dir(folder)? {
+        let file = file?;
+        bytes += if file.file_type()?.is_dir() {
+            folder_size(&file.path())?
+        } else {
+            file.metadata()?.len()
+        };
+    }
+    Ok(bytes)
 }

@@ -35,10 +35,7 @@ pub(super) struct BenchmarkGroup {
 
 impl BenchmarkGroup {
     pub(super) fn workloads(&self) -> &[WorkloadSpec] {
-        match &self.experiment {
-            Experiment::Workloads(_, workloads) | Experiment::CatchUp(_, workloads) => workloads,
-            _ => &[],
-        }
+        self.experiment.parts().1
     }
 }
 
@@ -49,12 +46,13 @@ pub(super) enum Experiment {
     Workloads(Setup, Vec<WorkloadSpec>),
     /// Like `Workloads`. Then a follower returns, at half the throughput of the last workload.
     CatchUp(Setup, Vec<WorkloadSpec>),
-    /// Replays a log of `entry_count` entries without a snapshot, and restarts a node with that log.
-    Replay { store: StoreKind, entry_count: u64 },
-    /// Measures opening a log of `entry_count` entries, and opening a log that is ten times as long.
-    OpenLog { store: StoreKind, entry_count: u64 },
-    /// Compares clusters whose state machines are SQLite databases of different sizes.
-    Database(StoreKind),
+}
+
+impl Experiment {
+    pub(super) fn parts(&self) -> (&Setup, &[WorkloadSpec]) {
+        let (Self::Workloads(setup, workloads) | Self::CatchUp(setup, workloads)) = self;
+        (setup, workloads)
+    }
 }
 
 /// A short description of a workload, with only the parameters that vary within `bench matrix`.
@@ -138,13 +136,10 @@ pub(super) const FIVE_NODES_GROUP: &str = "five nodes";
 pub(super) const SEPARATE_CLIENTS_GROUP: &str = "clients outside";
 pub(super) const TLS_GROUP: &str = "TLS";
 pub(super) const IN_MEMORY_GROUP: &str = "memory";
-pub(super) const REPLAY_GROUP: &str = "replay";
 pub(super) const OFFERED_LOAD_GROUP: &str = "offered load";
 pub(super) const ROUND_TRIP_GROUP: &str = "round trip";
 pub(super) const SLOW_LEADER_GROUP: &str = "slow leader";
 pub(super) const SLOW_FOLLOWER_GROUP: &str = "slow follower";
-pub(super) const OPEN_LOG_GROUP: &str = "opening";
-pub(super) const DATABASE_GROUP: &str = "database";
 
 pub(super) fn group_name(group: &str, store: StoreKind) -> String {
     format!("{group}, {store}")
@@ -287,7 +282,6 @@ fn with_state(store: StoreKind, large_keys: u64) -> Vec<(String, Experiment)> {
 fn on_request(store: StoreKind) -> Vec<(String, Experiment)> {
     let three = || Setup::three_voters(store);
     let busy = |setup, at| Experiment::Workloads(setup, vec![WorkloadSpec::propose(at, 1024)]);
-    let entry_count = 1_000_000;
     let all = [
         (
             FIVE_NODES_GROUP,
@@ -319,9 +313,6 @@ fn on_request(store: StoreKind) -> Vec<(String, Experiment)> {
                 ClientLocation::Leader,
             ),
         ),
-        (REPLAY_GROUP, Experiment::Replay { store, entry_count }),
-        (OPEN_LOG_GROUP, Experiment::OpenLog { store, entry_count }),
-        (DATABASE_GROUP, Experiment::Database(store)),
     ];
     all.map(|(name, experiment)| (name.to_owned(), experiment))
         .into()

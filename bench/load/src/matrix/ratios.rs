@@ -10,21 +10,12 @@ use processes::Measurements;
 use raft_storage::StoreKind;
 
 use super::plan::{
-    DATABASE_GROUP, FIVE_NODES_GROUP, OFFERED_LOAD_GROUP, OFFERED_RATES, OPEN_LOG_GROUP,
-    REPLAY_GROUP, ROUND_TRIP_GROUP, ROUND_TRIP_RATES, SEPARATE_CLIENTS_GROUP, SLOW_FOLLOWER_GROUP,
-    SLOW_LEADER_GROUP, STATES, THREE_NODES_GROUP, TLS_GROUP, WorkloadSpec, group_name, large_group,
-    small_group,
+    FIVE_NODES_GROUP, OFFERED_LOAD_GROUP, OFFERED_RATES, ROUND_TRIP_GROUP, ROUND_TRIP_RATES,
+    SEPARATE_CLIENTS_GROUP, SLOW_FOLLOWER_GROUP, SLOW_LEADER_GROUP, STATES, THREE_NODES_GROUP,
+    TLS_GROUP, WorkloadSpec, group_name, large_group, small_group,
 };
-use crate::cluster::database;
 use crate::key_value::State;
 
-// The keys under which additional measured values are stored in `Trial::numbers`.
-pub(super) const HARDWARE_LATENCY_KEY: &str = "disk_and_wire_us";
-pub(super) const QUORUM_LATENCY_KEY: &str = "bare_quorum_us";
-pub(super) const REPLAY_RATE_KEY: &str = "replay_per_s";
-pub(super) const RESTART_TIME_KEY: &str = "restart_s";
-pub(super) const OPEN_RATIO_KEY: &str = "open_long_over_short";
-pub(super) const MEMORY_GROWTH_KEY: &str = "memory_mb_per_gb";
 /// The keys and units of the values for a returning follower.
 pub(super) const CATCH_UP_FIGURES: [(&str, &str); 4] = [
     ("returning_follower_snapshots", "count"),
@@ -46,8 +37,6 @@ pub(super) fn compute_metrics(rounds: &Rounds, stores: &[StoreKind]) -> Measurem
         all.add_throughput_metrics();
         all.add_state_metrics();
         all.add_scenario_metrics();
-        all.add_log_metrics();
-        all.add_database_metrics();
     }
     all.store = None;
     all.compare_stores();
@@ -108,18 +97,6 @@ impl MetricsBuilder<'_> {
     }
 
     fn add_latency_metrics(&mut self) {
-        let single_client_ratio = |group, number| {
-            self.median_of_rounds(|round| {
-                let latency = self.row(round, group, AT_LEADER(1))?.measured.median_us as f64;
-                Some(latency / self.find_trial(round, group)?.numbers.get(number)?)
-            })
-        };
-        let (bound, quorum) = (
-            single_client_ratio(THREE_NODES_GROUP, HARDWARE_LATENCY_KEY),
-            single_client_ratio(THREE_NODES_GROUP, QUORUM_LATENCY_KEY),
-        );
-        self.add("one_client_over_disk_and_wire", bound, "ratio");
-        self.add("one_client_over_bare_quorum", quorum, "ratio");
         for clients in [64, 1024] {
             let tail = self.value((THREE_NODES_GROUP, AT_LEADER(clients)), GET_TAIL);
             self.add(&format!("p99_over_median_{clients}"), tail, "ratio");
@@ -244,45 +221,6 @@ impl MetricsBuilder<'_> {
         }
     }
 
-    fn add_log_metrics(&mut self) {
-        for (name, group, key, unit) in [
-            (
-                "replay_deliveries_per_s",
-                REPLAY_GROUP,
-                REPLAY_RATE_KEY,
-                "1/s",
-            ),
-            (
-                "restart_behind_a_million",
-                REPLAY_GROUP,
-                RESTART_TIME_KEY,
-                "s",
-            ),
-            (
-                "open_ten_times_the_entries",
-                OPEN_LOG_GROUP,
-                OPEN_RATIO_KEY,
-                "ratio",
-            ),
-            ("index_memory", OPEN_LOG_GROUP, MEMORY_GROWTH_KEY, "MB/GB"),
-        ] {
-            self.add(name, self.median_named_value(group, key), unit);
-        }
-    }
-
-    fn add_database_metrics(&mut self) {
-        for (name, unit, limit) in database::FIGURES {
-            let value = self.median_named_value(DATABASE_GROUP, name);
-            match value.zip(limit) {
-                Some((value, limit)) => {
-                    let name = self.name_with_store(name);
-                    self.metrics.add_at_most(&name, value, unit, limit);
-                }
-                None => self.add(name, value, unit),
-            }
-        }
-    }
-
     /// Adds metrics for the failed requests, the missed deliveries, and the CPU use of unrelated processes.
     fn add_error_counts(&mut self) {
         let rows = || self.rounds.rows(|_| true);
@@ -381,12 +319,11 @@ mod tests {
                 WorkloadSpec::propose(ClientLocation::Follower, 1024),
                 at_follower / slowdown,
             ));
-            let trial = rounds.insert_trial(
+            rounds.insert_trial(
                 round,
                 &group_name(THREE_NODES_GROUP, StoreKind::Segments),
                 rows,
             );
-            trial.numbers = [(HARDWARE_LATENCY_KEY.into(), 200.0 * slowdown as f64)].into();
         }
         rounds
     }
@@ -404,17 +341,11 @@ mod tests {
         // Dividing the two medians instead would give 60,000 / 120,000 = 0.5.
         let follower = find_line(&figures, "segments.follower_over_leader_1024").unwrap();
         assert_eq!(follower, "0.700 ratio");
-        let one = find_line(&figures, "segments.one_client_over_disk_and_wire").unwrap();
-        assert_eq!(one, "2 ratio");
         let tail = find_line(&figures, "segments.p99_over_median_64").unwrap();
         assert_eq!(tail, "2 ratio");
         // A metric is omitted if its benchmark group was not measured.
         assert_eq!(
             find_line(&figures, "segments.five_nodes_over_three_1024"),
-            None
-        );
-        assert_eq!(
-            find_line(&figures, "segments.restart_behind_a_million"),
             None
         );
     }

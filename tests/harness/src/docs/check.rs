@@ -39,7 +39,7 @@ const QUICK_MAKE_ARGUMENTS: [(&str, &str, Option<&str>); 5] = [
 ];
 
 /// Benchmark targets. They must run and print results, but may miss their performance limits on this machine.
-const BENCHMARK_TARGETS: [&str; 3] = ["bench", "bench-storage", "peers"];
+const BENCHMARK_TARGETS: [&str; 2] = ["bench", "peers"];
 
 /// Runs the commands of the documents listed in `only`, or of all documents if `only` is empty. Records each
 /// discrepancy as a fault.

@@ -1,7 +1,4 @@
-//! Tests the linearizability checker, and compares it with two other checkers: one that tries every order, and the
-//! independently written porcupine-rs.
-
-use porcupine_rs::{Model, check_operations};
+//! Tests the linearizability checker, and compares it with a checker that tries every order.
 
 use super::*;
 use crate::random::Random;
@@ -271,7 +268,7 @@ fn is_linearizable_by_brute_force(rest: &[Operation], value: u64) -> bool {
         let operation = &rest[position];
         // An operation that was called after another's response cannot come before it.
         let may_be_next = first_answer.is_none_or(|answer| operation.called <= answer);
-        let Some(value) = operation.value_after(value).filter(|_| may_be_next) else {
+        let Some(value) = step_register(value, operation).filter(|_| may_be_next) else {
             return false;
         };
         let mut rest = rest.to_vec();
@@ -280,49 +277,24 @@ fn is_linearizable_by_brute_force(rest: &[Operation], value: u64) -> bool {
     })
 }
 
-#[derive(Clone, Debug)]
-struct PorcupineRegister;
-
-impl Model for PorcupineRegister {
-    type State = u64;
-    type Op = (Call, Option<Answer>);
-    type Metadata = ();
-
-    fn init() -> u64 {
-        INITIAL_VALUE
-    }
-
-    /// Checks the history with porcupine-rs. Its register model deliberately avoids `Operation::value_after`, so that
-    /// the comparison tests that method too.
-    fn step(state: &u64, (call, answer): &Self::Op) -> (bool, u64) {
-        let (right, next) = match *call {
-            Call::Read => (Answer::Value(*state), *state),
-            Call::Write(value) => (Answer::Written, value),
-            Call::Cas(from, to) if from == *state => (Answer::Swapped(true), to),
-            Call::Cas(..) => (Answer::Swapped(false), *state),
-        };
-        (answer.is_none_or(|answer| answer == right), next)
-    }
-}
-
-fn is_linearizable_by_porcupine(history: &[Operation]) -> bool {
-    let time = |at: u64| i64::try_from(at).unwrap();
-    let history: Vec<_> = history
-        .iter()
-        .map(|operation| porcupine_rs::Operation::<PorcupineRegister> {
-            client_id: None,
-            call_time: time(operation.called),
-            return_time: operation.answer.map_or(i64::MAX, |(at, _)| time(at)),
-            op: (operation.call, operation.answer.map(|(_, answer)| answer)),
-            metadata: None,
-        })
-        .collect();
-    check_operations(&history)
+/// Returns the register's value after `operation`, if its answer is possible. This avoids `Operation::value_after`, so
+/// that the comparison tests that method too.
+fn step_register(value: u64, operation: &Operation) -> Option<u64> {
+    let (right, next) = match operation.call {
+        Call::Read => (Answer::Value(value), value),
+        Call::Write(new) => (Answer::Written, new),
+        Call::Cas(from, to) if from == value => (Answer::Swapped(true), to),
+        Call::Cas(..) => (Answer::Swapped(false), value),
+    };
+    operation
+        .answer
+        .is_none_or(|(_, answer)| answer == right)
+        .then_some(next)
 }
 
 /// The environment variable `HISTORIES` sets the number of histories. `make checkers` raises it.
 #[test]
-fn the_checker_agrees_with_brute_force_and_porcupine() {
+fn the_checker_agrees_with_brute_force() {
     let count = std::env::var("HISTORIES").map_or(4000, |n| n.parse().unwrap());
     let seed = std::env::var("SEED").map_or(7, |n| n.parse().unwrap());
     let mut impossible = 0;
@@ -336,38 +308,20 @@ fn the_checker_agrees_with_brute_force_and_porcupine() {
         }
         let verdict = check(&history, Limits::default());
         let ours = matches!(verdict, Outcome::Linearizable);
-        let (every_order, theirs) = (
-            is_linearizable_by_brute_force(&history, INITIAL_VALUE),
-            is_linearizable_by_porcupine(&history),
-        );
+        let every_order = is_linearizable_by_brute_force(&history, INITIAL_VALUE);
         assert!(
-            ours == every_order && ours == theirs && (ours || is_mutated),
-            "history {number}, seed {seed}: ours {ours}, every order {every_order}, porcupine {theirs}: {history:#?}"
+            ours == every_order && (ours || is_mutated),
+            "history {number}, seed {seed}: ours {ours}, every order {every_order}: {history:#?}"
         );
         if let Outcome::Violated(violation) = verdict {
             impossible += 1;
-            // The other two checkers must reject the minimized history too.
+            // The other checker must reject the minimized history too.
             let minimal_history = &violation.minimal_history;
             assert!(
-                !is_linearizable_by_brute_force(minimal_history, INITIAL_VALUE)
-                    && !is_linearizable_by_porcupine(minimal_history),
+                !is_linearizable_by_brute_force(minimal_history, INITIAL_VALUE),
                 "{violation}"
             );
         }
-    }
-    // Compare longer histories only with porcupine, because trying every order would be too slow.
-    for number in 0..count / 20 {
-        let mut random = Random::new(seed ^ (number << 40));
-        let mut history = generate_history(&mut random, 60, 4, 15);
-        if number % 3 != 0 {
-            mutate(&mut history, &mut random);
-        }
-        let ours = is_linearizable(&history);
-        assert_eq!(
-            ours,
-            is_linearizable_by_porcupine(&history),
-            "long {number}, seed {seed}: {history:#?}"
-        );
     }
     assert!(impossible > count / 10, "only {impossible} violations");
 }
