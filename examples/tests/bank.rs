@@ -1,7 +1,5 @@
 //! Runs three processes of `bank` on top of an existing database.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{ChildStdin, Stdio};

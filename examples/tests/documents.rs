@@ -1,7 +1,6 @@
 //! Runs three processes of `documents`, and tests the RocksDB part without a cluster.
 
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::io::{Read as _, Write as _};

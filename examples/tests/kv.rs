@@ -1,8 +1,6 @@
 //! Runs three nodes of `kv`, and checks that each of them has the writes of the others while nodes are killed,
 //! restarted and removed.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;

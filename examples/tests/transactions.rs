@@ -1,7 +1,6 @@
 //! Compares the transactions of `rocks.rs` with a map, before and after they switch to RocksDB's own transaction.
 
 #![cfg(feature = "rocksdb")]
-#![allow(clippy::unwrap_used)]
 
 use examples::rocks::{Application, Rocks, Transaction};
 use raft_actor::{ApplyError, DiskStateMachine, EntryContext, Fatal, LogIndex, Record, Term};

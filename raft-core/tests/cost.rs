@@ -1,8 +1,7 @@
 //! Tests that the cost of an entry does not depend on the length of the log: neither the number of allocations, nor the
 //! memory that remains in use.
 //!
-//! Time is measured elsewhere (`make bench-micro`, `make instructions`). The allocations are deterministic.
-#![allow(clippy::unwrap_used, missing_docs)]
+//! `make instructions` counts the instructions. The allocations are deterministic.
 
 use std::collections::VecDeque;
 

@@ -1,11 +1,12 @@
 //! Invalid input from a hostile or faulty peer, disk or caller. The node ignores the message or stops. It never panics,
 //! and never continues with a wrong log.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::sync::Arc;
 
+use crate::support::disk::Disk;
+use crate::support::node::{
+    Node, config, disk, entry, heartbeat, log_id, request_vote, sent_messages,
+};
 use raft_core::membership::Configuration;
 use raft_core::{
     AppendEntries, AppendOutcome, AppendResponse, Config, DurableMessage, Effect, Entry, EntryKind,
@@ -13,8 +14,6 @@ use raft_core::{
     OpenMessage, PreVote, PreVoteResponse, Raft, ReadBatch, ReadIndex, ReadIndexResponse, Role,
     Round, SnapshotMeta, TERM_LEAP_MAX, Term, TimeoutNow, Violation, VoteResponse, WriteId,
 };
-use support::disk::Disk;
-use support::node::{Node, config, disk, entry, heartbeat, log_id, request_vote, sent_messages};
 
 /// Returns why a message was ignored, and checks that it had no other effect.
 fn ignore_reason(effects: &[Effect]) -> InvalidMessage {

@@ -2,23 +2,20 @@
 //!
 //! The golden scripts show most of the rules in context. These tests are for rules that a table or a single step shows
 //! more clearly.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::sync::Arc;
 
+use crate::support::disk::Disk;
+use crate::support::node::{
+    Node, append_outcome, config, disk, entry, heartbeat, log_id, request_vote, sent_messages,
+    vote_granted,
+};
 use bytes::Bytes;
 use raft_core::membership::Configuration;
 use raft_core::{
     AppendOutcome, AppendResponse, CommitAdvanced, DurableMessage, Effect, HardState,
     HeartbeatResponse, Input, InstallSnapshot, LogId, LogIndex, Message, NodeId, OpenMessage,
     PeerState, PreVote, PreVoteResponse, Role, Round, SnapshotMeta, Term, VoteResponse,
-};
-use support::disk::Disk;
-use support::node::{
-    Node, append_outcome, config, disk, entry, heartbeat, log_id, request_vote, sent_messages,
-    vote_granted,
 };
 
 /// Figure 2, AppendEntries 1: "reply false if term < currentTerm".

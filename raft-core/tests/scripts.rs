@@ -4,13 +4,10 @@
 //! `UPDATE_SCRIPTS=1` writes the current output into the files; read the difference before you commit it. `make script
 //! FILE=path` (here `SCRIPT=path`) runs a script from any path and prints its output. `tests/scripts/README.md`
 //! describes the commands.
-#![allow(clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};
 
-mod support;
-
-use support::{diff, script};
+use crate::support::{diff, script};
 
 fn script_paths() -> Vec<PathBuf> {
     if let Some(path) = std::env::var_os("SCRIPT") {

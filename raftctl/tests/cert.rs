@@ -1,18 +1,11 @@
 //! Tests that `raftctl cert` creates certificates that a node accepts.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use common::told;
+use crate::common::told;
 use raft_core::NodeId;
 use raft_net::{Tls, TlsFiles, TlsName};
 

@@ -1,12 +1,5 @@
 //! Tests the text output, the JSON output and the exit codes of the `raftctl` binary.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
-
 use std::{
     fs::{self, Permissions},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -14,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use common::{run, told};
+use crate::common::{run, told};
 use processes::{Capture, Process, Signal, command, wait_for};
 use raft_core::{
     ClusterId, Entry, EntryKind, HardState, Incarnation, LogId, LogIndex, NodeId, SnapshotMeta,
@@ -377,7 +370,7 @@ fn the_members_are_told_as_recorded_and_as_in_the_log() {
     assert_eq!((&told["since"], &told["next_id"]), (&121.into(), &6.into()));
 
     let status = ["log", "status", path(dir.path())];
-    let (_, text, _) = common::told(&status);
+    let (_, text, _) = crate::common::told(&status);
     assert!(text.contains("\nmembers        2 (incarnation "), "{text}");
     assert!(text.contains(" 5 (a learner)\nlog "), "{text}");
     let (_, lines) = json(&status);

@@ -1,12 +1,6 @@
 //! Flips bits in the SQLite databases of running nodes, and checks that the damage is reported and does not spread.
 //!
 //! `SEED` selects other bits for the sweep, and `ROUNDS` repeats it with the following seeds.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
 
 use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -242,7 +236,7 @@ impl Cluster {
     async fn raftctl(&self, args: &[&str]) -> (i32, String) {
         let urls = Vec::from_iter(self.nodes.iter().map(|it| it.server.url())).join(",");
         let args = [&["--node", &urls], args].concat();
-        let (code, out, error) = tokio::task::block_in_place(|| common::told(&args));
+        let (code, out, error) = tokio::task::block_in_place(|| crate::common::told(&args));
         (code, out + &error)
     }
 
@@ -260,7 +254,11 @@ impl Cluster {
                 break;
             }
         }
-        assert_eq!(common::told(&["extract", &backup, &file]).0, 0, "{output}");
+        assert_eq!(
+            crate::common::told(&["extract", &backup, &file]).0,
+            0,
+            "{output}"
+        );
         (content(file.as_ref()), output)
     }
 

@@ -1,16 +1,10 @@
 //! `raftctl extract`, and the snapshots in the backups of running nodes.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
-use common::told;
+use crate::common::told;
 use raft_actor::testing::TestCluster;
 use raft_actor::{
     ApplyError, Consistency, EntryContext, NodeId, Raft, SnapshotCheck, SnapshotWriter,

@@ -1,10 +1,4 @@
 //! What operators see while a node waits for a lock on its database.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
 
 use std::io::{Read, Write as _};
 use std::net::TcpStream;
@@ -12,7 +6,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use common::told;
+use crate::common::told;
 use processes::wait_for;
 use raft_actor::testing::TestCluster;
 use raft_actor::{

@@ -1,17 +1,11 @@
 //! The commands for a running cluster, against real nodes and against servers that misbehave.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::time::Duration;
 use std::{fs, thread};
 
-use common::{run, told};
+use crate::common::{run, told};
 use processes::{Capture, Process, Signal, wait_for};
 use raft_actor::testing::TestCluster;
 use raft_actor::{
@@ -801,7 +795,7 @@ fn a_minority_is_shown_until_a_node_is_trusted() {
     for (nodes, source) in [(urls.join(","), "2"), (urls[0].to_owned(), "3")] {
         let file = cluster.places.data_dir(NodeId(9)).with_extension(source);
         let (code, output, errors) =
-            common::told(&["--node", &nodes, "backup", file.to_str().unwrap()]);
+            crate::common::told(&["--node", &nodes, "backup", file.to_str().unwrap()]);
         assert!(
             code == 0 && output.contains(&format!("node {source}")),
             "{output}{errors}"

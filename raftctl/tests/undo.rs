@@ -1,10 +1,4 @@
 //! Runs the `raftctl` commands of `docs/undo.md` on clusters with SQLite.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test may fail by panicking, its helpers too"
-)]
-
-mod common;
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,7 +29,7 @@ fn config(dir: &Path, name: &str, n: u16, size: u16) -> Config {
 /// Runs raftctl in `dir`, checks its exit code, and returns all its output.
 #[track_caller]
 fn raftctl(dir: &Path, line: &str, code: i32) -> String {
-    let ended = common::run(
+    let ended = crate::common::run(
         &format!("cd '{}'", dir.display()),
         &Vec::from_iter(line.split(' ')),
     );
@@ -217,7 +211,7 @@ async fn an_outvoted_node_is_reported_and_gives_no_stale_backup() {
         .unwrap();
     store.close().unwrap();
 
-    let (_, status, _) = common::told(&["log", "status", dir.to_str().unwrap()]);
+    let (_, status, _) = crate::common::told(&["log", "status", dir.to_str().unwrap()]);
     assert!(
         status.contains("outvoted       at entry 2") && !status.contains("cursors"),
         "{status}"

@@ -9,11 +9,11 @@ use raft_core::{
     VoteResponse,
 };
 
+use super::{advance_ticks, grant_pre_vote, ids, sent_to, tick_leader};
 use crate::support::disk::Disk;
 use crate::support::node::{
     Node, config, disk, entry, heartbeat, log_id, request_vote, sent_messages, vote_granted,
 };
-use crate::{advance_ticks, grant_pre_vote, ids, sent_to, tick_leader};
 
 fn pre_vote(term: u64, last: LogId) -> OpenMessage {
     let (term, transfer) = (Term(term), false);

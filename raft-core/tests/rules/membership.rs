@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use raft_core::membership::{Change, Configuration, MemberChange, apply};
 use raft_core::{Effect, Entry, EntryKind, Input, LogId, LogIndex, NodeId, Term};
 
+use super::{advance_ticks, answer_heartbeat, commit_change, commit_log, ids, tick_leader};
 use crate::support::node::{Node, config, entry};
-use crate::{advance_ticks, answer_heartbeat, commit_change, commit_log, ids, tick_leader};
 
 const NODE_2: NodeId = NodeId(2);
 

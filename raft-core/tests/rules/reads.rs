@@ -7,11 +7,11 @@ use raft_core::{
     ReadId, ReadIndex, ReadIndexResponse, ReadReady, Rejection, Role, Round, Term, VoteResponse,
 };
 
-use crate::support::node::{Node, config, disk, heartbeat, log_id};
-use crate::{
+use super::{
     advance_ticks, answer_heartbeat, answer_round, commit_log, grant_pre_vote, index, sent_to,
     tick_leader,
 };
+use crate::support::node::{Node, config, disk, heartbeat, log_id};
 
 fn start_read(node: &mut Node, read: u64) -> Vec<Effect> {
     node.step(Input::ReadIndex(ReadId(read)))

@@ -6,10 +6,10 @@ use raft_core::{
     Raft, ReadId, Rejection, Term, WriteId,
 };
 
-use crate::support::node::{Node, config, disk, entry, heartbeat, log_id};
-use crate::{
+use super::{
     advance_ticks, answer_heartbeat, answer_round, commit_log, index, sent_to, tick_leader,
 };
+use crate::support::node::{Node, config, disk, entry, heartbeat, log_id};
 
 fn heartbeat_commit(effects: &[Effect], to: u64) -> Option<u64> {
     sent_to(effects, to)

@@ -8,8 +8,8 @@ use raft_core::{
     OpenMessage, PeerState, Persist, Raft, ReadFailure, Recovered, SnapshotMeta, Term,
 };
 
+use super::{advance_ticks, answer_heartbeat, commit_log, index};
 use crate::support::node::{Node, config, disk, entry, heartbeat, log_id};
-use crate::{advance_ticks, answer_heartbeat, commit_log, index};
 
 fn snapshot_received(from: u64, term: u64, last: LogId, voters: &[u64]) -> Input {
     let voters = voters.iter().copied().map(NodeId);
@@ -245,7 +245,7 @@ fn entries_that_were_compacted_during_a_read_are_not_sent() {
     let result = disk.read(from, through, usize::MAX);
     let effects = node.step(Input::EntriesRead { request, result });
     assert!(sends_snapshot(&effects), "{effects:?}");
-    let sent = crate::sent_to(&effects, 2);
+    let sent = super::sent_to(&effects, 2);
     let append = |message: &OpenMessage| matches!(message, OpenMessage::AppendEntries(_));
     assert!(!sent.iter().any(append));
 }

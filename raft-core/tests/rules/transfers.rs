@@ -3,8 +3,8 @@
 use raft_core::membership::{Change, MemberChange};
 use raft_core::{Config, Effect, Input, NodeId, OpenMessage, PeerState, Rejection, Round};
 
+use super::{advance_ticks, answer_round, commit_log, sent_to, tick_leader};
 use crate::support::node::{Node, config};
-use crate::{advance_ticks, answer_round, commit_log, sent_to, tick_leader};
 
 /// Returns the settings for three voters, of which `id` has a higher priority than the others, and learner 9 with the
 /// highest priority.

@@ -1,8 +1,4 @@
 //! Shared code of the protocol tests: a disk that loses unsynced data, and a text format for effects.
-#![allow(
-    dead_code,
-    reason = "each test binary uses its own part of what all of them share"
-)]
 
 pub(crate) mod cluster;
 pub(crate) mod diff;

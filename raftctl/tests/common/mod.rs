@@ -5,7 +5,6 @@ use std::time::Duration;
 use processes::{ProcessOutput, command};
 
 /// Runs raftctl in a shell, after the shell command `line`, which may be empty.
-#[allow(dead_code, reason = "not every test program needs the line")]
 pub(crate) fn run(line: &str, args: &[&str]) -> ProcessOutput {
     let mut shell = command("sh");
     shell

@@ -1,9 +1,5 @@
 //! Tests of the protocol rules for rare situations, each in its simplest scenario. Most of these rules are one of
 //! several conditions in the code, and could be removed without changing the output of any golden script.
-#![allow(clippy::unwrap_used)]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 mod elections;
 mod membership;
@@ -13,11 +9,11 @@ mod replication;
 mod snapshots;
 mod transfers;
 
+use crate::support::node::Node;
 use raft_core::membership::Change;
 use raft_core::{
     Effect, HeartbeatResponse, Input, LogIndex, NodeId, OpenMessage, PreVoteResponse, Round,
 };
-use support::node::Node;
 
 /// Returns the messages to node `to` that are sent without waiting for a disk write.
 fn sent_to(effects: &[Effect], to: u64) -> Vec<OpenMessage> {

@@ -1,7 +1,5 @@
 //! Runs the examples with the commands of the README, and checks what they print.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use processes::command;

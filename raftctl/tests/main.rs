@@ -1,0 +1,15 @@
+//! The tests of raftctl. They form one program, so that they are linked only once.
+
+#![allow(
+    clippy::unwrap_used,
+    reason = "a test may fail by panicking, its helpers too"
+)]
+
+mod cert;
+mod cli;
+mod common;
+mod damage;
+mod extract;
+mod locked;
+mod remote;
+mod undo;
