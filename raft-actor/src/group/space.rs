@@ -5,8 +5,7 @@
 //! - A snapshot is rejected only after a new measurement, and never if the free space is unknown.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Mutex;
 
 use raft_core::LogIndex;
 use raft_net::lock;
@@ -14,8 +13,6 @@ use raft_storage::FolderSpace;
 
 use crate::HealthWarning;
 use crate::machine::disk::space::{SnapshotSpaceFn, Space};
-
-const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Watches the disk of the data folder. Without a data folder, it reports nothing and rejects no snapshot.
 pub(crate) struct SpaceMonitor {
@@ -42,22 +39,16 @@ impl SpaceMonitor {
         }
     }
 
-    /// Starts a task that measures the space regularly, until the monitor is dropped.
-    pub(crate) fn start(self: &Arc<Self>) {
-        let monitor = Arc::downgrade(self);
-        actix_rt::spawn(async move {
-            while let Some(it) = monitor.upgrade().filter(|it| it.folder.is_some()) {
-                let _ = actix_rt::task::spawn_blocking(move || it.update()).await;
-                tokio::time::sleep(MEASURE_INTERVAL).await;
-            }
-        });
+    pub(crate) fn has_folder(&self) -> bool {
+        self.folder.is_some()
     }
 
     fn measure(&self) -> Option<FolderSpace> {
         FolderSpace::measure(self.folder.as_deref()?)
     }
 
-    fn update(&self) {
+    /// Measures the space for the next snapshot of this node. This blocks.
+    pub(crate) fn update(&self) {
         // A snapshot in progress already uses some of the space that it needs.
         let Some(folder) = self.measure().filter(|it| !it.has_partial_snapshot) else {
             return;

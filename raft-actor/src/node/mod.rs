@@ -8,6 +8,7 @@
 //!   [`ProposalQueue`](crate::group::proposals::queue::ProposalQueue).
 
 pub(crate) mod clocks;
+pub(crate) mod counting_receiver;
 pub(crate) mod first_state;
 pub(crate) mod join;
 mod list_start;

@@ -1,4 +1,4 @@
-//! Measures the disk usage and the subscribers of a node, for a report.
+//! Measures the disk usage and the subscribers of a node.
 //!
 //! Invariant: the node's thread never waits for the disk or the applier.
 
@@ -11,11 +11,24 @@ use raft_storage::{FolderSpace, Snapshots as _, folder_bytes};
 
 use super::shell::Shell;
 use crate::group::event_loop::event::Event;
+use crate::group::space::SpaceMonitor;
 use crate::shared::message::GetSubscribers;
 use crate::{HealthWarning, NodeResources};
 
 /// The maximum length of [`NodeResources::subscribers`].
 const MAX_LISTED_SUBSCRIBERS: usize = 32;
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Starts a task that measures the free space regularly, until the monitor is dropped.
+pub(super) fn watch_space(monitor: &Arc<SpaceMonitor>) {
+    let monitor = Arc::downgrade(monitor);
+    actix_rt::spawn(async move {
+        while let Some(it) = monitor.upgrade().filter(|it| it.has_folder()) {
+            let _ = actix_rt::task::spawn_blocking(move || it.update()).await;
+            tokio::time::sleep(SPACE_INTERVAL).await;
+        }
+    });
+}
 
 impl Shell {
     /// Carries out [`Task::MeasureResources`](crate::group::event_loop::ports::Task::MeasureResources).

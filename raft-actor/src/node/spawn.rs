@@ -19,11 +19,11 @@ use crate::delivery::recover_replica;
 use crate::delivery::{Delivery, DeliveryArgs, Replica, Thread};
 use crate::group::event_loop::start::GroupHandles;
 use crate::group::event_loop::start::{RecoveredGroup, RecoveredNode};
-use crate::group::report::progress::CountingReceiver;
 use crate::group::view::Now;
 use crate::group::view::members::add_configured_addresses;
 use crate::machine::Machine;
 use crate::node::Node;
+use crate::node::counting_receiver::CountingReceiver;
 use crate::node::join::{join_cluster, start_as_first_node};
 use crate::node::list_start::start_from_list;
 use crate::node::parts::{Components, PeerSenders};
@@ -278,7 +278,7 @@ fn create_actors(
 ) -> StartedNode {
     let (id, config) = (start.view.id, start.view.config.clone());
     let shared = start.create_handles(store.as_ref(), config.max_unapplied_bytes, Instant::now());
-    shared.incoming_snapshots.space.start();
+    super::resources::watch_space(&shared.incoming_snapshots.space);
     let (has_machine, has_database) = (replica.has_machine(), replica.journal.is_some());
     if has_machine {
         // Measure the sizes of the most recently applied entries. They are not applied again, but they can be among the
