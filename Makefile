@@ -27,8 +27,10 @@ unexport PROFILE SEED
 LOCKED := $(if $(wildcard Cargo.lock),--locked)
 # The tests build the whole workspace. A part of it would select other features, and recompile the dependencies.
 BUILD = cargo build $(LOCKED) --workspace --profile $(PROFILE)
-# With --examples, the dependencies get the same features as for the tests, so the libraries are compiled only once.
-ALL_PROGRAMS = --bins $(if $(filter dev,$(PROFILE)),--examples)
+# With a test or an example, the dependencies get the same features as in `make test`, so they are compiled only once.
+AS_FOR_TESTS = $(if $(filter dev,$(PROFILE)),--test demo)
+EXAMPLES = $(basename $(notdir $(wildcard examples/src/bin/*.rs)))
+ALL_PROGRAMS = $(addprefix --bin ,demo-chat raftctl harness $(EXAMPLES)) $(if $(filter dev,$(PROFILE)),--examples)
 STORE_FLAG = $(if $(STORE),--store $(STORE))
 
 WORKSPACES = . tests/fuzz bench/peers
@@ -45,6 +47,7 @@ help: ## this list
 # This is the quickest way to try the library, so it leaves out what only contributors need from the dev profile.
 ifeq ($(STORE),segments)
 demo chat: DEMO_ENV = export CARGO_TARGET_DIR=$(TARGET)/segments CARGO_BUILD_BUILD_DIR=$(TARGET);
+demo chat: AS_FOR_TESTS =
 demo chat: PROGRAMS = $(TARGET)/segments/$(PROFILE_FOLDER)
 demo chat: BUILD = cargo build $(LOCKED) --package demo-chat --package harness --no-default-features \
 	--profile $(PROFILE) --config profile.dev.incremental=false --config profile.dev.debug=false \
@@ -61,48 +64,45 @@ store: $(if $(filter-out rocksdb,$(STORE)),,rocksdb)
 demo: PROFILE := dev
 demo: store ## run three nodes, and chat on the first one (PORT=7001: the first of three ports; STORE=segments: no C++)
 	@$(DEMO_ENV) if [[ -t 0 && -t 1 ]]; then \
-		$(BUILD) --bin demo-chat; PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
+		$(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) scripts/demo; \
 	else \
-		$(BUILD) $(if $(QUICK),$(ALL_PROGRAMS),--bin demo-chat --bin harness); $(PROGRAMS)/harness demo --port $(PORT); \
+		$(BUILD) $(if $(QUICK),$(ALL_PROGRAMS),--bin demo-chat --bin harness $(AS_FOR_TESTS)); $(PROGRAMS)/harness demo --port $(PORT); \
 	fi
 
 .PHONY: chat
 chat: PROFILE := dev
 chat: store ## run node ID=1, 2 or 3 of a chat in this terminal
-	@$(DEMO_ENV) $(BUILD) --bin demo-chat; PROGRAMS=$(PROGRAMS) PORT=$(PORT) ID=$(ID) scripts/chat
+	@$(DEMO_ENV) $(BUILD) --bin demo-chat $(AS_FOR_TESTS); PROGRAMS=$(PROGRAMS) PORT=$(PORT) ID=$(ID) scripts/chat
 
 .PHONY: check
 check: setup-lint ## check the format, run clippy and the libraries' quick tests; needs no RocksDB
 	cargo fmt --all --check
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
 	scripts/tests $(LOCKED) $(LIBRARIES) --package raft-actor-http --package raft-actor-sqlite --no-default-features --quiet \
-		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test paper --test rules --test scripts
+		--features raft-actor/cli,raft-actor-http/server,raft-actor-http/client --lib --test protocol
 
 .PHONY: test
 test: PROFILE := dev
-test: rocksdb ## run every unit and integration test
+test: rocksdb ## run the unit and integration tests
 	@mkdir -p $(FIGURES_DIR)
 	$(BUILD) $(ALL_PROGRAMS)
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
-# The targets that `verify` runs. CI runs `verify-ahead` during the first ones, so latency tests come last.
-VERIFY := order kill crash damage database cluster upgrade docs-check recipes mutants sim nodes model platforms package instructions fuzz semver api failover catchup hostile http dashboard kubernetes
+# The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
+VERIFY := docs-check crash upgrade database recipes dashboard damage cluster order kill kubernetes first package fuzz
+VERIFY += instructions bench-tests mutants platforms sim nodes model semver api failover catchup hostile http
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile
-NEED_LINUX += kubernetes $(if $(PART),,api http) verify-ahead bench bench-storage peers
+NEED_LINUX += kubernetes first bench-tests $(if $(PART),,api http) verify-ahead bench peers
 SKIPPED := $(if $(filter Linux,$(shell uname -s)),,$(NEED_LINUX))
 $(foreach goal,$(filter $(SKIPPED),$(MAKECMDGOALS)),$(error make $(goal) needs Linux))
 
-# The work of `verify CHANGED=1` that only needs processor time: it runs the tools that have no timeouts, and compiles
-# the others. Only `semver` needs cargo's lock on the dev profile, so it comes last, when `make test` has compiled.
+# The tools of `verify CHANGED=1` that only need processor time, and have no timeouts. Only `semver` needs cargo's lock on
+# the dev profile, so it comes last, when `make test` has compiled.
 .PHONY: verify-ahead
 verify-ahead: rocksdb
-	-scripts/mutants --install
-	-scripts/verify --changed sim nodes model platforms
-	-scripts/package --build
-	-$(BUILD_INSTRUCTIONS)
-	-scripts/fuzz --build
+	-scripts/verify --changed nodes sim model platforms
 	-scripts/verify --changed semver
 
 # With CHANGED=1, as in CI, a slow tool is skipped if it has passed with the same code.
@@ -112,18 +112,23 @@ verify: ## run the short form of every verification tool (after make test)
 	@scripts/verify $(if $(CHANGED),--changed) $(filter-out $(SKIPPED),$(VERIFY))
 
 .PHONY: lint
-lint: setup-lint types lint-python rocksdb ## check format, clippy, JavaScript, Python, API documentation, licences, and that raft-core does no I/O
+lint: setup-lint types lint-python rocksdb ## check format, clippy, JavaScript, Python, API documentation, licences, the layers, and that raft-core does no I/O
 	for folder in $(WORKSPACES); do cargo fmt --all --check --manifest-path $$folder/Cargo.toml; done
 	@for file in scripts/* .ci/run; do bash -n "$$file"; done
 	scripts/test-verify
 	scripts/portability
 	scripts/purity
+	scripts/layers
 	cargo clippy $(LOCKED) --workspace --all-targets --all-features -- -D warnings
 	cargo clippy $(LOCKED) $(WITHOUT_ROCKSDB) --all-targets -- -D warnings
-	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
-	scripts/peers --lint
+	scripts/verify $(if $(CHANGED),--changed) lint-workspaces
 	$(MAKE) doc
 	scripts/cargo-deny licenses bans sources
+
+.PHONY: lint-workspaces
+lint-workspaces: setup-lint rocksdb
+	cargo clippy $(LOCKED) --manifest-path tests/fuzz/Cargo.toml -- -D warnings
+	scripts/peers --lint
 
 .PHONY: fmt
 fmt: setup-lint ## format the code
@@ -205,6 +210,11 @@ database: programs
 .PHONY: api
 api: programs
 	$(HARNESS) api $(PART) $(FORM)
+
+# Builds and runs the README's programs, without a C++ compiler.
+.PHONY: first
+first: programs
+	$(HARNESS) api first $(FORM)
 
 .PHONY: cluster
 cluster: programs
@@ -345,7 +355,7 @@ fuzz: setup
 
 .PHONY: script
 script: setup
-	@SCRIPT=$(abspath $(FILE)) cargo test $(LOCKED) --quiet --package raft-actor-core --test scripts -- --nocapture
+	@SCRIPT=$(abspath $(FILE)) cargo test $(LOCKED) --quiet --package raft-actor-core --test protocol scripts:: -- --nocapture
 
 .PHONY: checkers
 checkers: rocksdb
@@ -357,31 +367,24 @@ sequences: rocksdb
 
 # The other benchmarks.
 
-# ARGS are passed to criterion: a benchmark name, `--save-baseline before`, or `--baseline before`.
-.PHONY: bench-micro
-bench-micro: rocksdb
-	cargo bench $(LOCKED) --package parts --bench micro -- $(ARGS)
+# The benchmarks' own tests, which `make test` leaves out.
+.PHONY: bench-tests
+bench-tests: rocksdb
+	scripts/tests $(LOCKED) --workspace --bin bench --bin instructions
+	scripts/tests $(LOCKED) --package bench-common --lib
 
-# This cannot share the build of `nodes`, whose feature `simulation` adds instructions to every commit.
-BUILD_INSTRUCTIONS = cargo build $(LOCKED) --release --package parts --bin instructions
-
-# KEEP=1 records the figures as the new limits.
+# KEEP=1 records the figures as the new limits. They are those of a build without the feature `simulation`, so this
+# cannot share the build of `nodes`.
 .PHONY: instructions
 instructions: rocksdb
 	@scripts/setup bench$(if $(QUICK), || true)
 	@mkdir -p $(FIGURES_DIR)
-	$(BUILD_INSTRUCTIONS)
+	cargo build $(LOCKED) --release --package parts --bin instructions
 	$(TARGET)/release/instructions $(if $(QUICK),--quick) $(if $(KEEP),--keep)
 
-.PHONY: bench-storage
-bench-storage: rocksdb
-	@mkdir -p $(FIGURES_DIR)
-	cargo build $(LOCKED) --release --workspace --bins
-	$(TARGET)/release/bench storage $(STORE_FLAG) $(if $(QUICK),--quick)
-
 # bench/peers is a separate workspace with its own target subfolder. An interrupted run continues where it stopped.
-# PEERS=etcd,nats builds and measures only these of etcd, hiqlite, nats and openraft. ONLY=writes,reads selects among
-# the groups writes, reads, million, log and memory. QUICK=1 also runs the runner's tests.
+# PEERS=etcd,nats builds and measures only these of etcd, hiqlite and nats. ONLY=writes,reads selects among
+# the groups writes, reads, million and log. QUICK=1 also runs the runner's tests.
 PEERS_FLAGS = --profile $(PROFILE) $(if $(PEERS),--peers $(PEERS))
 .PHONY: peers
 peers: rocksdb

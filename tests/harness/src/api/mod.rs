@@ -32,14 +32,20 @@ pub(crate) enum ApiScenario {
     Big,
     /// A replica that diverges reports it and stops serving.
     Diverge,
-    /// The README's programs build without a C++ compiler, and their nodes keep their data across a kill.
+    /// The README's programs build without a C++ compiler, and their nodes keep their data across a kill. This
+    /// runs only if it is named.
     First,
 }
 
 pub(crate) fn run_api_tests(part: Option<ApiScenario>, options: RunOptions) -> Result<bool> {
-    report::run("api", options, |report| {
+    let name = if part == Some(ApiScenario::First) {
+        "first"
+    } else {
+        "api"
+    };
+    report::run(name, options, |report| {
         let mut parts = ApiScenario::value_variants().to_vec();
-        parts.retain(|other| part.is_none_or(|part| *other == part));
+        parts.retain(|other| part.map_or(*other != ApiScenario::First, |part| *other == part));
         report.run_scenarios(&parts, |part, report, random| match part {
             ApiScenario::Once => exactly_once::test_exactly_once(report, random),
             ApiScenario::Order => order::test_sender_order(report, random),

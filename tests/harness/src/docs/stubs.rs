@@ -5,7 +5,7 @@
 //!   the harness. Targets that `make test` already runs are skipped.
 //! - `cargo run -p P --bin B` always runs the existing binary B from that profile, because `--release` would rebuild
 //!   the workspace. `cargo build` does nothing.
-//! - `cargo new` only creates the folder, and `cargo add` does nothing. `make api PART=first` tests the real commands.
+//! - `cargo new` only creates the folder, and `cargo add` does nothing. `make first` tests the real commands.
 //! - `cargo install` does nothing, because the built programs are in PATH. `make package` tests the real command.
 //! - In a document that writes files, [`project`] handles the other cargo commands.
 
