@@ -17,6 +17,9 @@ use crate::{Error, Migration, damage, ffi, guard, migration, schema};
 type Setup = fn(&Connection) -> rusqlite::Result<()>;
 
 const FILE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+/// A copy is synced after this many pages. Otherwise, the kernel would write a large copy at once, and the syncs of the
+/// log would wait for that.
+const PAGES_PER_STEP: i32 = 1024;
 
 /// Opens a database for reading. The connection keeps seeing the current state.
 pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<Connection> {
@@ -25,7 +28,7 @@ pub(crate) fn open_pinned(file: &Path) -> rusqlite::Result<Connection> {
     Ok(db)
 }
 
-/// A temporary file with all pages of a database. It is not synced.
+/// A temporary file with all pages of a database.
 struct Copy {
     /// The connection is declared first, so that it is closed before the file is deleted.
     db: Connection,
@@ -40,7 +43,7 @@ impl Copy {
         db.execute_batch(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF",
         )?;
-        copy_pages(pinned, &mut db)?;
+        copy_pages(pinned, &mut db, || file.as_file().sync_data())?;
         // The copied pages say that the file uses a WAL. A connection must read the file before it can change the
         // journal mode.
         db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0; PRAGMA journal_mode = OFF")?;
@@ -69,11 +72,19 @@ impl Copy {
     }
 }
 
-/// Replaces all pages of `to` in one transaction.
-pub(crate) fn copy_pages(from: &Connection, to: &mut Connection) -> Result<(), Fatal> {
-    match Backup::new(from, to)?.step(-1)? {
-        StepResult::Done => Ok(()),
-        _ => Err("the database is locked".into()),
+/// Replaces all pages of `to` in one transaction, and calls `between_steps` after every [`PAGES_PER_STEP`] pages.
+pub(crate) fn copy_pages(
+    from: &Connection,
+    to: &mut Connection,
+    between_steps: impl Fn() -> io::Result<()>,
+) -> Result<(), Fatal> {
+    let backup = Backup::new(from, to)?;
+    loop {
+        match backup.step(PAGES_PER_STEP)? {
+            StepResult::Done => return Ok(()),
+            StepResult::More => between_steps()?,
+            _ => return Err("the database is locked".into()),
+        }
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn shrink(writer: &mut Connection, pool: &Pool) -> Result<(), Fatal> 
         return Err("SQLite's compact copy differs from the database".into());
     }
     drop(original);
-    copy::copy_pages(&small, writer)
+    copy::copy_pages(&small, writer, || Ok(()))
 }
 
 fn schema_rows(db: &Connection) -> rusqlite::Result<SchemaRows> {
