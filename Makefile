@@ -89,8 +89,7 @@ test: rocksdb ## run the unit and integration tests
 	DEMO_CHAT=$(PROGRAMS)/demo-chat scripts/tests $(LOCKED) --workspace --no-fail-fast
 
 # The targets that `verify` runs. They start in this order, so the long ones come first, and those of `verify-ahead` last.
-VERIFY := docs-check crash upgrade database recipes dashboard damage cluster order kill kubernetes first package fuzz
-VERIFY += instructions bench-tests mutants platforms sim nodes model semver api failover catchup hostile http
+VERIFY := docs-check crash upgrade database recipes dashboard damage order kill kubernetes first package fuzz instructions bench-tests mutants platforms sim nodes model semver cluster api failover catchup hostile http
 
 # On systems other than Linux, `verify` skips these targets, and make refuses to run them.
 NEED_LINUX := crash damage database upgrade docs-check recipes package platforms mutants fuzz instructions failover catchup hostile

@@ -5,8 +5,8 @@ use raft_core::NodeId;
 
 use super::unconfirmed::UnconfirmedCommands;
 use crate::group::reads::ReadLimiter;
-use crate::node::join::{join_cluster, start_as_first_node};
-use crate::node::spawn::{PreparedNode, start, start_as_configured};
+use crate::node::join::{join_cluster, prepare_first_node};
+use crate::node::spawn::{PreparedNode, prepare_as_configured, prepare_with_id};
 use crate::{BytesStateMachine, Config, RaftActor, StartError};
 
 impl RaftActor {
@@ -32,7 +32,7 @@ impl RaftActor {
     /// Those of [`spawn`](Self::spawn), [`lead`](Self::lead) and [`join`](Self::join).
     /// [`JoinError::Malformed`](crate::JoinError::Malformed) reports an invalid list of addresses.
     pub async fn start(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(start_as_configured(config, None).await?)
+        Self::run(prepare_as_configured(config, None).await?)
     }
 
     /// Starts a node with a state machine; see [`start`](Self::start) and [`spawn_with`](Self::spawn_with).
@@ -43,7 +43,7 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(start_as_configured(config, Some(Box::new(machine))).await?)
+        Self::run(prepare_as_configured(config, Some(Box::new(machine))).await?)
     }
 
     /// Starts a node without a state machine. Its subscribers receive the committed commands.
@@ -59,9 +59,9 @@ impl RaftActor {
     /// # Errors
     /// [`StartError`] describes the problem with the configuration, the data folder or the address. This function
     /// cannot wait for other nodes, so a new node with [`Config::cluster`] needs [`start`](Self::start)
-    /// ([`ConfigError::NotBorn`]).
+    /// ([`ConfigError::NotBorn`](crate::ConfigError::NotBorn)).
     pub fn spawn(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(start(config, None)?)
+        Self::run(prepare_with_id(config, None)?)
     }
 
     /// Starts a node with a state machine. Apart from that, it does the same as [`spawn`](Self::spawn).
@@ -77,7 +77,7 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(start(config, Some(Box::new(machine)))?)
+        Self::run(prepare_with_id(config, Some(Box::new(machine)))?)
     }
 
     /// Creates a cluster with this node as its first member, or continues with the cluster in the data folder. Other
@@ -93,10 +93,10 @@ impl RaftActor {
     /// has lost its data folder.
     ///
     /// # Errors
-    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`] if the configuration has an id, and
-    /// [`JoinError::Expected`] if an existing cluster expects one of its members at this address.
+    /// Those of [`spawn`](Self::spawn), [`ConfigError::IdGiven`](crate::ConfigError::IdGiven) if the configuration has an id, and
+    /// [`JoinError::Expected`](crate::JoinError::Expected) if an existing cluster expects one of its members at this address.
     pub async fn lead(config: Config) -> Result<Addr<Self>, StartError> {
-        Self::run(start_as_first_node(config, None).await?)
+        Self::run(prepare_first_node(config, None).await?)
     }
 
     /// Creates a cluster with a state machine, or continues with the cluster in the data folder; see
@@ -108,7 +108,7 @@ impl RaftActor {
         config: Config,
         machine: impl BytesStateMachine,
     ) -> Result<Addr<Self>, StartError> {
-        Self::run(start_as_first_node(config, Some(Box::new(machine))).await?)
+        Self::run(prepare_first_node(config, Some(Box::new(machine))).await?)
     }
 
     /// Joins the cluster of the members at `addresses` (`host:port`), or continues with the cluster in the data folder.
@@ -126,7 +126,7 @@ impl RaftActor {
     /// has moved.
     ///
     /// # Errors
-    /// Those of [`spawn`](Self::spawn), and [`JoinError`].
+    /// Those of [`spawn`](Self::spawn), and [`JoinError`](crate::JoinError).
     pub async fn join<A: Into<String>>(
         config: Config,
         addresses: impl IntoIterator<Item = A>,

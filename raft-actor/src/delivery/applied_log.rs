@@ -18,7 +18,7 @@ use super::subscription::{MAX_BATCH_EVENTS, SubscriptionLog};
 use crate::ledger::ApplyProgress;
 use crate::{NodeEnded, SubscriptionEnd, UpdateBatch};
 
-/// Reads the entries that a node has applied, from any position. [`Raft::applied_log`] and [`GetAppliedLog`] return it.
+/// Reads the entries that a node has applied, from any position. [`Raft::applied_log`](crate::Raft::applied_log) and [`GetAppliedLog`] return it.
 ///
 /// Use it instead of a subscription to serve many readers that can stall: nothing is read ahead, so you decide when
 /// memory is used, and how much. This value does not keep the node running.

@@ -545,7 +545,7 @@ impl From<StorageError> for NodeFailure {
     }
 }
 
-/// The error returned by a request to a node that has been shut down. [`Raft::ended`] says whether the node had failed,
+/// The error returned by a request to a node that has been shut down. [`Raft::ended`](crate::Raft::ended) says whether the node had failed,
 /// and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node has ended")]

@@ -1,6 +1,6 @@
 //! `Group`: one member of a Raft group, as a state machine without I/O.
 //!
-//! It takes an [`Event`] and the time at which it happens, passes inputs to [`Raft::step`], and carries out the effects
+//! It takes an `Event` and the time at which it happens, passes inputs to `Raft::step`, and carries out the effects
 //! through its [`Ports`]. It has no thread, socket, file or clock of its own, so a simulation can run it, and a process
 //! can have several.
 //!

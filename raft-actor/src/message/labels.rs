@@ -11,10 +11,10 @@ pub(crate) type Labels = BTreeMap<String, String>;
 /// The limit for all names and values of one node.
 pub(crate) const MAX_LABEL_BYTES: u64 = 1024;
 
-/// The label that [`Raft::advertise_url`] sets.
+/// The label that [`Raft::advertise_url`](crate::Raft::advertise_url) sets.
 pub(crate) const URL: &str = "url";
 
-/// The labels of all members, as one node knows them. [`Raft::watch_labels`] returns it.
+/// The labels of all members, as one node knows them. [`Raft::watch_labels`](crate::Raft::watch_labels) returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterLabels {
@@ -51,7 +51,7 @@ pub enum LabelError {
     NodeEnded,
 }
 
-/// Sets a label of this node; see [`Raft::set_label`].
+/// Sets a label of this node; see [`Raft::set_label`](crate::Raft::set_label).
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<(), LabelError>")]
 #[non_exhaustive]
@@ -65,7 +65,7 @@ impl SetLabel {
     }
 }
 
-/// Asks for the labels of all members; see [`Raft::watch_labels`]. Create it with `default`.
+/// Asks for the labels of all members; see [`Raft::watch_labels`](crate::Raft::watch_labels). Create it with `default`.
 #[derive(Clone, Copy, Debug, Default, Message)]
 #[rtype(result = "Receiver<ClusterLabels>")]
 #[non_exhaustive]

@@ -10,7 +10,7 @@ use crate::{
     UnhealthyReason, VersionStatus,
 };
 
-/// Asks for a [`ClusterReport`]; see [`Raft::report`].
+/// Asks for a [`ClusterReport`]; see [`Raft::report`](crate::Raft::report).
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "Result<ClusterReport, NodeEnded>")]
 pub struct GetReport {
@@ -24,19 +24,19 @@ impl GetReport {
         Self { asks_peers: true }
     }
 
-    /// Requests a report for which the node sends nothing; see [`Raft::local_report`].
+    /// Requests a report for which the node sends nothing; see [`Raft::local_report`](crate::Raft::local_report).
     #[must_use]
     pub fn local() -> Self {
         Self { asks_peers: false }
     }
 }
 
-/// Sets the URL that reports show for this node; see [`Raft::advertise_url`].
+/// Sets the URL that reports show for this node; see [`Raft::advertise_url`](crate::Raft::advertise_url).
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct AdvertiseUrl(pub String);
 
-/// The state of a node and its cluster. [`Raft::report`] returns it.
+/// The state of a node and its cluster. [`Raft::report`](crate::Raft::report) returns it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClusterReport {
@@ -65,7 +65,7 @@ pub struct ClusterReport {
     pub needed_voters: usize,
     /// The members, including this node, in the order of their ids.
     pub members: Vec<MemberReport>,
-    /// The last [comparison](Raft::compare) of the replicas that this node knows of.
+    /// The last [comparison](crate::Raft::compare) of the replicas that this node knows of.
     pub comparison: Option<crate::Comparison>,
     /// The newest 32 events of each kind, in the order of their sequence numbers. It is kept in memory only.
     pub history: Vec<HistoryEvent>,
@@ -80,7 +80,7 @@ pub struct MemberReport {
     pub id: NodeId,
     /// The address at which this node reaches the member.
     pub address: String,
-    /// The member's [labels](Raft::set_label), as last received.
+    /// The member's [labels](crate::Raft::set_label), as last received.
     pub labels: std::collections::BTreeMap<String, String>,
     /// Whether the member votes, and whether it is joining or leaving.
     pub role: MemberRole,
@@ -117,7 +117,7 @@ pub struct MemberReport {
 pub struct MemberDetails {
     /// The time since the answer arrived.
     pub age: Duration,
-    /// The URL that the member [advertises](Raft::advertise_url). It begins with `http://` or `https://`.
+    /// The URL that the member [advertises](crate::Raft::advertise_url). It begins with `http://` or `https://`.
     pub url: Option<String>,
     /// The index of the last entry that the member has applied.
     pub applied: LogIndex,

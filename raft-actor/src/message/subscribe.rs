@@ -234,7 +234,7 @@ pub struct Subscription {
     /// The index at which the subscription starts. The first command can have a higher index.
     pub next: LogIndex,
     pub(crate) ending: SubscriptionControl,
-    /// Set when the response passes through [`RaftActor`].
+    /// Set when the response passes through [`RaftActor`](crate::RaftActor).
     pub(crate) node: Option<WeakRecipient<CatchUp>>,
 }
 

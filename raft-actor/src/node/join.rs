@@ -1,6 +1,6 @@
-//! Starting a node that has no configured id: `lead` and `join`.
+//! Prepares a node that has no configured id: `lead` and `join`.
 //!
-//! Both are futures that complete once the node is running. They hold the open data folder and the bound listener, and
+//! Both are futures that complete once the node has an id. They hold the open data folder and the bound listener, and
 //! release them when dropped. Only what has been written to disk by then remains.
 
 pub(super) mod request;
@@ -73,7 +73,7 @@ pub(super) fn prepare_node(
     Ok((prepared, node))
 }
 
-pub(crate) async fn start_as_first_node(
+pub(crate) async fn prepare_first_node(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, NodeId), StartError> {
@@ -149,7 +149,7 @@ pub(crate) async fn join_cluster(
     Ok((prepared, id))
 }
 
-/// Starts the member `id`, after asking at its join addresses where the other members are.
+/// Prepares the member `id`, after asking at its join addresses where the other members are.
 async fn continue_as_member(
     mut prepared: PreparedNode,
     id: NodeId,

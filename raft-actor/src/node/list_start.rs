@@ -31,7 +31,7 @@ const ANSWER_STARTING: &str = "it starts from a list of addresses, and is in no 
 /// Why a node founds no cluster during [`CLUSTER_DETECTION_WAIT`].
 const OBSTACLE_LISTENING: &str = "it has just started, and checks whether a cluster expects it";
 
-pub(super) async fn start_from_list(
+pub(super) async fn prepare_from_list(
     config: Config,
     machine: Option<Box<dyn Machine>>,
     list: Vec<String>,

@@ -24,8 +24,8 @@ use crate::group::view::members::add_configured_addresses;
 use crate::machine::Machine;
 use crate::node::Node;
 use crate::node::counting_receiver::CountingReceiver;
-use crate::node::join::{join_cluster, start_as_first_node};
-use crate::node::list_start::start_from_list;
+use crate::node::join::{join_cluster, prepare_first_node};
+use crate::node::list_start::prepare_from_list;
 use crate::node::parts::{Components, PeerSenders};
 use crate::node::shell::{ContextActions, Shell};
 use crate::node::watched_store::WatchedStore;
@@ -33,20 +33,20 @@ use crate::node::write_report::WriteReport;
 use crate::shared::log_sizes::LogSizes;
 use crate::{Config, ConfigError, NodeFailure, StartError};
 
-pub(crate) async fn start_as_configured(
+pub(crate) async fn prepare_as_configured(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, NodeId), StartError> {
     match config.start_mode.clone() {
-        StartMode::Spawn => start(config, machine),
-        StartMode::Lead => start_as_first_node(config, machine).await,
+        StartMode::Spawn => prepare_with_id(config, machine),
+        StartMode::Lead => prepare_first_node(config, machine).await,
         StartMode::Join(addresses) => join_cluster(config, machine, addresses).await,
-        StartMode::List(list) => start_from_list(config, machine, list).await,
+        StartMode::List(list) => prepare_from_list(config, machine, list).await,
     }
 }
 
-/// Restarts the node that the data folder belongs to, or starts a new node with the configured peers.
-pub(crate) fn start(
+/// Prepares the node that the data folder belongs to, or a new node with the configured peers.
+pub(crate) fn prepare_with_id(
     config: Config,
     machine: Option<Box<dyn Machine>>,
 ) -> Result<(PreparedNode, NodeId), StartError> {

@@ -244,7 +244,7 @@ impl DocumentShells<'_> {
             } => {
                 let within = if *keeps_running {
                     OUTPUT_TIMEOUT
-                } else if has_project && script.contains("cargo ") {
+                } else if script.contains("make ") || has_project && script.contains("cargo ") {
                     MAKE_TIMEOUT
                 } else {
                     CODE_BLOCK_TIMEOUT
