@@ -58,6 +58,14 @@ mod fcc1f02 {
     }
 }
 
+/// HTTP, databases and SQLite. These lines only check types, because `make semver` sees all other changes.
+#[allow(unreachable_patterns)]
+mod e5aaa45f {
+    include!("../e5aaa45f/api/raft_actor.rs");
+    include!("../e5aaa45f/api/raft_http.rs");
+    include!("../e5aaa45f/api/raft_sqlite.rs");
+}
+
 /// The variants of renamed enums can still be imported through the old name.
 #[allow(unused_imports)]
 mod variants_of_renamed_enums {

@@ -1,7 +1,8 @@
 //! Compatibility with the released commits: programs written against them compile and work, and their data folders
 //! open without loss. The files of later commits are in folders with their names; all others belong to commit 6500476.
 //!
-//! - [`api`] uses every public item of the first two releases; `make semver` compares with all releases
+//! - [`api`] has the signatures of the first two releases, and those for HTTP, databases and SQLite; `make semver`
+//!   compares with all releases, but does not see types
 //! - [`pages`] has the code blocks of the first manual
 //! - [`programs`] runs the released examples, and the current `kv` with the released command lines
 //! - [`commands`] has the flags, the variables and the exit codes of `demo-chat` and `raftctl`
