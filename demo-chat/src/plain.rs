@@ -403,7 +403,7 @@ mod tests {
         assert_eq!(
             told,
             [
-                "err 2 the command has 2097163 bytes, but the limit is 1048576\n",
+                "err 2 the command has 2097163 bytes, but the limit is 1048576 (the setting `max_command_bytes`)\n",
                 "ack 3 9\n",
                 "err 1 too many proposals are pending: try again later\n",
                 "unknown 4 the outcome was not known in time\n",

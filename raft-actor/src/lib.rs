@@ -111,8 +111,6 @@ pub use error::{ProposeError, ReadError, StartError};
 #[doc(hidden)]
 pub use ledger::fuzz;
 #[doc(hidden)]
-pub use machine::disk::damage::{Damage, StateError};
-#[doc(hidden)]
 pub use machine::disk::prefix::split as split_prefix;
 pub use machine::disk::{DiskStateMachine, Fatal, OnDisk, Record, damaged_database};
 #[doc(hidden)]
@@ -122,6 +120,12 @@ pub use machine::snapshot_file::{SnapshotRest, skip_to_state};
 pub use machine::{
     ApplyError, BytesStateMachine, EntryContext, SimpleStateMachine, SnapshotCheck, SnapshotWriter,
     StateMachine, read_snapshot, write_snapshot,
+};
+#[doc(hidden)]
+pub use machine::{
+    codec::current_library_version,
+    disk::damage::{Damage, StateError},
+    query::QueryContext,
 };
 pub use message::Position;
 pub use message::report::ClusterReport;

@@ -351,7 +351,10 @@ impl Replica {
                 if !matches!(batch, Batch::Replaying(_)) {
                     tracing::info!(%index, "the cluster has switched to {to}");
                 }
-                if previous.machine != to.machine {
+                // From version 3 on, the library's rules can change what a database reports as its next deadline.
+                let needs_deadline =
+                    self.journal.is_some() && previous.library != to.library && to.library >= 3;
+                if previous.machine != to.machine || needs_deadline {
                     let switch = MachineCall::VersionChanged(previous.machine, to.machine);
                     drop(self.call(batch, index, switch)?);
                 }

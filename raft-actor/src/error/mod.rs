@@ -132,7 +132,9 @@ impl From<OpenError> for StartError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The command is longer than the limit. It was not proposed.
-    #[error("the command has {len} bytes, but the limit is {max}")]
+    #[error(
+        "the command has {len} bytes, but the limit is {max} (the setting `max_command_bytes`)"
+    )]
     TooLarge {
         /// The length of the command, in bytes.
         len: usize,

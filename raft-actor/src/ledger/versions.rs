@@ -13,8 +13,9 @@ use bytes::{Buf, Bytes};
 use raft_core::{Entry, EntryKind};
 
 /// The newest version of the library's own rules that this release supports. Version 1 distinguishes `Some(None)` from
-/// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested.
-pub(crate) const LIBRARY_VERSION: u32 = 2;
+/// `None` in commands, responses and snapshots. Version 2 limits how deeply these values can be nested. Version 3
+/// gives the commands of raft-actor-sqlite math functions.
+pub(crate) const LIBRARY_VERSION: u32 = 3;
 /// The library version from which timers fire, and snapshots record which commands were refused.
 pub(crate) const RECORDS_VERSION: u32 = 2;
 

@@ -73,6 +73,13 @@ pub(crate) fn with_library_version<R>(library: u32, call: impl FnOnce() -> R) ->
     call()
 }
 
+/// Returns the library version of the entry that this thread is applying, and otherwise the newest version. For internal
+/// use only.
+#[must_use]
+pub fn current_library_version() -> u32 {
+    LIBRARY.get().unwrap_or(crate::ledger::LIBRARY_VERSION)
+}
+
 /// A value encoded both as plain MessagePack and with nested options preserved, because the cluster's library version
 /// is not always known in advance.
 pub(crate) struct Encoded {

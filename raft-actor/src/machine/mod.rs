@@ -25,6 +25,7 @@ pub(crate) mod codec;
 pub(crate) mod disk;
 mod error;
 pub(crate) mod fingerprint;
+pub(crate) mod query;
 mod simple;
 pub(crate) mod snapshot_file;
 pub(crate) mod stack;

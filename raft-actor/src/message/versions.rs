@@ -23,7 +23,8 @@ pub struct VersionStatus {
     /// The current library version. It identifies the rules by which this library encodes and applies replicated data,
     /// and is not the version of the crate. From version 1 on, commands, responses and snapshots encode `Some(None)`
     /// differently from `None`. From version 2 on, timers fire, subscribers see refusals, and replicas refuse commands
-    /// that are nested more than 1,000 levels deep. Earlier versions accept 65,536 levels.
+    /// that are nested more than 1,000 levels deep. Earlier versions accept 65,536 levels. From version 3 on, commands
+    /// of raft-actor-sqlite can use math functions.
     pub library: u32,
     /// The highest version of the state machine that this node [supports](crate::StateMachine::supported_version).
     pub supported_machine: u32,

@@ -92,7 +92,7 @@ async fn start(cluster: &Cluster, id: u64, supported: u32) -> Raft {
 async fn wait_for_version(raft: &Raft, machine: u32) -> VersionStatus {
     wait_for("the switch", async || {
         let versions = raft.versions().await.unwrap();
-        (versions.machine == machine && versions.library == 2).then_some(versions)
+        (versions.machine == machine && versions.library == 3).then_some(versions)
     })
     .await
 }

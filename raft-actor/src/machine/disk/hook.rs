@@ -209,6 +209,7 @@ impl<D: DiskStateMachine> DiskTransaction for TypedTransaction<'_, D> {
                 return apply_encoded(at, command, apply);
             }
             MachineCall::Deadline(at) => D::on_deadline(&mut self.0, at),
+            MachineCall::VersionChanged(from, to) if from == to => Ok(()),
             MachineCall::VersionChanged(from, to) => D::version_changed(&mut self.0, from, to),
         };
         called

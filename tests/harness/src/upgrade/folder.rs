@@ -27,14 +27,16 @@ const FOLDER_OPEN_SEQUENCE: [(Version, Option<StoreKind>, bool); 6] = [
     (Version::Current, None, true),
 ];
 
-/// The sequence for a release that has both stores and the current library version.
-const SEQUENCE_WITHOUT_SWITCH: [(Version, Option<StoreKind>, bool); 6] = [
+/// The sequence for a release that has both stores.
+const SEQUENCE_WITH_BOTH_STORES: [(Version, Option<StoreKind>, bool); 8] = [
     (Version::Current, None, false),
     (Version::Released, None, false),
     (Version::Released, Some(Segments), false),
     (Version::Current, None, false),
     (Version::Released, None, false),
     (Version::Released, Some(RocksDb), false),
+    (Version::Current, None, false),
+    (Version::Current, None, true),
 ];
 
 /// Opens a node's folder with each version in turn, and checks its state and its answers.
@@ -60,8 +62,8 @@ pub(super) fn test_folder_upgrade(run: &Setup) -> Result<()> {
     }
     let state = read_state_summary(&slot, marks)?;
     let sequence = match run.release {
-        Release::First | Release::Second => FOLDER_OPEN_SEQUENCE,
-        Release::Third | Release::Fourth | Release::Fifth => SEQUENCE_WITHOUT_SWITCH,
+        Release::First | Release::Second => FOLDER_OPEN_SEQUENCE.to_vec(),
+        Release::Third | Release::Fourth | Release::Fifth => SEQUENCE_WITH_BOTH_STORES.to_vec(),
     };
     for (version, store, is_switched) in sequence {
         if is_switched {

@@ -45,7 +45,7 @@ pub(crate) enum Release {
     /// After a switch to a newer version, this release still stores the log and votes, but applies nothing.
     #[value(name = "fcc1f02")]
     Second,
-    /// This release has both stores and the current library version, so there is no switch.
+    /// This release has both stores.
     #[value(name = "bd4b8758")]
     Third,
     /// This release can also keep the state in a database.
@@ -64,11 +64,6 @@ impl Release {
             Self::Second => 1,
             Self::Third | Self::Fourth | Self::Fifth => 2,
         }
-    }
-
-    /// Whether this release has the current library version, so that an upgrade involves no switch.
-    fn has_current_library_version(self) -> bool {
-        self.library_version() == 2
     }
 }
 
@@ -232,7 +227,7 @@ fn wait_for_version(members: &Replicas, slots: &[Arc<Slot>], wanted: u64) -> Res
     Ok(())
 }
 
-/// Restarts the node in `slot` with the second release, and waits until it stops applying entries at the one that
+/// Restarts the node in `slot` with the released version, and waits until it stops applying entries at the one that
 /// switches the library version.
 fn roll_back_after_switch(run: &Setup, members: &Replicas, slot: &Slot) -> Result<()> {
     let before = slot.status()?.applied;
@@ -246,7 +241,7 @@ fn roll_back_after_switch(run: &Setup, members: &Replicas, slot: &Slot) -> Resul
 
 /// Checks that the released version in `slot` applies nothing after the version switch, then upgrades the node again.
 fn expect_old_version_refuses(run: &Setup, members: &Replicas, slot: &Slot) -> Result<()> {
-    if run.release == Release::Second {
+    if run.release >= Release::Second {
         roll_back_after_switch(run, members, slot)?;
         slot.kill()?;
         return run.start(members, slot, Version::Current);

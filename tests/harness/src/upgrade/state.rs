@@ -70,7 +70,7 @@ pub(super) fn test_state_machine_upgrade(
         for to in &targets[..settings.full_or_quick(3, 2)] {
             joined += state.change_all_versions(*to, random)?;
         }
-        if !settings.is_quick && !settings.release.has_current_library_version() {
+        if !settings.is_quick {
             state.switch_version()?;
         }
         Ok(())

@@ -1,0 +1,51 @@
+//! What a server and a database tell each other while the application's code pins a state for a query.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+thread_local! {
+    static CURRENT: RefCell<Option<QueryContext>> = const { RefCell::new(None) };
+}
+
+/// The query for which this thread is pinning a state. For internal use only.
+#[derive(Clone, Debug)]
+pub struct QueryContext {
+    client: Weak<()>,
+    must_retry: Arc<AtomicBool>,
+}
+
+impl QueryContext {
+    /// Calls `pin` for a query that is cancelled when the `Arc` of `client` is dropped. Returns `None` if the database
+    /// cannot pin a state now, so that the caller must try again.
+    pub fn enter<T>(client: Weak<()>, pin: impl FnOnce() -> T) -> Option<T> {
+        struct LeaveOnDrop;
+        impl Drop for LeaveOnDrop {
+            fn drop(&mut self) {
+                CURRENT.set(None);
+            }
+        }
+        let (retries, _leave) = (Arc::<AtomicBool>::default(), LeaveOnDrop);
+        let must_retry = Arc::clone(&retries);
+        CURRENT.set(Some(Self { client, must_retry }));
+        let pinned = pin();
+        (!retries.load(Ordering::Relaxed)).then_some(pinned)
+    }
+
+    /// Returns the query, if this is called inside [`enter`](Self::enter).
+    #[must_use]
+    pub fn current() -> Option<Self> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Makes [`enter`](Self::enter) return `None`.
+    pub fn request_retry(&self) {
+        self.must_retry.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client has gone.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.client.strong_count() == 0
+    }
+}
