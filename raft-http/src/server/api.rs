@@ -3,13 +3,14 @@
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raft_actor::{
-    Committed, Consistency, Delivered, Fatal, Propose, Raft, Read, ReadError, ReadValue,
-    StateMachine, TypedRaft,
+    Committed, Consistency, Delivered, Fatal, Propose, QueryContext, Raft, Read, ReadError,
+    ReadValue, StateMachine, TypedRaft,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -111,6 +112,8 @@ type QueryFn =
 /// The maximum number of running queries. A query counts as running while it has a pinned state, or while its answer
 /// does not yet count towards the memory limit.
 const MAX_RUNNING_QUERIES: usize = 16;
+/// The pause before a query tries again to pin a state, for example while SQLite restarts its WAL.
+const PIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 async fn wait_for_permit(
     raft: &Raft,
@@ -272,7 +275,8 @@ impl Api {
     /// message with the status 500.
     ///
     /// At most 16 handles exist at a time. A further query waits for up to `propose_timeout`, and then gets the status
-    /// 503. A query runs to its end even if its client disconnects.
+    /// 503. If the client disconnects, a query on raft-actor-sqlite's `Reader` is interrupted. Any other query runs to
+    /// its end.
     #[must_use]
     pub fn blocking_queries<S, P, Q, A>(
         mut self,
@@ -292,14 +296,28 @@ impl Api {
             let (pin, answer) = (Arc::clone(&pin), Arc::clone(&answer));
             let permits = Arc::clone(&permits);
             Ok(Box::pin(async move {
-                let permit = wait_for_permit(&raft, permits).await?;
-                // The permit stays with the handle, because this future is dropped if the client disconnects.
-                let read = Read::with_time(move |machine, now_ms| {
-                    (pin(machine).map_err(query_failed), now_ms, permit)
-                });
-                let ReadValue { value, index } = send(&raft, read.consistency(consistency)).await?;
+                // This future is dropped if the client disconnects. That drops `client`, but the permit stays with the
+                // handle.
+                let (client, mut consistency) = (Arc::new(()), consistency);
+                let mut permit = wait_for_permit(&raft, permits).await?;
+                let (pinned, now_ms, permit, index) = loop {
+                    let (pin, client) = (Arc::clone(&pin), Arc::downgrade(&client));
+                    let read = Read::with_time(move |machine, now_ms| {
+                        let pinned =
+                            QueryContext::enter(client, || pin(machine).map_err(query_failed));
+                        (pinned, now_ms, permit)
+                    });
+                    let ReadValue { value, index } =
+                        send(&raft, read.consistency(consistency)).await?;
+                    match value {
+                        (Some(pinned), now_ms, permit) => break (pinned, now_ms, permit, index),
+                        // The state is now at least as new as the first read required.
+                        (None, _, unused) => (permit, consistency) = (unused, Consistency::Stale),
+                    }
+                    tokio::time::sleep(PIN_RETRY_INTERVAL).await;
+                };
                 let running = spawn_blocking(move || {
-                    let (pinned, now_ms, _permit) = value;
+                    let _permit = permit;
                     answer_to_json(&answer(pinned?, query, now_ms).map_err(query_failed)?)
                 });
                 let value = running.await.map_err(query_failed)??;

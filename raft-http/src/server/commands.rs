@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use axum::Extension;
 use axum::extract::Request;
 use axum::response::{AppendHeaders, IntoResponse};
 use http::StatusCode;
@@ -12,6 +13,7 @@ use raft_actor::{Cancellation, Committed, Consistency, OpenSession, Propose, Pro
 use serde::Deserialize;
 use utoipa_axum::routes;
 
+use super::connection::Activity;
 use super::node::{Cluster, Node};
 use super::request::{Body, Id, Nothing, Query, check_nesting, header, invalid, parse};
 use super::response::{Reply, closes_connection};
@@ -418,6 +420,7 @@ struct QueryOptions {
 async fn query(
     node: Node,
     Query(options): Query<QueryOptions>,
+    activity: Option<Extension<Activity>>,
     body: Body,
 ) -> Result<Reply<Answer>, Problem> {
     let no_queries = || {
@@ -433,7 +436,18 @@ async fn query(
         Consistency::Linearizable
     };
     let (query, cluster) = (body.json()?, node.cluster().await?);
-    let read = answer(&node.raft, &query, consistency, node.api.is_strict)?.await?;
+    let read = answer(&node.raft, &query, consistency, node.api.is_strict)?;
+    let read = match activity {
+        // An application's own server drops the request when its client has gone.
+        None => read.await?,
+        Some(activity) => tokio::select! {
+            biased;
+            read = read => read?,
+            () = activity.client_gone() => {
+                return Err(Problem::new(Code::Busy, "the query was cancelled, because its client has closed the connection"));
+            }
+        },
+    };
     Ok(Reply(Answer {
         index: read.index.0,
         position: cluster.qualify(read.index),

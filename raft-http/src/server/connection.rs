@@ -30,6 +30,8 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// How long a closing connection discards the rest of a rejected request. Closing at once would reset the connection,
 /// and the client could lose the response.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+/// A client that has only closed its sending half looks like one that has gone, so a query continues for this long.
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all connections of a server need.
 pub(super) struct Connections {
@@ -63,6 +65,17 @@ impl Activity {
 
     fn phase(&self) -> MutexGuard<'_, Phase> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the client has closed the connection, and has had [`HALF_CLOSE_TIMEOUT`] to receive a response. A
+    /// request's handler must call this: waking its task makes hyper flush the socket, which notices the close.
+    pub(super) async fn client_gone(&self) {
+        while self
+            .idle_since()
+            .is_none_or(|since| since.elapsed() < HALF_CLOSE_TIMEOUT)
+        {
+            sleep(HALF_CLOSE_TIMEOUT / 4).await;
+        }
     }
 
     /// Returns the time since which the connection has been waiting for a request, or `None` if it is not waiting.
@@ -136,6 +149,7 @@ impl Connections {
     ) {
         let service = hyper::service::service_fn(|mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
+            request.extensions_mut().insert(activity.clone());
             *activity.phase() = Phase::Handling;
             let handling = Handling(activity.clone());
             let keep = move |error| {

@@ -117,8 +117,9 @@ pub async fn router(
 /// let raft = raft_actor::Raft::start(config).await?;
 /// server.attach(&raft, Api::new()).await?;
 ///
-/// raft.shutdown().await?;
+/// // Running requests still need the node, so the server stops first.
 /// server.shutdown().await;
+/// raft.shutdown().await?;
 /// # Ok(())
 /// # }
 /// ```

@@ -2,14 +2,18 @@
 //!
 //! Invariants:
 //! - The server listens before the node starts. So `/livez` answers, and a wrong address fails before the node joins.
-//! - A node that has started is always shut down before the process exits, so that a leader hands over.
+//! - A node that has started is always shut down before the process exits, so that a leader hands over. That
+//!   includes a panic in the program's code.
+//! - The server stops before the node, so that running requests can finish their writes.
 //! - The program's code runs on threads of its own, so it cannot delay heartbeats or probes.
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raft_actor::service::{Signals, exit_code, parse_args};
 use raft_actor::{BytesStateMachine, Config, ConfigArgs, ConfigArgsError, Fatal, NotReady, Raft};
@@ -239,17 +243,21 @@ impl Service {
             let ended = run_tasks(self.tasks, &raft, runtime).await;
             ended.map_err(|error| Failure(ExitCode::FAILURE, error))
         };
-        let result = tokio::select! {
-            () = signals.wait_for_shutdown(|| server.reload()) => Ok(()),
-            _ = raft.ended() => Ok(()),
-            // The program's calls fail when the node leaves the cluster, which is not a failure of the program.
-            Err(failure) = program => match raft.health().await.map(|health| health.why) {
-                Err(_) | Ok(Some(NotReady::ShuttingDown)) => Ok(()),
-                _ => Err(failure),
-            },
+        let running = async {
+            tokio::select! {
+                () = signals.wait_for_shutdown(|| server.reload()) => Ok(()),
+                _ = raft.ended() => Ok(()),
+                // The program's calls fail when the node leaves the cluster, which is not a failure of the program.
+                Err(failure) = program => match raft.health().await.map(|health| health.why) {
+                    Err(_) | Ok(Some(NotReady::ShuttingDown)) => Ok(()),
+                    _ => Err(failure),
+                },
+            }
         };
-        let ended = raft.shutdown().await;
+        let result = AssertUnwindSafe(running).catch_unwind().await;
         server.shutdown().await;
+        let ended = raft.shutdown().await;
+        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
         ended.map_err(Failure::of).and(result)
     }
 }

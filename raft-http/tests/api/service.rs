@@ -1,7 +1,8 @@
-//! The startup code and the tasks of a `Service`. The example `kv` and `make recipes` test its signals.
+//! The startup code and the tasks of a `Service`. The example `kv` and `make recipes` test more of its signals.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use raft_actor::testing::TestCluster;
@@ -97,4 +98,85 @@ fn the_exit_code_says_whether_a_restart_can_help() {
         run(|it| it.task(async |_| panic!("as the test wants it"))),
         1.into()
     );
+}
+
+#[test]
+fn a_panic_in_the_api_closure_shuts_the_node_down() {
+    let (cluster, mut node) = (TestCluster::new(1).unwrap(), None);
+    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
+    let api = |raft: &Raft| {
+        node = Some(raft.clone());
+        panic!("as the test wants it")
+    };
+    catch_unwind(AssertUnwindSafe(|| service.run(Seat::default(), api))).unwrap_err();
+    // The folder and the address are free, although a handle still exists.
+    let service = Service::new(cluster.config(NodeId(1)), "127.0.0.1:0");
+    let service = service.task(async |raft| Ok(raft.shutdown().await?));
+    assert_eq!(
+        service.run(Seat::default(), |_| Api::new()),
+        ExitCode::SUCCESS
+    );
+    assert!(node.is_some());
+}
+
+/// Runs itself again as another process, because a signal would also stop the services of the other tests.
+#[cfg(unix)]
+#[test]
+fn a_request_with_two_writes_finishes_after_sigterm() {
+    use std::process::Command;
+
+    use raft_http::Right;
+    use raft_http::axum::{Router, routing::post};
+
+    if std::env::var_os("IS_SERVICE_PROCESS").is_none() {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args([
+            "--exact",
+            "service::a_request_with_two_writes_finishes_after_sigterm",
+        ]);
+        let output = child.env("IS_SERVICE_PROCESS", "1").output().unwrap();
+        return assert!(
+            String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
+            "{output:?}"
+        );
+    }
+    let cluster = TestCluster::new(1).unwrap();
+    let (sender, responses) = std::sync::mpsc::channel();
+    let address = std::sync::Arc::new(std::sync::OnceLock::new());
+    let announced = std::sync::Arc::clone(&address);
+    let service =
+        Service::new(cluster.config(NodeId(1)), "127.0.0.1:0").on_serving(move |_, server| {
+            let address = *announced.get_or_init(|| server.addresses()[0]);
+            std::thread::spawn(move || {
+                let (mut stream, mut response) =
+                    (TcpStream::connect(address).unwrap(), String::new());
+                stream
+                    .write_all(
+                        b"POST /move HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n",
+                    )
+                    .unwrap();
+                stream.read_to_string(&mut response).unwrap();
+                sender.send(response).unwrap();
+            });
+        });
+    let code = service.run(Seat::default(), |raft| {
+        let raft = raft.clone();
+        let write_twice = async move || {
+            raft.apply::<Seat>(&Seat { number: 1 }).await.unwrap();
+            let pid = rustix::process::getpid();
+            rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+            // The server stops listening when its shutdown begins.
+            for _ in (0..10_000).take_while(|_| TcpStream::connect(address.wait()).is_ok()) {
+                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+            }
+            format!("{:?}", raft.apply::<Seat>(&Seat { number: 2 }).await)
+        };
+        Api::new().routes(
+            Right::Write,
+            Router::new().route("/move", post(write_twice)),
+        )
+    });
+    assert_eq!(code, ExitCode::SUCCESS);
+    let response = responses.recv().unwrap();
+    assert!(response.ends_with("Ok(())"), "{response}");
 }
