@@ -6,6 +6,7 @@
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 
 use crate::Error;
+use crate::tokens::is_one_of;
 
 /// The name of the savepoint in which each command runs, and the names of the crate's tables.
 const RESERVED_NAMES: [&str; 4] = [
@@ -52,10 +53,6 @@ pub(crate) struct Authorizer {
     /// Whether the previous request was SQLite's own update of a root page, as in `DROP TABLE`.
     is_moving_root_page: bool,
     last_denial: Option<String>,
-}
-
-fn is_one_of(name: &str, names: &[&str]) -> bool {
-    names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
 impl Authorizer {

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use raft_actor::{
     CodecError, CommandError, Committed, Config, LogIndex, MemberRole, OnDisk, Propose,
@@ -16,10 +16,11 @@ use tokio::sync::Semaphore;
 
 use crate::clock::Stamp;
 use crate::command::{self, Prefix, Sql};
+use crate::migration::plan::History;
 use crate::pool::MAX_READS;
 use crate::{
     Application, Error, Executed, Migration, Options, Params, SqlOnly, Sqlite, Statement, copy,
-    damage, migration,
+    damage, schema_check,
 };
 
 /// How long [`Db::migrate`] waits. This is long enough for the other nodes to start, and for a migration that works up
@@ -137,32 +138,94 @@ impl<A: Application> Db<A> {
     ) -> Result<Vec<Executed>, Error> {
         let statements = Vec::from_iter(statements);
         statements.iter().try_for_each(Statement::check_params)?;
-        self.propose(Sql::Statements(statements), self.raft.propose_timeout())
-            .await
+        let texts = Vec::from_iter(statements.iter().map(|it| it.sql.clone()));
+        let mut results: Vec<Executed> = self
+            .propose(Sql::Statements(statements), self.raft.propose_timeout())
+            .await?;
+        results
+            .iter_mut()
+            .zip(texts)
+            .for_each(|(result, sql)| result.sql = sql);
+        Ok(results)
     }
 
-    /// Applies the migrations that the database does not have yet, either all of them or none, and returns their
-    /// number. Every node may call this at each start. It waits up to 30 minutes for a leader and for the migrations.
-    ///
-    /// Only add migrations at the end of the list. A list that is shorter than the list of applied migrations is
-    /// accepted, so that an older program can still start.
+    /// Converts the rows that a write has returned, as [`query`](Self::query) does. So one function can convert both
+    /// kinds of rows, and can name their columns.
     ///
     /// # Errors
-    /// [`Error::Refused`] if a migration fails, or differs from the one that was applied at its position. After any
-    /// error, it is safe to call this again.
+    /// The errors of [`read`](Self::read), and those of `convert`. The write has taken effect in any case.
+    pub fn returned_rows<T, F>(
+        &self,
+        executed: &Executed,
+        convert: F,
+    ) -> impl Future<Output = Result<Vec<T>, Error>> + Send + use<A, T, F>
+    where
+        T: Send + 'static,
+        F: FnMut(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
+    {
+        let (db, executed) = (self.current(), executed.clone());
+        async move { db.read(move |db| executed.map_rows(db, convert)).await }
+    }
+
+    /// Applies the migrations that the database does not have yet, and returns their number. Every node may call this at
+    /// each start. It waits up to 30 minutes for a leader, and for each command.
+    ///
+    /// Either all new migrations are applied, or none. The exception is a list whose new migrations exceed
+    /// `max_command_bytes` together. It is applied in parts, and a failure keeps the earlier parts.
+    ///
+    /// A new migration can be anywhere in the list, and runs after those that are applied. A list that lacks applied
+    /// migrations is accepted if it has no new ones, so that an older program can still start. In an adopted database, the
+    /// migrations that sqlx, diesel, refinery, goose or dbmate has recorded count as applied.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if a migration fails or cannot run, or if an applied one was edited. After any error, it is safe
+    /// to call this again.
     pub async fn migrate(&self, migrations: &[Migration]) -> Result<usize, Error> {
-        // The count only serves to keep applied scripts out of the log, so an outdated count does no harm.
-        let applied = self
-            .stale()
-            .read(|db| Ok(migration::applied(db)?.len()))
-            .await
-            .unwrap_or(0);
-        let proposed = migrations
-            .iter()
-            .enumerate()
-            .map(|(position, it)| it.proposed(position < applied));
-        self.propose(Sql::Migrations(proposed.collect()), MIGRATION_TIMEOUT)
-            .await
+        let propose = |list| self.propose::<usize>(Sql::Migrations(list), MIGRATION_TIMEOUT);
+        // An empty list waits for a leader, and corrects the cluster's time of day.
+        propose(Vec::new()).await?;
+        let (mut history, mut count) = (self.migration_history().await?, 0);
+        while let Some(part) = history.next_part(migrations, self.raft.max_command_bytes())? {
+            let refusal = match propose(part.list).await {
+                Ok(applied) => {
+                    count += applied.min(part.new_count);
+                    None
+                }
+                Err(refusal @ Error::Refused { .. }) => Some(refusal),
+                Err(error) => return Err(error),
+            };
+            // If another node has applied migrations meanwhile, the command was planned for an outdated history.
+            if std::mem::replace(&mut history, self.migration_history().await?) == history {
+                return refusal.map_or(Ok(count), Err);
+            }
+        }
+        if count > 0 {
+            schema_check::warn(
+                self.stale()
+                    .read(|db| Ok(schema_check::refused_writes(db)?))
+                    .await,
+            );
+        }
+        Ok(count)
+    }
+
+    /// Reads the current history. A node that has just joined may have to catch up first.
+    async fn migration_history(&self) -> Result<History, Error> {
+        let deadline = Instant::now() + MIGRATION_TIMEOUT;
+        loop {
+            match self.current().read(History::read).await {
+                Err(Error::Read(ReadError::TimedOut { .. })) if Instant::now() < deadline => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns a handle whose reads see all acknowledged writes.
+    fn current(&self) -> Self {
+        Self {
+            is_stale: false,
+            ..self.clone()
+        }
     }
 
     /// Proposes a typed command, and returns the response of [`Application::apply`].
@@ -204,6 +267,46 @@ impl<A: Application> Db<A> {
         })
     }
 
+    /// Like [`query`](Self::query), but returns only the first row, or `None` if there is no row.
+    ///
+    /// # Errors
+    /// The errors of [`read`](Self::read).
+    pub fn query_optional<P, T, F>(
+        &self,
+        sql: &str,
+        params: P,
+        convert: F,
+    ) -> impl Future<Output = Result<Option<T>, Error>> + Send + use<'_, A, P, T, F>
+    where
+        P: Params,
+        T: Send + 'static,
+        F: FnOnce(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
+    {
+        let statement = Statement::new(sql, params);
+        self.read(move |db| {
+            statement.query(db, |mut rows| Ok(rows.next()?.map(convert).transpose()?))
+        })
+    }
+
+    /// Like [`query`](Self::query), but returns only the first row.
+    ///
+    /// # Errors
+    /// The errors of [`read`](Self::read), and `rusqlite::Error::QueryReturnedNoRows` in [`Error::Sqlite`].
+    pub fn query_row<P, T, F>(
+        &self,
+        sql: &str,
+        params: P,
+        convert: F,
+    ) -> impl Future<Output = Result<T, Error>> + Send + use<'_, A, P, T, F>
+    where
+        P: Params,
+        T: Send + 'static,
+        F: FnOnce(&Row<'_>) -> rusqlite::Result<T> + Send + 'static,
+    {
+        let row = self.query_optional(sql, params, convert);
+        async { Ok(row.await?.ok_or(rusqlite::Error::QueryReturnedNoRows)?) }
+    }
+
     /// Calls `read` with a read-only connection, on another thread. All its queries see the same state, which includes
     /// every write that any node has acknowledged before the call.
     ///
@@ -227,7 +330,7 @@ impl<A: Application> Db<A> {
             let attempt = blocking::unblock(move || {
                 let _permit = permit;
                 match pool.lease() {
-                    Ok(lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
+                    Ok(mut lease) => Ok(lease.run(move || weak.strong_count() == 0, read)),
                     Err(_) if pool.is_closed() => Err(read),
                     Err(error) => Ok(Err(error)),
                 }
@@ -343,7 +446,11 @@ impl<A: Application> Db<A> {
         Ok(committed)
     }
 
-    async fn propose<R: DeserializeOwned>(&self, sql: Sql, timeout: Duration) -> Result<R, Error> {
+    pub(crate) async fn propose<R: DeserializeOwned>(
+        &self,
+        sql: Sql,
+        timeout: Duration,
+    ) -> Result<R, Error> {
         match self.propose_stamped(Propose::new(Vec::new()).timeout(timeout), Some(sql)).await {
             Ok(committed) => command::decode(&committed.response),
             Err(refusal @ Error::Refused { .. }) if !self.is_on_all_nodes().await => Err(refusal.with_detail(format!(

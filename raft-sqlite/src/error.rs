@@ -73,6 +73,34 @@ impl Error {
         }
     }
 
+    /// Whether a transaction was refused because of [`Statement::expect_changes`](crate::Statement::expect_changes). Read
+    /// the rows again, and decide again.
+    #[must_use]
+    pub fn is_conflict(&self) -> bool {
+        // Released nodes compare the reason, so it cannot carry a code.
+        matches!(self, Self::Refused { reason, .. }
+            if matches!(Vec::from_iter(reason.split(' '))[..], ["statement", _, "changed", _, "rows", "instead", "of", _]))
+    }
+
+    pub(crate) fn conflict(statement: usize, changes: u64, expected: u64) -> Self {
+        Self::refuse(format!(
+            "statement {statement} changed {changes} rows instead of {expected}"
+        ))
+    }
+
+    /// Says what to call instead if a read has tried to write.
+    pub(crate) fn in_read(self) -> Self {
+        match self {
+            Self::Sqlite(rusqlite::Error::SqliteFailure(error, _))
+                if self.sqlite_code() == Some(ffi::SQLITE_READONLY) =>
+            {
+                let text = "a read cannot write: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING";
+                rusqlite::Error::SqliteFailure(error, Some(text.to_owned())).into()
+            }
+            other => other,
+        }
+    }
+
     /// Whether the write that has returned this error is certainly without effect. If this returns `false`, the write
     /// may have taken effect once, so do not repeat it unless it is idempotent.
     #[must_use]
@@ -184,8 +212,15 @@ fn add_advice(text: String) -> String {
             "a value or a row can have at most 16 MiB",
         ),
     ];
-    match advice.iter().find(|(known, _)| text.contains(known)) {
-        Some((_, advice)) => format!("{text}: {advice}"),
+    let function = text
+        .split_once("no such function: ")
+        .and_then(|(_, rest)| rest.split(' ').next());
+    let known = advice.into_iter().find(|(known, _)| text.contains(known));
+    match known
+        .map(|(_, advice)| advice)
+        .or_else(|| crate::math::advice(function?))
+    {
+        Some(advice) => format!("{text}: {advice}"),
         None => text,
     }
 }

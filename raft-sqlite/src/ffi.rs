@@ -68,7 +68,11 @@ pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection
     }
     // SQLite would read a relative path that begins with "file:" as a URI.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, VFS_NAME)
+    Connection::open_with_flags_and_vfs(
+        path,
+        flags | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+        VFS_NAME.to_str()?,
+    )
 }
 
 fn install() -> c_int {
@@ -208,6 +212,21 @@ pub(crate) fn reset_step_counts(db: &Connection) {
             statement = ffi::sqlite3_next_stmt(handle, statement);
         }
     }
+}
+
+/// Replaces the automatic checkpoints of `db` with calls to [`wal::on_commit`]. Older versions of rusqlite have no such hook.
+pub(crate) fn report_commits(db: &Connection) {
+    extern "C" fn on_commit(
+        _: *mut c_void,
+        _: *mut ffi::sqlite3,
+        _: *const c_char,
+        pages: c_int,
+    ) -> c_int {
+        wal::on_commit(pages as u64);
+        ffi::SQLITE_OK
+    }
+    // SAFETY: The handle is valid, and the callback uses none of its pointers.
+    unsafe { ffi::sqlite3_wal_hook(db.handle(), Some(on_commit), ptr::null_mut()) };
 }
 
 pub(crate) fn clear_last_insert_rowid(db: &Connection) {

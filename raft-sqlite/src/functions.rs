@@ -11,7 +11,7 @@ use crate::writer::MAX_VALUE_BYTES;
 use crate::{ffi, guard};
 
 /// The functions that describe the connection, the file or the build, or that reach outside the database.
-const FORBIDDEN: [&str; 10] = [
+pub(crate) const FORBIDDEN: [&str; 10] = [
     "total_changes",
     "sqlite_version",
     "sqlite_source_id",

@@ -23,8 +23,8 @@
 //!
 //! # How it works
 //!
-//! The log contains statements, and each node runs them in its own database. The crate never parses or rewrites SQL.
-//! Instead, it controls what SQLite can see while a command runs: the clock, the random numbers and the state of the
+//! The log contains statements, and each node runs them in its own database. The nodes never parse or rewrite SQL.
+//! Instead, the crate controls what SQLite can see while a command runs: the clock, the random numbers and the state of the
 //! connection are the same on every node, and whatever could differ is denied. Each command runs in a savepoint, so a
 //! refusal changes nothing. Only a fault of one node's own disk or memory stops that node.
 
@@ -32,6 +32,7 @@ mod application;
 mod authorizer;
 mod clock;
 mod command;
+mod compat;
 mod copy;
 mod damage;
 mod db;
@@ -41,14 +42,18 @@ mod fingerprint;
 mod functions;
 mod guard;
 mod machine;
+mod math;
 mod migration;
 mod params;
 mod pool;
+mod reader;
 mod schema;
+mod schema_check;
 mod shrink;
 mod statement;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod wal;
 mod writer;
 
@@ -56,10 +61,12 @@ pub use application::{Application, Context, SqlOnly};
 pub use copy::write_first_state;
 pub use db::Db;
 pub use error::Error;
+#[doc(hidden)]
+pub use include_dir;
 pub use machine::{Options, Sqlite};
 pub use migration::Migration;
-pub use params::Params;
-pub use pool::Reader;
+pub use params::{NamedParams, Params};
+pub use reader::Reader;
 /// The version of `rusqlite` that this crate uses.
 pub use rusqlite;
 pub use rusqlite::Connection;

@@ -25,8 +25,8 @@ use crate::pool::Pool;
 use crate::wal::WalCopier;
 use crate::writer::{Outcome, Writer};
 use crate::{
-    Application, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, migration, schema,
-    shrink, statement,
+    Application, Connection, Context, Error, Reader, SqlOnly, copy, ffi, fingerprint, math,
+    migration, schema, schema_check, shrink, statement,
 };
 
 const DATABASE: &str = "db";
@@ -91,10 +91,10 @@ pub struct Sqlite<A = SqlOnly> {
 }
 
 impl<A> Sqlite<A> {
-    /// Returns a handle for queries on another thread, for example for `Api::blocking_queries`.
+    /// Pins the current state for queries on another thread, for example for `Api::blocking_queries`.
     #[must_use]
     pub fn reader(&self) -> Reader {
-        Reader(Arc::clone(&self.pool))
+        Reader::pin(&self.pool)
     }
 
     pub(crate) fn file(&self) -> PathBuf {
@@ -139,7 +139,7 @@ impl<A: Application> Sqlite<A> {
             file.display(),
             rusqlite::version()
         );
-        let pool = Arc::new(Pool::new(file, copies, A::setup));
+        let pool = Arc::new(Pool::new(file, copies, setup_for_reads::<A>));
         if options.shrinks {
             // `WalCopier::start` then copies the WAL, which truncates the file.
             match shrink::shrink(&mut writer.db, &pool) {
@@ -149,7 +149,7 @@ impl<A: Application> Sqlite<A> {
             schema::reload(&writer.db)?;
         }
         Ok(Self {
-            wal: WalCopier::start(&mut writer.db, Arc::clone(&pool))?,
+            wal: WalCopier::start(&writer.db, Arc::clone(&pool))?,
             pool,
             writer,
             folder,
@@ -159,6 +159,17 @@ impl<A: Application> Sqlite<A> {
             application: PhantomData,
         })
     }
+}
+
+/// Prepares a connection that applies no commands. It needs the math functions at any version, to check indexes.
+fn setup_for_reads<A: Application>(db: &Connection) -> rusqlite::Result<()> {
+    A::setup(db)?;
+    math::install(db, math::EXACT)
+}
+
+/// Whether the entry that is being applied can use the math functions.
+fn has_math() -> bool {
+    raft_actor::current_library_version() >= math::FIRST_LIBRARY_VERSION
 }
 
 impl<A> Drop for Sqlite<A> {
@@ -191,6 +202,7 @@ enum Response<A: Application> {
 struct Job<A: Application> {
     at: Context,
     stamp: Option<Stamp>,
+    has_math: bool,
     work: Work<A>,
 }
 
@@ -200,6 +212,7 @@ impl<A: Application> Job<A> {
             Work::Sql(Sql::Migrations(_)) | Work::VersionSwitch { .. } => Access::Migration,
             _ => Access::Command,
         };
+        writer.set_math(self.has_math).map_err(classify)?;
         writer
             .run(self.at, self.stamp.as_ref(), access, |db, at| {
                 Ok(Response::Encoded(match &self.work {
@@ -248,7 +261,12 @@ impl<A: Application> Batch<'_, A> {
             unix_time_ms: 0,
             version: self.machine.version,
         };
-        let job = Job { at, stamp, work };
+        let job = Job {
+            at,
+            stamp,
+            has_math: has_math(),
+            work,
+        };
         let outcome = job.run(&mut self.machine.writer)?;
         if matches!(outcome, Outcome::Applied(_)) {
             self.applied.push(job);
@@ -363,7 +381,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
         let pinned = copy::open_pinned(&self.file()).map_err(of_own_statement)?;
         let copies = self.folder.join(COPIES);
         Ok(Box::new(move |to| {
-            copy::write_snapshot(pinned, A::setup, &copies, to)
+            copy::write_snapshot(pinned, setup_for_reads::<A>, &copies, to)
         }))
     }
 
@@ -387,7 +405,9 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
-        let copy = copy::prepare_first_state(file, Some(A::setup), &self.folder.join(COPIES), &[])?;
+        let copy =
+            copy::prepare_first_state(file, Some(self.pool.setup), &self.folder.join(COPIES), &[])?;
+        schema_check::warn(schema_check::adopted(copy.path(), self.pool.setup));
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
         }))
@@ -398,6 +418,11 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     }
 
     fn next_deadline(batch: &mut Batch<'_, A>) -> Result<Option<u64>, Fatal> {
+        batch
+            .machine
+            .writer
+            .set_math(has_math())
+            .map_err(classify)?;
         let outcome = batch.machine.writer.query(A::next_deadline)?;
         let deadline = batch.settle(outcome)?;
         match &deadline {

@@ -1,10 +1,17 @@
-//! Migrations: reading them from a folder, and applying them as one command.
+//! Migrations, and how a node applies a list of them as one command.
 //!
 //! The table `raft_migrations` has the checksum of each applied migration, by its position in the list.
+//!
+//! Invariant: [`apply_all`] never changes, because old logs must replay with the same results. The submodules run on the
+//! sender, and decide what is proposed.
 
-use std::fs;
-use std::path::Path;
+mod folder;
+mod other_tools;
+pub(crate) mod plan;
+mod script;
 
+// In older versions of rusqlite, `Batch` has a method `next` of its own.
+#[allow(unused_imports)]
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection};
 use serde::{Deserialize, Serialize};
@@ -19,12 +26,13 @@ pub struct Migration {
     /// The name in error messages and in the table `raft_migrations`.
     pub name: String,
     /// Any number of statements. Foreign keys are off while the statements run, and are checked after the last
-    /// migration. `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` are ignored.
+    /// migration. The "down" sections of goose and dbmate are left out, and so are `BEGIN`, `COMMIT`,
+    /// `VACUUM`, `ANALYZE` and the PRAGMAs that tune a connection or a file.
     pub sql: String,
 }
 
 /// A migration in the log.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ProposedMigration {
     name: String,
     #[serde(with = "serde_bytes")]
@@ -41,51 +49,6 @@ impl Migration {
         Self { name, sql }
     }
 
-    /// Reads the migrations in a folder, in the order of the numbers or timestamps with which their names begin. It
-    /// accepts the layouts of sqlx (`NAME.sql` and `NAME.up.sql`) and diesel (`NAME/up.sql`), and ignores
-    /// `NAME.down.sql`, hidden files and files of other types.
-    ///
-    /// # Errors
-    /// A file cannot be read, a name has no number or the same number as another, or the folder has no migration.
-    pub fn from_dir(folder: impl AsRef<Path>) -> Result<Vec<Self>, Error> {
-        let (folder, mut found) = (folder.as_ref(), Vec::new());
-        for entry in fs::read_dir(folder).map_err(|error| Error::file(folder, error))? {
-            let entry = entry.map_err(|error| Error::file(folder, error))?;
-            let (path, name) = (
-                entry.path(),
-                entry.file_name().to_string_lossy().into_owned(),
-            );
-            let lowercase = name.to_ascii_lowercase();
-            let file = match path.is_dir() {
-                _ if name.starts_with('.') || lowercase.ends_with(".down.sql") => continue,
-                true => path.join("up.sql"),
-                false if lowercase.ends_with(".sql") => path.clone(),
-                false => continue,
-            };
-            let no_number =
-                || Error::file(&path, "the name of a migration must begin with its number");
-            found.push((
-                position(&name).ok_or_else(no_number)?,
-                Self::new(name, read_script(&file)?),
-            ));
-        }
-        found.sort_by_key(|(position, _)| *position);
-        if let Some(pair) = found.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            let (first, second) = (&pair[0].1.name, &pair[1].1.name);
-            return Err(Error::file(
-                folder,
-                format!("{first} and {second} have the same number"),
-            ));
-        }
-        if found.is_empty() {
-            return Err(Error::file(
-                folder,
-                "this folder has no NAME.sql and no NAME/up.sql",
-            ));
-        }
-        Ok(found.into_iter().map(|(_, migration)| migration).collect())
-    }
-
     /// Returns the migration for the log. Its checksum does not depend on the line ends of a checkout.
     pub(crate) fn proposed(&self, is_applied: bool) -> ProposedMigration {
         let sql = self.sql.trim_start_matches('\u{feff}');
@@ -95,34 +58,18 @@ impl Migration {
             sql: (!is_applied).then(|| sql.to_owned()),
         }
     }
-}
 
-fn read_script(file: &Path) -> Result<String, Error> {
-    let bytes = fs::read(file).map_err(|error| Error::file(file, error))?;
-    let text = String::from_utf8(bytes)
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| Error::file(file, "this file is not UTF-8: save it in that encoding"))
-}
-
-/// Returns the sort key of a name such as `2_users` or `2026-01-31-120000_users`. diesel may add a counter to the time.
-fn position(name: &str) -> Option<(u128, u128)> {
-    let is_timestamp =
-        name.starts_with("20") && name.get(4..5) == Some("-") && name.get(7..8) == Some("-");
-    let start = name
-        .chars()
-        .take_while(|c| c.is_ascii_digit() || is_timestamp && *c == '-');
-    let digits: String = start.filter(char::is_ascii_digit).collect();
-    let (number, counter) = digits.split_at(if is_timestamp {
-        digits.len().min(14)
-    } else {
-        digits.len()
-    });
-    Some((number.parse().ok()?, counter.parse().unwrap_or(0)))
+    /// Returns the migration for the log, with the checksum of its whole text, but with `script` as the text to run.
+    fn with_script(&self, script: String) -> ProposedMigration {
+        ProposedMigration {
+            sql: Some(script),
+            ..self.proposed(true)
+        }
+    }
 }
 
 /// Returns the checksums of the applied migrations.
-pub(crate) fn applied(db: &Connection) -> rusqlite::Result<Vec<[u8; 32]>> {
+fn applied(db: &Connection) -> rusqlite::Result<Vec<[u8; 32]>> {
     guard::trusted(|| {
         if !schema::has_table(db, "raft_migrations")? {
             return Ok(Vec::new());

@@ -1,11 +1,15 @@
 //! Converts the parameters of a statement into values that can be sent to other nodes.
 
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ToSql};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+
+use crate::tokens;
 
 /// A value of SQLite. In a text, bytes that are not UTF-8 are replaced.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,9 +67,87 @@ impl Value {
 /// | none | `[]` or `()` |
 /// | of one type | an array, a slice or a `Vec`: `["ann", "bob"]` |
 /// | of different types | a tuple of up to 16: `("ann", 7)`, or `rusqlite::params!["ann", 7]` |
+/// | with names | this crate's [`named_params!`](crate::named_params): `named_params! {":name": "ann", ":age": 7}` |
+///
+/// For SQLite, `$1` is a name and not a number. So `$2` receives the first value if it comes before `$1`, and the crate
+/// logs a warning. Write `?1` and `?2` instead.
 pub trait Params {
     /// Calls `each` with the values in their order.
     fn for_each(&self, each: &mut dyn FnMut(&dyn ToSql));
+
+    /// Returns `self` if the values have names.
+    #[doc(hidden)]
+    fn as_named(&self) -> Option<&NamedParams> {
+        None
+    }
+}
+
+/// Gives values to named parameters, like rusqlite's macro of the same name. A statement must get a value for each of its
+/// parameters, and no others.
+///
+/// ```
+/// # async fn example(db: raft_sqlite::Db) -> Result<(), raft_sqlite::Error> {
+/// let params = raft_sqlite::named_params! {":id": 7, ":name": "ann"};
+/// db.execute("UPDATE users SET name = :name WHERE id = :id", params).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[macro_export]
+macro_rules! named_params {
+    ($($name:literal: $value:expr),* $(,)?) => {{
+        // The references end with this statement, so that a future that uses the result is `Send`.
+        let params = $crate::NamedParams::new(&[$(($name, &$value as &dyn $crate::rusqlite::ToSql)),*]);
+        params
+    }};
+}
+
+/// The values of named parameters. [`named_params!`](crate::named_params) creates them.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NamedParams(Vec<(String, Result<Value, String>)>);
+
+impl NamedParams {
+    /// Copies the values. Each name includes its first character, as in `":id"`.
+    #[must_use]
+    pub fn new(params: &[(&str, &dyn ToSql)]) -> Self {
+        Self(
+            params
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), to_value(*value)))
+                .collect(),
+        )
+    }
+
+    /// Returns the values in the order in which SQLite numbers the parameters of `sql`.
+    fn in_order(&self, sql: &str) -> Result<Vec<Value>, String> {
+        let names = tokens::parameters(sql);
+        if let Some((name, _)) = self
+            .0
+            .iter()
+            .find(|(name, _)| !names.contains(&name.as_str()))
+        {
+            return Err(format!("the statement has no parameter {name}"));
+        }
+        let value_of = |name: &&str| match self.0.iter().rfind(|(given, _)| given == name) {
+            _ if name.starts_with('?') => Err(format!("the parameter {name} has no name")),
+            Some((_, value)) => value.clone(),
+            None => Err(format!("the parameter {name} has no value")),
+        };
+        names.iter().map(value_of).collect()
+    }
+}
+
+impl Params for NamedParams {
+    fn for_each(&self, each: &mut dyn FnMut(&dyn ToSql)) {
+        self.0
+            .iter()
+            .flat_map(|(_, value)| value)
+            .for_each(|value| each(value.as_param()));
+    }
+
+    fn as_named(&self) -> Option<&Self> {
+        Some(self)
+    }
 }
 
 impl<T: ToSql> Params for &[T] {
@@ -120,18 +202,66 @@ thread_local! {
     static CONVERTER: OnceCell<Connection> = const { OnceCell::new() };
 }
 
-pub(crate) fn to_values(params: &impl Params) -> rusqlite::Result<Vec<Value>> {
-    let convert = |value: &dyn ToSql| {
-        CONVERTER.with(|converter| {
-            let db = match converter.get() {
-                Some(db) => db,
-                None => Connection::open_in_memory().map(|db| converter.get_or_init(|| db))?,
-            };
-            let mut select = db.prepare_cached("SELECT ?1")?;
-            select.query_row([value], |row| row.get_ref(0).map(Value::new))
-        })
-    };
+fn to_value(value: &dyn ToSql) -> Result<Value, String> {
+    let converted = CONVERTER.with(|converter| {
+        let db = match converter.get() {
+            Some(db) => db,
+            None => Connection::open_in_memory().map(|db| converter.get_or_init(|| db))?,
+        };
+        let mut select = db.prepare_cached("SELECT ?1")?;
+        select.query_row([value], |row| row.get_ref(0).map(Value::new))
+    });
+    converted.map_err(|error| error.to_string())
+}
+
+/// Returns the values for the parameters of `sql`, in SQLite's order.
+pub(crate) fn to_values(sql: &str, params: &impl Params) -> Result<Vec<Value>, String> {
+    if let Some(named) = params.as_named() {
+        return named.in_order(sql);
+    }
+    if let Some(name) = misplaced_number(sql).filter(|_| is_first_warning(sql)) {
+        tracing::warn!(
+            "SQLite numbers parameters in the order of their appearance, so {name} does not receive that value. Write \
+             ?1 instead of $1, and so on, in: {sql:.200}"
+        );
+    }
     let mut values = Vec::new();
-    params.for_each(&mut |value| values.push(convert(value)));
+    params.for_each(&mut |value| values.push(to_value(value)));
     values.into_iter().collect()
+}
+
+/// Finds a parameter such as `$2` that is not the second one.
+fn misplaced_number(sql: &str) -> Option<&str> {
+    // Most statements need no closer look.
+    let mut pairs = sql.as_bytes().windows(2);
+    pairs.find(|pair| b"$:@".contains(&pair[0]) && pair[1].is_ascii_digit())?;
+    let mut numbered = (1..).zip(tokens::parameters(sql));
+    let is_misplaced = |(place, name): &(usize, &str)| {
+        !name.starts_with('?') && name[1..].parse().is_ok_and(|n: usize| n != *place)
+    };
+    numbered.find(is_misplaced).map(|(_, name)| name)
+}
+
+/// Limits the warnings to one for each statement, and to 100 statements.
+fn is_first_warning(sql: &str) -> bool {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    WARNED
+        .lock()
+        .is_ok_and(|mut warned| warned.len() < 100 && warned.insert(sql.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_in_a_name_must_match_its_place() {
+        for (sql, expected) in [
+            ("UPDATE t SET a = $2 WHERE id = $1", Some("$2")),
+            ("SELECT :1, :3", Some(":3")),
+            ("SELECT $1, $2, $1, '$4', ?4, $name", None),
+        ] {
+            assert_eq!(misplaced_number(sql), expected, "{sql}");
+        }
+    }
 }

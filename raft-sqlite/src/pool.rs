@@ -10,34 +10,13 @@ use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
-use crate::{Error, damage, ffi};
+use crate::compat::IntoResult as _;
+use crate::{Error, damage, ffi, math};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
-
-/// Runs queries on one node's database. The queries block, so run them on a thread of your own, and not inside
-/// `Raft::read`.
-///
-/// A query sees at least the state at the time of the call to [`Sqlite::reader`](crate::Sqlite::reader). Get a new
-/// handle for each request, because the node replaces its database when it receives a snapshot.
-#[derive(Clone)]
-pub struct Reader(pub(crate) Arc<Pool>);
-
-impl Reader {
-    /// Calls `read` with a read-only connection. All its queries see the same state.
-    ///
-    /// # Errors
-    /// The error of `read`, or the database cannot be opened.
-    pub fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, Error>) -> Result<T, Error> {
-        self.0.lease()?.run(|| false, read)
-    }
-}
-
-impl std::fmt::Debug for Reader {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Reader").field(&self.0.file).finish()
-    }
-}
+/// The number of connections that stay open: for those reads, and for the pinned states of an HTTP server.
+const MAX_IDLE_CONNECTIONS: usize = MAX_READS + 16;
 
 pub(crate) struct Pool {
     pub(crate) file: PathBuf,
@@ -56,9 +35,18 @@ struct State {
     /// The free connections, each with the version of the schema that it has last seen.
     idle: Vec<(Connection, i64)>,
     running: usize,
+    /// How many of the running reads are [pinned](Pool::pin). They do not count towards [`MAX_READS`].
+    pinned: usize,
     is_closed: bool,
     /// New reads wait until this time, so that the [WAL](crate::wal) can restart.
     paused_until: Option<Instant>,
+}
+
+impl State {
+    /// Returns for how much longer new reads wait.
+    fn pause(&self) -> Option<Duration> {
+        self.paused_until?.checked_duration_since(Instant::now())
+    }
 }
 
 impl Pool {
@@ -72,6 +60,7 @@ impl Pool {
         let state = State {
             idle: Vec::new(),
             running: 0,
+            pinned: 0,
             is_closed: false,
             paused_until: None,
         };
@@ -123,53 +112,58 @@ impl Pool {
     }
 
     /// Waits for a connection, and begins a read transaction.
-    pub(crate) fn lease(&self) -> Result<Lease<'_>, Error> {
-        self.watch(self.try_lease().map_err(Error::from))
-    }
-
-    fn try_lease(&self) -> rusqlite::Result<Lease<'_>> {
+    pub(crate) fn lease(self: &Arc<Self>) -> Result<Lease, Error> {
         let mut state = self.lock();
-        loop {
-            let pause =
-                (state.paused_until).and_then(|end| end.checked_duration_since(Instant::now()));
-            if pause.is_none() && state.running < MAX_READS {
-                break;
-            }
-            let waited = self
-                .changed
-                .wait_timeout(state, pause.unwrap_or(Duration::MAX));
+        while state.pause().is_some() || state.running - state.pinned >= MAX_READS {
+            let timeout = state.pause().unwrap_or(Duration::MAX);
+            let waited = self.changed.wait_timeout(state, timeout);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
+        self.watch(self.begin(state, false).map_err(Error::from))
+    }
+
+    /// Begins a read transaction without waiting for other reads or for a pause. With `respects_pause`, it returns `None`
+    /// during a pause.
+    pub(crate) fn pin(self: &Arc<Self>, respects_pause: bool) -> Option<Result<Lease, Error>> {
+        let state = self.lock();
+        let may_begin = !respects_pause || state.pause().is_none();
+        may_begin.then(|| self.watch(self.begin(state, true).map_err(Error::from)))
+    }
+
+    fn begin(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        is_pinned: bool,
+    ) -> rusqlite::Result<Lease> {
         state.running += 1;
-        let mut lease = Lease {
-            pool: self,
-            db: state.idle.pop(),
-        };
+        state.pinned += usize::from(is_pinned);
+        let idle = state.idle.pop();
         drop(state);
-        ffi::set_temporary_folder(&self.temporary_folder);
-        let (db, known) = match lease.db.take() {
+        let mut lease = Lease {
+            pool: Arc::clone(self),
+            db: None,
+            schema_version: 0,
+            is_pinned,
+        };
+        let (db, known) = match idle {
             Some(idle) => idle,
             None => (self.open()?, -1),
         };
         db.prepare_cached("BEGIN")?.raw_execute()?;
         // A transaction sees the state at its first read.
-        let version = db
+        lease.schema_version = db
             .prepare_cached("PRAGMA schema_version")?
             .query_row([], |row| row.get(0))?;
-        if version != known {
-            // A statement that was cached for the old schema would report the old columns until it runs again.
-            db.flush_prepared_statement_cache();
-            db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
-        }
-        lease.db = Some((db, version));
+        lease.db = Some((db, known));
         Ok(lease)
     }
 
     fn open(&self) -> rusqlite::Result<Connection> {
         let mut db = ffi::open(&self.file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         (self.setup)(&db)?;
+        math::install(&db, math::ONLY_IN_READS)?;
         db.execute_batch("PRAGMA query_only = ON")?;
-        db.authorizer(Some(authorize_read))?;
+        db.authorizer(Some(authorize_read)).into_result()?;
         Ok(db)
     }
 
@@ -199,34 +193,51 @@ impl Pool {
 }
 
 /// A connection that one read has borrowed from the pool. The connection is in a read transaction.
-pub(crate) struct Lease<'a> {
-    pool: &'a Pool,
+pub(crate) struct Lease {
+    pool: Arc<Pool>,
     db: Option<(Connection, i64)>,
+    /// The version of the schema in this transaction.
+    schema_version: i64,
+    is_pinned: bool,
 }
 
-impl Lease<'_> {
+impl Lease {
     /// Calls `read`. SQLite interrupts its queries once `is_cancelled` returns true.
     pub(crate) fn run<T>(
-        mut self,
+        &mut self,
         is_cancelled: impl FnMut() -> bool + Send + 'static,
         read: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let (db, _) = self.db.as_mut().ok_or(rusqlite::Error::InvalidQuery)?;
-        db.progress_handler(10_000, Some(is_cancelled))?;
-        self.pool.watch(read(db))
+        let (db, known) = self.db.as_mut().ok_or(rusqlite::Error::InvalidQuery)?;
+        ffi::set_temporary_folder(&self.pool.temporary_folder);
+        db.progress_handler(10_000, Some(is_cancelled))
+            .into_result()?;
+        let run = || {
+            if *known != self.schema_version {
+                // A statement that was cached for the old schema would report the old columns until it runs again.
+                db.flush_prepared_statement_cache();
+                db.execute_batch("SELECT 1 FROM sqlite_schema LIMIT 0")?;
+                *known = self.schema_version;
+            }
+            read(db).map_err(Error::in_read)
+        };
+        self.pool.watch(run())
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for Lease {
     fn drop(&mut self) {
         // A connection that cannot end its transaction is closed.
         let db = self.db.take().and_then(|(mut db, version)| {
-            db.progress_handler(0, None::<fn() -> bool>).ok()?;
+            db.progress_handler(0, None::<fn() -> bool>)
+                .into_result()
+                .ok()?;
             (db.execute_batch("ROLLBACK").is_ok() && !db.is_busy()).then_some((db, version))
         });
         let mut state = self.pool.lock();
         state.running -= 1;
-        if !state.is_closed {
+        state.pinned -= usize::from(self.is_pinned);
+        if !state.is_closed && state.idle.len() < MAX_IDLE_CONNECTIONS {
             state.idle.extend(db);
         }
         match state.paused_until {

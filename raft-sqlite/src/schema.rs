@@ -135,7 +135,7 @@ fn check_expressions(db: &Connection) -> Result<(), Error> {
     Ok(())
 }
 
-fn names(db: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
+pub(crate) fn names(db: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
     db.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
 }
 

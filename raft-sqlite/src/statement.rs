@@ -1,11 +1,11 @@
 //! Plain SQL statements with their parameters, and their results.
 
 use rusqlite::types::{FromSql, FromSqlError};
-use rusqlite::{Connection, Rows, params_from_iter};
+use rusqlite::{Connection, Row, Rows, params_from_iter};
 use serde::{Deserialize, Serialize};
 
 use crate::params::{self, Value};
-use crate::{Error, Params};
+use crate::{Error, Params, schema};
 
 /// The size limit for the rows that one command returns. Each value counts as its content plus [`BYTES_PER_VALUE`].
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -14,7 +14,7 @@ const BYTES_PER_VALUE: usize = 8;
 /// One SQL statement with its parameters, for [`Db::transaction`](crate::Db::transaction).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Statement {
-    sql: String,
+    pub(crate) sql: String,
     params: Vec<Value>,
     expected_changes: Option<u64>,
     /// Why a parameter could not be converted.
@@ -26,12 +26,13 @@ impl Statement {
     /// Creates a statement. If a parameter cannot be converted, the call that uses the statement fails.
     #[must_use]
     pub fn new(sql: impl Into<String>, params: impl Params) -> Self {
-        let (params, error) = match params::to_values(&params) {
+        let sql = sql.into();
+        let (params, error) = match params::to_values(&sql, &params) {
             Ok(values) => (values, None),
-            Err(error) => (Vec::new(), Some(error.to_string())),
+            Err(error) => (Vec::new(), Some(error)),
         };
         Self {
-            sql: sql.into(),
+            sql,
             params,
             expected_changes: None,
             error,
@@ -39,7 +40,7 @@ impl Statement {
     }
 
     /// Refuses the whole transaction unless this statement inserts, updates or deletes exactly `count` rows. With a
-    /// `WHERE` clause, this makes a transaction conditional.
+    /// `WHERE` clause, this makes a transaction conditional. [`Error::is_conflict`] recognises the refusal.
     #[must_use]
     pub fn expect_changes(mut self, count: u64) -> Self {
         self.expected_changes = Some(count);
@@ -101,6 +102,7 @@ impl Statement {
             changes,
             last_insert_rowid,
             rows,
+            sql: String::new(),
         })
     }
 }
@@ -136,10 +138,9 @@ pub(crate) fn execute_all(
             _ => error.at(&format!("statement {number}")),
         })?;
         match statement.expected_changes {
-            Some(expected) if expected != executed.changes => Err(Error::refuse(format!(
-                "statement {number} changed {} rows instead of {expected}",
-                executed.changes
-            ))),
+            Some(expected) if expected != executed.changes => {
+                Err(Error::conflict(number, executed.changes, expected))
+            }
             _ => Ok(executed),
         }
     };
@@ -147,7 +148,7 @@ pub(crate) fn execute_all(
 }
 
 /// The result of one statement.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Executed {
     /// How many rows the statement has inserted, updated or deleted. Rows that triggers and foreign keys have changed
@@ -156,16 +157,53 @@ pub struct Executed {
     /// The rowid of the last row that this transaction has inserted so far, or 0.
     pub last_insert_rowid: i64,
     rows: Vec<Vec<Value>>,
+    /// The statement, which the sender adds. The response has no names of columns, and its encoding cannot change.
+    #[serde(skip)]
+    pub(crate) sql: String,
+}
+
+impl PartialEq for Executed {
+    fn eq(&self, other: &Self) -> bool {
+        (self.changes, self.last_insert_rowid, &self.rows)
+            == (other.changes, other.last_insert_rowid, &other.rows)
+    }
 }
 
 impl Executed {
+    /// Passes each row to `convert` as the result of a query, with the names that the statement's columns have in `db`.
+    pub(crate) fn map_rows<T>(
+        &self,
+        db: &Connection,
+        mut convert: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Vec<T>, Error> {
+        if self.rows.is_empty() {
+            return Ok(Vec::new());
+        }
+        let statement = db.prepare(&self.sql)?;
+        let columns = Vec::from_iter(
+            statement
+                .column_names()
+                .into_iter()
+                .map(|name| format!("? AS {}", schema::quote(name))),
+        );
+        let mut select = db.prepare(&format!("SELECT {}", columns.join(", ")))?;
+        let rows = self.rows.iter().map(|row| {
+            select.query_row(
+                params_from_iter(row.iter().map(Value::as_param)),
+                &mut convert,
+            )
+        });
+        Ok(rows.collect::<Result<_, _>>()?)
+    }
+
     /// Returns the number of rows that the statement has returned, for example with `RETURNING`.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns a value that the statement has returned. Rows and columns count from 0.
+    /// Returns a value that the statement has returned. Rows and columns count from 0. To use the names of the
+    /// columns, call [`Db::returned_rows`](crate::Db::returned_rows).
     ///
     /// # Errors
     /// There is no such row or column, or the value cannot be converted to `T`.

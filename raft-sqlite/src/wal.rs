@@ -12,14 +12,14 @@
 //! - The writer never waits for a query.
 //! - After a failed write or sync, no transaction begins, so the WAL keeps the pages that the database may have lost.
 
+use std::cell::RefCell;
 use std::fs::File;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raft_actor::Fatal;
 use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-use rusqlite::hooks::Wal;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::ffi;
@@ -41,6 +41,22 @@ const MIN_GROWTH_BYTES: u64 = 3 << 20;
 const FIRST_READ_PAUSE: (u64, Duration) = (32 << 20, Duration::from_secs(1));
 const MAX_READ_PAUSE: Duration = Duration::from_secs(8);
 
+thread_local! {
+    /// The database in which this thread has last begun a transaction.
+    static WRITING: RefCell<Weak<Shared>> = const { RefCell::new(Weak::new()) };
+}
+
+/// Receives the number of pages in the WAL after each commit of a writer.
+pub(crate) fn on_commit(pages: u64) {
+    if let Some(shared) = WRITING.with_borrow(Weak::upgrade) {
+        let (wal, bytes) = (&mut shared.lock().wal, pages * shared.page_bytes);
+        if bytes <= wal.bytes {
+            *wal = Progress::default();
+        }
+        wal.bytes = bytes;
+    }
+}
+
 /// The writer's handle of the thread.
 pub(crate) struct WalCopier {
     shared: Arc<Shared>,
@@ -49,6 +65,7 @@ pub(crate) struct WalCopier {
 
 #[derive(Default)]
 struct Shared {
+    page_bytes: u64,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -100,7 +117,7 @@ impl Shared {
 
 impl WalCopier {
     /// Starts the thread, which replaces the automatic checkpoints of `writer`.
-    pub(crate) fn start(writer: &mut Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
+    pub(crate) fn start(writer: &Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
         Worker::new(writer, pool)?.spawn()
     }
 
@@ -109,6 +126,7 @@ impl WalCopier {
     /// The wait has no timeout, because the thread waits only for the disk. If the disk hangs, the node reports that its
     /// state machine is blocked.
     pub(crate) fn before_transaction(&self) -> Result<(), Fatal> {
+        WRITING.set(Arc::downgrade(&self.shared));
         let has_room = |it: &State| it.max_bytes.is_none_or(|max| it.wal.bytes < max);
         let mut state = self.shared.wait_until(Duration::MAX, has_room);
         state.is_writing = true;
@@ -144,22 +162,18 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(writer: &mut Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
+    fn new(writer: &Connection, pool: Arc<Pool>) -> Result<Self, Fatal> {
         let db = ffi::open(&pool.file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         db.set_db_config(SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")?;
         let page_bytes: u32 = db.pragma_query_value(None, "page_size", |row| row.get(0))?;
         db.busy_timeout(Duration::ZERO)?;
-        let (shared, page_bytes) = (Arc::<Shared>::default(), u64::from(page_bytes));
-        let for_hook = Arc::clone(&shared);
-        writer.wal_hook(Some(move |_: &mut Wal, pages| {
-            let (wal, bytes) = (&mut for_hook.lock().wal, pages as u64 * page_bytes);
-            if bytes <= wal.bytes {
-                *wal = Progress::default();
-            }
-            wal.bytes = bytes;
-            Ok(())
-        }))?;
+        let shared = Arc::new(Shared {
+            page_bytes: page_bytes.into(),
+            ..Shared::default()
+        });
+        WRITING.set(Arc::downgrade(&shared));
+        ffi::report_commits(writer);
         // Closing a file releases the process's locks on it, but SQLite does not lock the WAL.
         let wal_file = File::options().write(true).open(&pool.wal)?;
         // If a sync has failed in an earlier process, a part of the WAL may exist only in the page cache.

@@ -14,9 +14,10 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::Access;
 use crate::clock::{Clock, Stamp};
+use crate::compat::IntoResult as _;
 use crate::functions::Random;
 use crate::guard::Inputs;
-use crate::{Context, Error, ffi, functions, guard, migration, schema};
+use crate::{Context, Error, ffi, functions, guard, math, migration, schema};
 
 /// The size limit for a value or a row in a command.
 pub(crate) const MAX_VALUE_BYTES: i32 = 16 << 20;
@@ -62,6 +63,8 @@ pub(crate) struct Writer {
     may_defer_keys: bool,
     /// Whether SQLite currently syncs each commit.
     syncs: bool,
+    /// The math functions that the application has not defined itself, and whether they are registered.
+    math: (Vec<math::Function>, bool),
 }
 
 /// Waits without a limit for another program's lock. Giving up would stop the node.
@@ -92,6 +95,7 @@ impl Writer {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         functions::install(&db)?;
         setup(&db)?;
+        let math = (math::missing(&db, math::EXACT)?, false);
         guard::install(&mut db)?;
         let clock = Clock::load(&db)?;
         let mut writer = Self {
@@ -99,6 +103,7 @@ impl Writer {
             clock,
             may_defer_keys: false,
             syncs: true,
+            math,
         };
         if !schema::has_table(&writer.db, "raft_records")? {
             writer.initialise(initial_schema)?;
@@ -110,6 +115,8 @@ impl Writer {
 
     /// Creates the table for records and the initial schema, in a new database or a first state.
     fn initialise(&mut self, initial_schema: &str) -> Result<(), Fatal> {
+        // An initial schema that needs these functions has never started without them, so no replay changes.
+        self.set_math(true)?;
         self.begin(true)?;
         self.db.execute_batch(
             "CREATE TABLE raft_records (key INTEGER PRIMARY KEY, value BLOB NOT NULL)",
@@ -121,6 +128,22 @@ impl Writer {
                 Err(format!("the initial schema was {refusal}").into())
             }
         }
+    }
+
+    /// Registers or removes the math functions, between two commands.
+    pub(crate) fn set_math(&mut self, is_wanted: bool) -> Result<(), Fatal> {
+        if self.math.1 != is_wanted {
+            for function in &self.math.0 {
+                match is_wanted {
+                    true => function.register(&self.db)?,
+                    false => function.remove(&self.db)?,
+                }
+            }
+            // SQLite looks up the functions of indexes and generated columns when it reads the schema.
+            schema::reload(&self.db)?;
+            self.math.1 = is_wanted;
+        }
+        Ok(())
     }
 
     pub(crate) fn records(&self, from: u64) -> Result<Vec<Vec<u8>>, Fatal> {
@@ -286,9 +309,12 @@ fn run_guarded<T>(
 ) -> Result<(Result<T, Error>, guard::Effects), Fatal> {
     ffi::reset_step_counts(db);
     // The limit applies only while the command runs, because the library's record can be larger.
-    let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
+    let limit = db
+        .set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)
+        .into_result()?;
     let result = guard::run(inputs, code);
-    db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
+    db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)
+        .into_result()?;
     result
 }
 

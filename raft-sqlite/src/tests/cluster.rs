@@ -15,7 +15,7 @@ use crate::{
 const USERS: &str = "CREATE TABLE users (
     id INTEGER PRIMARY KEY, name TEXT UNIQUE, token DEFAULT (hex(randomblob(8))), since DEFAULT (unixepoch()))";
 
-async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+pub(super) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     for _ in 0..3000 {
         if holds().await {
             return;
@@ -25,7 +25,7 @@ async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     panic!("timed out waiting for {what}");
 }
 
-async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>) {
+pub(super) async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>) {
     let policy = SnapshotPolicy {
         every_entries: 20,
         every_bytes: 0,
@@ -47,7 +47,7 @@ async fn start<A: Application>(size: u64) -> (TestCluster, Vec<Db<A>>) {
     (cluster, nodes)
 }
 
-async fn start_with_users(size: u64) -> (TestCluster, Vec<Db>) {
+pub(super) async fn start_with_users(size: u64) -> (TestCluster, Vec<Db>) {
     let (cluster, nodes) = start::<SqlOnly>(size).await;
     let migrations = [Migration::new("users", USERS)];
     let counts = join_all(nodes.iter().map(|db| db.migrate(&migrations))).await;
@@ -55,7 +55,7 @@ async fn start_with_users(size: u64) -> (TestCluster, Vec<Db>) {
     (cluster, nodes)
 }
 
-async fn select<A: Application>(db: &Db<A>, sql: &'static str) -> String {
+pub(super) async fn select<A: Application>(db: &Db<A>, sql: &'static str) -> String {
     db.read(move |db| rows(db, sql)).await.unwrap()
 }
 

@@ -1,11 +1,14 @@
 //! Tests that all replicas apply or refuse each command alike, using replicas without a cluster. Also tests the API,
 //! using real nodes.
 
+mod calls;
 mod cluster;
 mod faults;
 mod files;
 mod fingerprints;
 mod generated;
+mod http;
+mod migrations;
 mod replica;
 mod scenarios;
 

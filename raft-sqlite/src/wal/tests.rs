@@ -29,7 +29,7 @@ impl Database {
     }
 
     fn worker(&mut self) -> Worker {
-        Worker::new(&mut self.writer, Arc::clone(&self.pool)).unwrap()
+        Worker::new(&self.writer, Arc::clone(&self.pool)).unwrap()
     }
 
     fn insert(&self, bytes: u64) {

@@ -1,0 +1,190 @@
+//! Decides what to propose for a list of migrations.
+//!
+//! The nodes compare a proposed list with `raft_migrations` by position. So the sender matches its list against that
+//! table, and proposes the table's rows in their stored order, followed by the migrations that are new.
+//!
+//! Invariant: if the sender can tell that a new migration cannot run, it proposes none of them.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::folder::version;
+use super::other_tools::OtherRecords;
+use super::script::{is_code, script};
+use super::{Migration, ProposedMigration};
+use crate::{Error, command, schema};
+
+/// The room in a command for everything but the migrations.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The migrations that a database has.
+#[derive(PartialEq)]
+pub(crate) struct History {
+    applied: Vec<ProposedMigration>,
+    others: OtherRecords,
+}
+
+/// The content of one command.
+pub(crate) struct Part {
+    pub(crate) list: Vec<ProposedMigration>,
+    /// How many migrations at the end of the list run. The others are applied already.
+    pub(crate) new_count: usize,
+}
+
+impl History {
+    pub(crate) fn read(db: &Connection) -> Result<Self, Error> {
+        let mut applied = Vec::new();
+        if schema::has_table(db, "raft_migrations")? {
+            let mut select =
+                db.prepare("SELECT name, checksum FROM main.raft_migrations ORDER BY number")?;
+            let rows = select.query_map([], |row| {
+                let (name, checksum, sql) = (row.get(0)?, row.get(1)?, None);
+                Ok(ProposedMigration {
+                    name,
+                    checksum,
+                    sql,
+                })
+            })?;
+            applied = rows.collect::<Result<_, _>>()?;
+        }
+        let others = OtherRecords::read(db)?;
+        Ok(Self { applied, others })
+    }
+
+    /// Returns the next command, which has at most `max_bytes`, or `None` if the database has all migrations.
+    pub(crate) fn next_part(
+        &self,
+        migrations: &[Migration],
+        max_bytes: usize,
+    ) -> Result<Option<Part>, Error> {
+        let (adopted, new): (Vec<_>, Vec<_>) = (self.unrecorded(migrations)?.into_iter())
+            .partition(|it| self.others.contains(&it.name));
+        if !new.is_empty() {
+            self.check_other_records(migrations, &new)?;
+        }
+        // An empty script records a migration without running it.
+        let scripts = adopted.iter().map(|it| Ok(it.with_script(String::new())));
+        let scripts = scripts.chain(new.iter().map(|it| match script(it) {
+            Ok(sql) => Ok(it.with_script(sql)),
+            Err(why) => Err(Error::refuse(format!(
+                "migration {} cannot run, because {why}",
+                it.name
+            ))),
+        }));
+        let mut scripts = scripts.collect::<Result<Vec<_>, _>>()?;
+        if scripts.is_empty() {
+            return Ok(None);
+        }
+        scripts.truncate(self.fitting_count(&scripts, max_bytes)?);
+        let new_count = scripts.len().saturating_sub(adopted.len());
+        let list = [self.applied.clone(), scripts].concat();
+        Ok(Some(Part { list, new_count }))
+    }
+
+    /// Returns the migrations that `raft_migrations` lacks.
+    fn unrecorded<'a>(&self, migrations: &'a [Migration]) -> Result<Vec<&'a Migration>, Error> {
+        let mut files = Vec::from_iter(
+            migrations
+                .iter()
+                .map(|it| (it.proposed(true), it))
+                .enumerate(),
+        );
+        let (mut rows, mut last_applied) = (Vec::from_iter(&self.applied), None);
+        // A migration that was only renamed is still applied.
+        for compares_names in [true, false] {
+            rows.retain(|row| {
+                let found = files.iter().position(|(_, (file, _))| {
+                    file.checksum == row.checksum && (!compares_names || file.name == row.name)
+                });
+                last_applied = last_applied.max(found.map(|at| files.remove(at).0));
+                found.is_none()
+            });
+        }
+        files.retain(|(position, (_, file))| {
+            // Earlier releases ignored such files, and the later migrations have worked without them.
+            let was_skipped = is_code(file) && Some(*position) < last_applied;
+            if was_skipped {
+                tracing::warn!(
+                    "migration {} was never applied, because it is a program",
+                    file.name
+                );
+            }
+            !was_skipped
+        });
+        let files = Vec::from_iter(files.into_iter().map(|(_, (_, file))| file));
+        let Some((row, file)) = rows.first().zip(files.first()) else {
+            return Ok(files);
+        };
+        let edited = rows
+            .iter()
+            .find(|row| files.iter().any(|file| file.name == row.name));
+        Err(Error::refuse(match edited {
+            Some(row) => format!(
+                "{} differs from what was applied. Restore the earlier text, and add changes as a new migration",
+                row.name
+            ),
+            None => format!(
+                "the list differs from what was applied: it lacks the applied migration {}, and has the new migration \
+                 {}. Restore the applied migration",
+                row.name, file.name
+            ),
+        }))
+    }
+
+    /// Fails if the other tools may have applied a part of `new`.
+    fn check_other_records(&self, all: &[Migration], new: &[&Migration]) -> Result<(), Error> {
+        let (tables, recorded) = (self.others.tables.join(" and "), &self.others.versions);
+        if let Some(failed) = self
+            .others
+            .failed
+            .filter(|failed| new.iter().any(|it| version(&it.name) == Some(*failed)))
+        {
+            return Err(Error::refuse(format!(
+                "according to {tables}, migration {failed} has failed, and may be applied in part. Undo or finish it, and \
+                 correct that table"
+            )));
+        }
+        let listed = BTreeSet::from_iter(all.iter().filter_map(|it| version(&it.name)));
+        // The oldest files may have been deleted. Anything else suggests that the list has other names for the same files.
+        match recorded.difference(&listed).last() {
+            Some(&unknown)
+                if self.applied.is_empty()
+                    && (recorded.is_disjoint(&listed)
+                        || new.iter().any(|it| version(&it.name) < Some(unknown))) =>
+            {
+                Err(Error::refuse(format!(
+                    "according to {tables}, the database has migration {unknown}, but no name in the list begins with \
+                     that number. Pass all migrations with their original names. If none in the list is applied, drop \
+                     {tables} first"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns how many of `scripts` fit into the first command. Fails if any of them would not even fit into its own.
+    fn fitting_count(
+        &self,
+        scripts: &[ProposedMigration],
+        max_bytes: usize,
+    ) -> Result<usize, Error> {
+        let mut earlier_bytes = OVERHEAD_BYTES + command::encode(&self.applied)?.len();
+        let (mut total_bytes, mut count) = (earlier_bytes, 0);
+        for script in scripts {
+            let bytes = command::encode(script)?.len();
+            if earlier_bytes + bytes > max_bytes {
+                return Err(Error::refuse(format!(
+                    "migration {} needs a command of {} bytes, but the limit is {max_bytes}. Split it into several \
+                     migrations, or raise `max_command_bytes` on all nodes",
+                    script.name,
+                    earlier_bytes + bytes
+                )));
+            }
+            earlier_bytes += bytes - script.sql.as_ref().map_or(0, String::len);
+            total_bytes += bytes;
+            count += usize::from(total_bytes <= max_bytes);
+        }
+        Ok(count)
+    }
+}

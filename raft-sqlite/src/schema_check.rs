@@ -1,0 +1,160 @@
+//! Finds the parts of a schema that SQLite accepts, but that make later commands fail or lose rows.
+
+use std::path::Path;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, OpenFlags};
+
+use crate::ffi;
+use crate::functions::FORBIDDEN;
+use crate::schema::{self, names, quote};
+use crate::tokens::{is_one_of, tokens};
+
+const DATE_FUNCTIONS: [&str; 6] = [
+    "date",
+    "time",
+    "datetime",
+    "julianday",
+    "unixepoch",
+    "strftime",
+];
+
+/// Logs the findings of a check. The check only advises, so its own failure is no error.
+pub(crate) fn warn<E: std::fmt::Display>(findings: Result<Vec<String>, E>) {
+    for finding in
+        findings.unwrap_or_else(|error| vec![format!("cannot check the schema: {error}")])
+    {
+        tracing::warn!("{finding}");
+    }
+}
+
+/// Checks a database with which a cluster starts.
+pub(crate) fn adopted(
+    file: &Path,
+    setup: fn(&Connection) -> rusqlite::Result<()>,
+) -> rusqlite::Result<Vec<String>> {
+    let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    setup(&db)?;
+    Ok([refused_writes(&db)?, effects_of_foreign_keys(&db)?].concat())
+}
+
+/// Describes the writes that will be refused. `db` must have the functions of the application.
+pub(crate) fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
+    let mut findings = Vec::new();
+    let mut select = db.prepare(
+        "SELECT type, name, sql FROM main.sqlite_schema WHERE type != 'view' AND sql NOT NULL",
+    )?;
+    for object in select.query_map([], |row| row.try_into())? {
+        let (kind, name, sql): (String, String, String) = object?;
+        let found = forbidden_call(&sql);
+        findings.extend(found.map(|why| {
+            format!("writes that use the {kind} {name} will be refused, because {why}")
+        }));
+    }
+    db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+    for table in names(
+        db,
+        "SELECT name FROM main.sqlite_schema WHERE type = 'table' AND name NOT GLOB 'sqlite_*'",
+    )? {
+        if let Err(error) = prepare_writes(db, &table) {
+            findings.push(format!(
+                "writes to the table {table} will be refused: {}",
+                explain(error)
+            ));
+        }
+    }
+    Ok(findings)
+}
+
+fn forbidden_call(sql: &str) -> Option<String> {
+    // The token before each open parenthesis.
+    let (mut callers, mut previous) = (Vec::<&str>::new(), "");
+    for (_, token) in tokens(sql) {
+        let is_in_date = callers
+            .last()
+            .is_some_and(|name| is_one_of(name, &DATE_FUNCTIONS));
+        match token {
+            "(" if is_one_of(previous, &FORBIDDEN) => {
+                return Some(format!(
+                    "{previous}() can differ between nodes. Pass its result as a parameter instead"
+                ));
+            }
+            "(" => callers.push(previous),
+            ")" => drop(callers.pop()),
+            _ if is_in_date
+                && is_one_of(token.trim_matches(['\'', '"']), &["localtime", "utc"])
+                && token.starts_with(['\'', '"']) =>
+            {
+                return Some(format!(
+                    "{token} depends on the time zone of each node. Remove it in a migration, store UTC, and use \
+                     'localtime' in reads"
+                ));
+            }
+            _ => {}
+        }
+        previous = token;
+    }
+    None
+}
+
+/// SQLite looks up foreign keys, triggers and functions only when it prepares a write.
+fn prepare_writes(db: &Connection, table: &str) -> rusqlite::Result<()> {
+    let mut select = db.prepare("SELECT name FROM pragma_table_info(?1, 'main')")?;
+    let columns = select.query_map([table], |row| row.get::<_, String>(0))?;
+    let assignments = columns.map(|name| Ok(format!("{0} = {0}", quote(&name?))));
+    let assignments = assignments
+        .collect::<rusqlite::Result<Vec<_>>>()?
+        .join(", ");
+    let is_virtual = db
+        .prepare("SELECT 1 FROM main.sqlite_schema WHERE name = ?1 AND rootpage = 0")?
+        .exists([table])?;
+    if !is_virtual {
+        let table = quote(table);
+        db.prepare(&format!("INSERT INTO main.{table} DEFAULT VALUES"))?;
+        db.prepare(&format!("UPDATE main.{table} SET {assignments}"))?;
+        db.prepare(&format!("DELETE FROM main.{table}"))?;
+    }
+    Ok(())
+}
+
+fn explain(error: rusqlite::Error) -> String {
+    let text = match error {
+        rusqlite::Error::SqlInputError { msg, .. } => msg,
+        error => error.to_string(),
+    };
+    let advice = if text.contains("foreign key mismatch") {
+        "A foreign key must name the PRIMARY KEY or UNIQUE columns of its parent, and not `rowid`. Correct it in a migration"
+    } else if text.contains("function")
+        || text.contains("collation")
+        || text.contains("no such module")
+    {
+        "Register it in `Application::setup`"
+    } else {
+        "Correct or remove the foreign key or the trigger in a migration"
+    };
+    format!("{text}. {advice}")
+}
+
+/// Describes what changes for a program that has run without foreign keys.
+fn effects_of_foreign_keys(db: &Connection) -> rusqlite::Result<Vec<String>> {
+    let sql = r#"SELECT DISTINCT k."table" FROM main.sqlite_schema s, pragma_foreign_key_list(s.name, 'main') k
+        WHERE s.type = 'table' AND s.rootpage > 0 AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT') ORDER BY 1"#;
+    let (parents, orphans) = (names(db, sql)?, schema::count_orphans(db)?);
+    let mut findings = Vec::new();
+    if !parents.is_empty() {
+        findings.push(format!(
+            "foreign keys are always on, so `INSERT OR REPLACE` and `DELETE` in these tables also delete or change their \
+             child rows: {}. If your program ran without foreign keys, write `INSERT … ON CONFLICT DO UPDATE` instead of \
+             `INSERT OR REPLACE`",
+            parents.join(", ")
+        ));
+    }
+    if let Some(table) = orphans.last_table {
+        findings.push(format!(
+            "{} rows violate a foreign key, for example in the table {table}. Foreign keys are always on, so writes \
+             that add such rows will be refused. `PRAGMA foreign_key_check` lists the rows",
+            orphans.count
+        ));
+    }
+    Ok(findings)
+}

@@ -1,0 +1,184 @@
+//! Queries over HTTP.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use raft_actor::testing::TestCluster;
+use raft_http::{Api, Server};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+
+use super::cluster::{select, wait_until};
+use super::rows;
+use crate::{Application, Connection, Context, Db, Error, Options, Sqlite};
+
+const ENDLESS: &str =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
+
+/// Stores the index of the last command.
+struct LastIndex;
+
+impl Application for LastIndex {
+    type Command = ();
+    type Response = ();
+
+    fn apply(db: &Connection, at: Context, (): &()) -> Result<(), Error> {
+        Ok(db.execute_batch(&format!("UPDATE last SET entry = {}", at.index))?)
+    }
+}
+
+/// Returns a node, its server, and the number of running queries. A query is SQL, which runs in two separate reads.
+async fn serve(cluster: &TestCluster) -> (Db<LastIndex>, Server, Arc<AtomicUsize>) {
+    let config = cluster
+        .config(raft_actor::NodeId(1))
+        .propose_timeout(Duration::from_secs(60));
+    let options = Options::new().initial_schema("CREATE TABLE last AS SELECT 0 AS entry");
+    let db = Db::<LastIndex>::start_with(config, options).await.unwrap();
+    db.apply(&()).await.unwrap();
+    let running = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&running);
+    let api = Api::new().blocking_queries(
+        |sqlite: &Sqlite<LastIndex>| Ok(sqlite.reader()),
+        move |reader, sql: String, _| {
+            count.fetch_add(1, SeqCst);
+            let [first, second] = [(); 2].map(|()| reader.read(|db| rows(db, &sql)));
+            count.fetch_sub(1, SeqCst);
+            Ok([first?, second?])
+        },
+    );
+    let server = raft_http::serve("127.0.0.1:0", db.raft(), api)
+        .await
+        .unwrap();
+    (db, server, running)
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn new(server: &Server) -> Self {
+        let stream = TcpStream::connect(server.addresses()[0]).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    fn send(&mut self, sql: &str) {
+        let body = json!(sql).to_string();
+        let headers = format!(
+            "host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}",
+            body.len()
+        );
+        let request = format!("POST /v1/queries HTTP/1.1\r\n{headers}\r\n\r\n{body}");
+        self.0.get_mut().write_all(request.as_bytes()).unwrap();
+    }
+
+    fn receive(&mut self) -> Value {
+        let headers = (&mut self.0)
+            .lines()
+            .map(Result::unwrap)
+            .take_while(|line| !line.is_empty());
+        let length = headers
+            .filter_map(|line| line.strip_prefix("content-length: ")?.parse().ok())
+            .last();
+        let mut body = vec![0; length.unwrap()];
+        self.0.read_exact(&mut body).unwrap();
+        serde_json::from_slice(&body).unwrap()
+    }
+
+    /// Returns the index of an answer that matches its index.
+    fn query_last_index(&mut self) -> u64 {
+        self.send("SELECT entry FROM last");
+        let answer = self.receive();
+        let index = answer["index"].to_string();
+        assert_eq!(answer["value"], json!([index, index]), "{answer}");
+        index.parse().unwrap()
+    }
+}
+
+#[tokio::test]
+async fn every_answer_matches_its_position_under_concurrent_writes() {
+    let cluster = TestCluster::new(1).unwrap();
+    let (db, server, _) = serve(&cluster).await;
+    let is_done = AtomicBool::new(false);
+    let queries = async {
+        let clients = (0..10).map(|_| {
+            let mut client = Client::new(&server);
+            spawn_blocking(move || Vec::from_iter((0..1000).map(|_| client.query_last_index())))
+        });
+        let seen = futures_util::future::join_all(clients).await;
+        is_done.store(true, SeqCst);
+        seen
+    };
+    let writes = async {
+        for _ in (0..1_000_000).take_while(|_| !is_done.load(SeqCst)) {
+            db.apply(&()).await.unwrap();
+        }
+    };
+    for indexes in tokio::join!(queries, writes)
+        .0
+        .into_iter()
+        .map(Result::unwrap)
+    {
+        assert!(
+            indexes.is_sorted() && indexes[0] < indexes[999],
+            "no write was concurrent"
+        );
+    }
+    db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn abandoned_queries_end_and_block_no_other_read() {
+    let cluster = TestCluster::new(1).unwrap();
+    let (db, server, running) = serve(&cluster).await;
+    let mut clients = Vec::from_iter((0..9).map(|_| Client::new(&server)));
+    clients.iter_mut().for_each(|client| client.send(ENDLESS));
+    wait_until("the queries", async || running.load(SeqCst) == 9).await;
+    assert_eq!(select(&db, "SELECT 1").await, "1");
+    let mut half_closed = clients.remove(0);
+    half_closed.0.get_ref().shutdown(Shutdown::Write).unwrap();
+    drop(clients);
+    wait_until("their end", async || running.load(SeqCst) == 0).await;
+    assert!(
+        half_closed.receive()["detail"]
+            .as_str()
+            .unwrap()
+            .contains("cancelled")
+    );
+    db.raft().shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_query_waits_for_the_wal_while_commands_continue() {
+    let cluster = TestCluster::new(1).unwrap();
+    let (db, server, _) = serve(&cluster).await;
+    let pool = db
+        .raft()
+        .read(|it: &Sqlite<LastIndex>| Arc::clone(&it.pool))
+        .await
+        .unwrap()
+        .value;
+    assert!(pool.pause_reads(Duration::ZERO, Duration::from_secs(600)));
+    let mut client = Client::new(&server);
+    let answer = spawn_blocking(move || client.query_last_index());
+    // Outside a server, nothing could repeat the call. So the state is pinned at once.
+    let pinned = db.raft().read(Sqlite::<LastIndex>::reader).await.unwrap();
+    for _ in 0..20 {
+        db.apply(&()).await.unwrap();
+    }
+    assert!(!answer.is_finished());
+    assert_eq!(
+        pinned
+            .value
+            .read(|db| rows(db, "SELECT entry FROM last"))
+            .unwrap(),
+        pinned.index.to_string()
+    );
+    pool.resume_reads();
+    assert_eq!(answer.await.unwrap(), pinned.index.0 + 20);
+    db.raft().shutdown().await.unwrap();
+}

@@ -1,0 +1,82 @@
+//! Splits SQL into tokens, as SQLite does.
+//!
+//! Invariant: only the sender of a command and the checks that warn split SQL. What a node applies never depends on it.
+
+use std::ops::Range;
+
+fn is_word_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii()
+}
+
+/// Returns each token with its offset, without white space and comments. A doubled quote divides a string into two
+/// tokens.
+pub(crate) fn tokens(sql: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut offset = 0;
+    let all = std::iter::from_fn(move || {
+        let rest = &sql[offset..];
+        let first = rest.chars().next()?;
+        let through = |skip: usize, end: &str| {
+            let found = rest[skip..].find(end);
+            found.map_or(rest.len(), |at| skip + at + end.len())
+        };
+        let run = |skip: usize, continues: fn(char) -> bool| {
+            let found = rest[skip..].find(|c| !continues(c));
+            found.map_or(rest.len(), |at| skip + at)
+        };
+        let len = match first {
+            '-' if rest.starts_with("--") => through(2, "\n"),
+            '/' if rest.starts_with("/*") => through(2, "*/"),
+            '\'' | '"' | '`' => through(1, &rest[..1]),
+            '[' => through(1, "]"),
+            '?' => run(1, |c| c.is_ascii_digit()),
+            ':' | '@' => run(1, is_word_char),
+            _ if is_word_char(first) => run(0, is_word_char),
+            _ => 1,
+        };
+        offset += len;
+        Some((offset - len, &rest[..len]))
+    });
+    all.filter(|(_, token)| {
+        !(token.trim_ascii().is_empty() || token.starts_with("--") || token.starts_with("/*"))
+    })
+}
+
+/// Returns the text between semicolons, as its range and its tokens. A trigger has several such parts.
+pub(crate) fn parts(sql: &str) -> Vec<(Range<usize>, Vec<&str>)> {
+    let all = Vec::from_iter(tokens(sql));
+    let parts = all.split(|(_, token)| *token == ";").filter_map(|part| {
+        let ((start, _), (offset, last)) = (part.first()?, part.last()?);
+        let tokens = part.iter().map(|(_, token)| *token).collect();
+        Some((*start..offset + last.len(), tokens))
+    });
+    parts.collect()
+}
+
+/// Returns the parameters of a statement, each in the place where it first appears.
+pub(crate) fn parameters(sql: &str) -> Vec<&str> {
+    let mut seen = std::collections::HashSet::new();
+    let all = tokens(sql).map(|(_, token)| token);
+    all.filter(|token| token.starts_with(['?', ':', '@', '$']))
+        .filter(|token| *token == "?" || seen.insert(*token))
+        .collect()
+}
+
+pub(crate) fn is_one_of(token: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| word.eq_ignore_ascii_case(token))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_those_that_sqlite_finds() {
+        let sql = "SELECT :a, ':b''s :c' AS \":d\", @é AS [:e], $f_1 AS `:g`, -- :h\n :a AS x$y, /* :i */ ? /* :j";
+        let db = rusqlite::Connection::open_in_memory().unwrap();
+        let statement = db.prepare(sql).unwrap();
+        let names =
+            (1..=statement.parameter_count()).map(|n| statement.parameter_name(n).unwrap_or("?"));
+        assert_eq!(parameters(sql), Vec::from_iter(names));
+        assert_eq!(parameters(sql), [":a", "@é", "$f_1", "?"]);
+    }
+}
