@@ -68,6 +68,8 @@ mod documents {
     struct ServiceDoctests;
     #[doc = include_str!("../../../docs/sqlite.md")]
     struct SqliteDoctests;
+    #[doc = include_str!("../../../docs/sqlite-move.md")]
+    struct SqliteMoveDoctests;
     #[doc = include_str!("../../../docs/database.md")]
     struct DatabaseDoctests;
     #[doc = include_str!("../../../docs/groups.md")]
