@@ -199,12 +199,13 @@ impl<A: Application> Db<A> {
                 return refusal.map_or(Ok(count), Err);
             }
         }
-        if count > 0 {
-            schema_check::warn(
-                self.stale()
-                    .read(|db| Ok(schema_check::refused_writes(db)?))
-                    .await,
-            );
+        if count > 0
+            && let Ok(pool) = self.stale().with_machine(|it| Arc::clone(&it.pool)).await
+        {
+            blocking::unblock(move || {
+                schema_check::warn(schema_check::check(&pool.file, pool.setup, false))
+            })
+            .await;
         }
         Ok(count)
     }

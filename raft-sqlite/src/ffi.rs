@@ -68,11 +68,7 @@ pub(crate) fn open(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection
     }
     // SQLite would read a relative path that begins with "file:" as a URI.
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    Connection::open_with_flags_and_vfs(
-        path,
-        flags | OpenFlags::SQLITE_OPEN_NO_MUTEX,
-        VFS_NAME.to_str()?,
-    )
+    Connection::open_with_flags_and_vfs(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX, VFS_NAME)
 }
 
 fn install() -> c_int {
@@ -214,7 +210,8 @@ pub(crate) fn reset_step_counts(db: &Connection) {
     }
 }
 
-/// Replaces the automatic checkpoints of `db` with calls to [`wal::on_commit`]. Older versions of rusqlite have no such hook.
+/// Replaces the automatic checkpoints of `db` with calls to [`wal::on_commit`]. rusqlite's own hook differs
+/// between its versions.
 pub(crate) fn report_commits(db: &Connection) {
     extern "C" fn on_commit(
         _: *mut c_void,

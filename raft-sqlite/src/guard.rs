@@ -20,7 +20,6 @@ use rusqlite::ffi::{self as codes, SQLITE_OK};
 use rusqlite::hooks::{Action, AuthContext, Authorization};
 
 use crate::authorizer::{Access, Authorizer};
-use crate::compat::IntoResult as _;
 use crate::functions::Random;
 use crate::{Error, damage, ffi};
 
@@ -309,14 +308,11 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
                 .authorize(running.inputs.access, &request),
         };
         with_running(authorize).unwrap_or(Authorization::Allow)
-    }))
-    .into_result()?;
+    }))?;
     let interrupts = || with_running(Running::on_progress) == Some(true);
-    db.progress_handler(STEPS_PER_CHECK.into(), Some(interrupts))
-        .into_result()?;
+    db.progress_handler(STEPS_PER_CHECK.into(), Some(interrupts))?;
     // After a lost transaction, each further statement of the command would commit by itself.
-    db.commit_hook(Some(|| with_running(|_| ()).is_some()))
-        .into_result()?;
+    db.commit_hook(Some(|| with_running(|_| ()).is_some()))?;
     db.rollback_hook(Some(|| {
         with_running(|running| {
             running.lost_transaction = true;
@@ -324,8 +320,7 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
                 .refusal
                 .get_or_insert_with(|| Error::from_code(running.last_code));
         });
-    }))
-    .into_result()?;
+    }))?;
     db.update_hook(Some(|action, _: &str, table: &str, rowid| {
         // SQLite's own inserts into `sqlite_sequence` do not call this hook. So that table has a lower limit, which
         // leaves free rowids for those inserts.
@@ -338,8 +333,7 @@ pub(crate) fn install(db: &mut Connection) -> Result<(), Fatal> {
             // FTS3 and FTS4 store their setting `automerge` in this row.
             with_running(|running| running.authorizer.may_have_changed_schema = true);
         }
-    }))
-    .into_result()?;
+    }))?;
 
     let (works, _) =
         run(Inputs::default(), || {

@@ -407,7 +407,7 @@ impl<A: Application> DiskStateMachine for Sqlite<A> {
     fn first_state(&self, file: &Path) -> Result<SnapshotWriter, Fatal> {
         let copy =
             copy::prepare_first_state(file, Some(self.pool.setup), &self.folder.join(COPIES), &[])?;
-        schema_check::warn(schema_check::adopted(copy.path(), self.pool.setup));
+        schema_check::warn(schema_check::check(copy.path(), self.pool.setup, true));
         Ok(Box::new(move |to| {
             io::copy(&mut copy.reopen()?, to).map(drop)
         }))

@@ -10,8 +10,6 @@ mod other_tools;
 pub(crate) mod plan;
 mod script;
 
-// In older versions of rusqlite, `Batch` has a method `next` of its own.
-#[allow(unused_imports)]
 use rusqlite::fallible_iterator::FallibleIterator as _;
 use rusqlite::{Batch, Connection};
 use serde::{Deserialize, Serialize};

@@ -10,13 +10,13 @@ use raft_actor::Damage;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::authorize_read;
-use crate::compat::IntoResult as _;
 use crate::{Error, damage, ffi, math};
 
 /// The number of reads that can run at the same time. Further reads wait.
 pub(crate) const MAX_READS: usize = 8;
 /// The number of connections that stay open: for those reads, and for the pinned states of an HTTP server.
 const MAX_IDLE_CONNECTIONS: usize = MAX_READS + 16;
+const MAX_PINNED: usize = 64;
 
 pub(crate) struct Pool {
     pub(crate) file: PathBuf,
@@ -122,11 +122,10 @@ impl Pool {
         self.watch(self.begin(state, false).map_err(Error::from))
     }
 
-    /// Begins a read transaction without waiting for other reads or for a pause. With `respects_pause`, it returns `None`
-    /// during a pause.
-    pub(crate) fn pin(self: &Arc<Self>, respects_pause: bool) -> Option<Result<Lease, Error>> {
+    /// Begins a read transaction without waiting. Returns `None` during a pause, and if [`MAX_PINNED`] states are pinned.
+    pub(crate) fn pin(self: &Arc<Self>) -> Option<Result<Lease, Error>> {
         let state = self.lock();
-        let may_begin = !respects_pause || state.pause().is_none();
+        let may_begin = state.pause().is_none() && state.pinned < MAX_PINNED;
         may_begin.then(|| self.watch(self.begin(state, true).map_err(Error::from)))
     }
 
@@ -163,7 +162,7 @@ impl Pool {
         (self.setup)(&db)?;
         math::install(&db, math::ONLY_IN_READS)?;
         db.execute_batch("PRAGMA query_only = ON")?;
-        db.authorizer(Some(authorize_read)).into_result()?;
+        db.authorizer(Some(authorize_read))?;
         Ok(db)
     }
 
@@ -210,8 +209,7 @@ impl Lease {
     ) -> Result<T, Error> {
         let (db, known) = self.db.as_mut().ok_or(rusqlite::Error::InvalidQuery)?;
         ffi::set_temporary_folder(&self.pool.temporary_folder);
-        db.progress_handler(10_000, Some(is_cancelled))
-            .into_result()?;
+        db.progress_handler(10_000, Some(is_cancelled))?;
         let run = || {
             if *known != self.schema_version {
                 // A statement that was cached for the old schema would report the old columns until it runs again.
@@ -229,9 +227,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         // A connection that cannot end its transaction is closed.
         let db = self.db.take().and_then(|(mut db, version)| {
-            db.progress_handler(0, None::<fn() -> bool>)
-                .into_result()
-                .ok()?;
+            db.progress_handler(0, None::<fn() -> bool>).ok()?;
             (db.execute_batch("ROLLBACK").is_ok() && !db.is_busy()).then_some((db, version))
         });
         let mut state = self.pool.lock();

@@ -13,9 +13,9 @@ use crate::pool::{Lease, Pool};
 /// Runs queries on one node's database. The queries block, so run them on a thread of your own, and not inside
 /// `Raft::read`.
 ///
-/// The first [`read`](Self::read) sees exactly the state at the call to [`Sqlite::reader`](crate::Sqlite::reader), and
-/// further reads can see later states. In `Api::blocking_queries`, consecutive reads all see that same state, and are
-/// interrupted when the client has gone.
+/// In `Api::blocking_queries`, consecutive reads see exactly the state at the call to
+/// [`Sqlite::reader`](crate::Sqlite::reader), and are interrupted when the client has gone. Elsewhere, a read sees at least
+/// that state: only the first read is pinned, and only if the node is not restarting its WAL.
 ///
 /// Get a new handle for each request, and use it soon. The WAL grows while a state is pinned, and the node replaces its
 /// database when it receives a snapshot.
@@ -30,9 +30,7 @@ struct Inner {
 
 impl Reader {
     pub(crate) fn pin(pool: &Arc<Pool>) -> Self {
-        let query = QueryContext::current();
-        // Only a server can repeat the call after a pause.
-        let pinned = pool.pin(query.is_some());
+        let (pinned, query) = (pool.pin(), QueryContext::current());
         if let (None, Some(query)) = (&pinned, &query) {
             query.request_retry();
         }

@@ -5,10 +5,10 @@ use std::path::Path;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 
-use crate::ffi;
 use crate::functions::FORBIDDEN;
 use crate::schema::{self, names, quote};
 use crate::tokens::{is_one_of, tokens};
+use crate::{ffi, math};
 
 const DATE_FUNCTIONS: [&str; 6] = [
     "date",
@@ -28,18 +28,23 @@ pub(crate) fn warn<E: std::fmt::Display>(findings: Result<Vec<String>, E>) {
     }
 }
 
-/// Checks a database with which a cluster starts.
-pub(crate) fn adopted(
+/// Describes what will not work in the database at `file`. `setup` registers the functions that commands have.
+pub(crate) fn check(
     file: &Path,
     setup: fn(&Connection) -> rusqlite::Result<()>,
+    is_adopted: bool,
 ) -> rusqlite::Result<Vec<String>> {
     let db = ffi::open(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     setup(&db)?;
-    Ok([refused_writes(&db)?, effects_of_foreign_keys(&db)?].concat())
+    let mut findings = refused_writes(&db)?;
+    if is_adopted {
+        findings.extend(effects_of_foreign_keys(&db)?);
+    }
+    Ok(findings)
 }
 
-/// Describes the writes that will be refused. `db` must have the functions of the application.
-pub(crate) fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
+/// Describes the writes that will be refused.
+fn refused_writes(db: &Connection) -> rusqlite::Result<Vec<String>> {
     let mut findings = Vec::new();
     let mut select = db.prepare(
         "SELECT type, name, sql FROM main.sqlite_schema WHERE type != 'view' AND sql NOT NULL",
@@ -122,17 +127,25 @@ fn explain(error: rusqlite::Error) -> String {
         rusqlite::Error::SqlInputError { msg, .. } => msg,
         error => error.to_string(),
     };
-    let advice = if text.contains("foreign key mismatch") {
-        "A foreign key must name the PRIMARY KEY or UNIQUE columns of its parent, and not `rowid`. Correct it in a migration"
+    let function = text
+        .rsplit(' ')
+        .next()
+        .unwrap_or_default()
+        .trim_end_matches("()");
+    let advice = if let Some(advice) = math::advice(function).filter(|_| text.contains("function"))
+    {
+        advice
+    } else if text.contains("foreign key mismatch") {
+        "a foreign key must name the PRIMARY KEY or UNIQUE columns of its parent, and not `rowid`. Correct it in a migration"
     } else if text.contains("function")
         || text.contains("collation")
         || text.contains("no such module")
     {
-        "Register it in `Application::setup`"
+        "register it in `Application::setup`"
     } else {
-        "Correct or remove the foreign key or the trigger in a migration"
+        "correct or remove the foreign key or the trigger in a migration"
     };
-    format!("{text}. {advice}")
+    format!("{text}: {advice}")
 }
 
 /// Describes what changes for a program that has run without foreign keys.

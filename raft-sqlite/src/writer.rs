@@ -14,7 +14,6 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::authorizer::Access;
 use crate::clock::{Clock, Stamp};
-use crate::compat::IntoResult as _;
 use crate::functions::Random;
 use crate::guard::Inputs;
 use crate::{Context, Error, ffi, functions, guard, math, migration, schema};
@@ -309,12 +308,9 @@ fn run_guarded<T>(
 ) -> Result<(Result<T, Error>, guard::Effects), Fatal> {
     ffi::reset_step_counts(db);
     // The limit applies only while the command runs, because the library's record can be larger.
-    let limit = db
-        .set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)
-        .into_result()?;
+    let limit = db.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
     let result = guard::run(inputs, code);
-    db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)
-        .into_result()?;
+    db.set_limit(Limit::SQLITE_LIMIT_LENGTH, limit)?;
     result
 }
 

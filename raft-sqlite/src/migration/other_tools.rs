@@ -1,9 +1,11 @@
 //! Reads which migrations other tools have applied to an adopted database.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
+use sha2::{Digest as _, Sha384};
 
+use super::Migration;
 use super::folder::version;
 use crate::schema;
 
@@ -56,6 +58,8 @@ pub(super) struct OtherRecords {
     pub(super) versions: BTreeSet<u128>,
     /// All versions up to this one are applied.
     through: Option<u128>,
+    /// sqlx's checksums, by version.
+    checksums: BTreeMap<u128, Vec<u8>>,
     /// A version that has failed, and may be applied in part.
     pub(super) failed: Option<u128>,
 }
@@ -87,10 +91,49 @@ impl OtherRecords {
                 }
             }
         }
+        if let Ok(mut select) = db.prepare("SELECT version, checksum FROM _sqlx_migrations") {
+            let rows = select.query_map([], |row| {
+                Ok((row.get::<_, i64>(0)?.cast_unsigned().into(), row.get(1)?))
+            })?;
+            all.checksums = rows.flatten().collect();
+        }
         Ok(all)
+    }
+
+    /// Whether sqlx has applied another text under the number of `migration`.
+    pub(super) fn has_other_text(&self, migration: &Migration) -> bool {
+        let recorded = version(&migration.name).and_then(|it| self.checksums.get(&it));
+        let unix = migration.sql.replace('\r', "");
+        let texts = [unix.replace('\n', "\r\n"), unix, migration.sql.clone()];
+        recorded.is_some_and(|recorded| {
+            texts
+                .iter()
+                .all(|text| Sha384::digest(text)[..] != recorded[..])
+        })
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
         version(name).is_some_and(|it| self.versions.contains(&it) || Some(it) <= self.through)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edited_file_differs_from_the_checksum_of_sqlx_but_other_line_ends_do_not() {
+        let db = Connection::open_in_memory().unwrap();
+        db.execute_batch("CREATE TABLE _sqlx_migrations (version, success, checksum)")
+            .unwrap();
+        db.execute(
+            "INSERT INTO _sqlx_migrations VALUES (1, 1, ?1)",
+            [Sha384::digest("a\r\nb").to_vec()],
+        )
+        .unwrap();
+        let records = OtherRecords::read(&db).unwrap();
+        let differs = ["a\r\nb", "a\nb", "a\nc"]
+            .map(|sql| records.has_other_text(&Migration::new("1_a.sql", sql)));
+        assert_eq!(differs, [false, false, true]);
     }
 }

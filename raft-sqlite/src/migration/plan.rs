@@ -23,6 +23,7 @@ const OVERHEAD_BYTES: usize = 64;
 pub(crate) struct History {
     applied: Vec<ProposedMigration>,
     others: OtherRecords,
+    has_tables: bool,
 }
 
 /// The content of one command.
@@ -49,7 +50,14 @@ impl History {
             applied = rows.collect::<Result<_, _>>()?;
         }
         let others = OtherRecords::read(db)?;
-        Ok(Self { applied, others })
+        let has_tables = schema::tables(db)?
+            .iter()
+            .any(|name| !name.starts_with("raft_"));
+        Ok(Self {
+            applied,
+            others,
+            has_tables,
+        })
     }
 
     /// Returns the next command, which has at most `max_bytes`, or `None` if the database has all migrations.
@@ -60,9 +68,7 @@ impl History {
     ) -> Result<Option<Part>, Error> {
         let (adopted, new): (Vec<_>, Vec<_>) = (self.unrecorded(migrations)?.into_iter())
             .partition(|it| self.others.contains(&it.name));
-        if !new.is_empty() {
-            self.check_other_records(migrations, &new)?;
-        }
+        self.check_other_records(migrations, &adopted, &new)?;
         // An empty script records a migration without running it.
         let scripts = adopted.iter().map(|it| Ok(it.with_script(String::new())));
         let scripts = scripts.chain(new.iter().map(|it| match script(it) {
@@ -77,9 +83,29 @@ impl History {
             return Ok(None);
         }
         scripts.truncate(self.fitting_count(&scripts, max_bytes)?);
+        self.log_adoption(&adopted);
         let new_count = scripts.len().saturating_sub(adopted.len());
         let list = [self.applied.clone(), scripts].concat();
         Ok(Some(Part { list, new_count }))
+    }
+
+    fn log_adoption(&self, adopted: &[&Migration]) {
+        if self.has_tables && self.applied.is_empty() && self.others.tables.is_empty() {
+            tracing::warn!(
+                "the database has tables, but no known record of migrations, so all migrations run. If it already has \
+                 some of them, start again from a copy that `write_first_state` has made"
+            );
+        }
+        for migration in adopted {
+            let (name, tables) = (&migration.name, self.others.tables.join(" and "));
+            match self.others.has_other_text(migration) {
+                false => tracing::info!("migration {name} does not run, because {tables} has it"),
+                true => tracing::warn!(
+                    "migration {name} does not run, because {tables} has its number, but with another checksum. If the \
+                     database lacks a change, add it as a new migration"
+                ),
+            }
+        }
     }
 
     /// Returns the migrations that `raft_migrations` lacks.
@@ -101,16 +127,14 @@ impl History {
                 found.is_none()
             });
         }
+        // Earlier releases ignored migrations that are programs, and such a cluster must keep starting.
+        let has_new_sql = files.iter().any(|(_, (_, file))| !is_code(file));
         files.retain(|(position, (_, file))| {
-            // Earlier releases ignored such files, and the later migrations have worked without them.
-            let was_skipped = is_code(file) && Some(*position) < last_applied;
-            if was_skipped {
-                tracing::warn!(
-                    "migration {} was never applied, because it is a program",
-                    file.name
-                );
+            let is_ignored = is_code(file) && last_applied.is_some_and(|last| *position < last || !has_new_sql);
+            if is_ignored && !self.others.contains(&file.name) {
+                tracing::warn!("migration {} is not applied, because it is a program: replace it with a SQL file", file.name);
             }
-            !was_skipped
+            !is_ignored
         });
         let files = Vec::from_iter(files.into_iter().map(|(_, (_, file))| file));
         let Some((row, file)) = rows.first().zip(files.first()) else {
@@ -132,8 +156,13 @@ impl History {
         }))
     }
 
-    /// Fails if the other tools may have applied a part of `new`.
-    fn check_other_records(&self, all: &[Migration], new: &[&Migration]) -> Result<(), Error> {
+    /// Fails unless the records of other tools show for certain that `adopted` is applied, and `new` is not.
+    fn check_other_records(
+        &self,
+        all: &[Migration],
+        adopted: &[&Migration],
+        new: &[&Migration],
+    ) -> Result<(), Error> {
         let (tables, recorded) = (self.others.tables.join(" and "), &self.others.versions);
         if let Some(failed) = self
             .others
@@ -145,13 +174,22 @@ impl History {
                  correct that table"
             )));
         }
+        if !self.applied.is_empty() {
+            // The first call has recorded what the other tools had applied. This list may have its own numbers.
+            return adopted.iter().find(|it| !is_code(it)).map_or(Ok(()), |it| {
+                Err(Error::refuse(format!(
+                    "{} was not in the list before, but {tables} has its number. If it is new, drop {tables}. Otherwise, \
+                     remove it from the list",
+                    it.name
+                )))
+            });
+        }
+        // Older files may have been deleted. Anything else suggests that the list has other numbers than the records.
         let listed = BTreeSet::from_iter(all.iter().filter_map(|it| version(&it.name)));
-        // The oldest files may have been deleted. Anything else suggests that the list has other names for the same files.
         match recorded.difference(&listed).last() {
-            Some(&unknown)
-                if self.applied.is_empty()
-                    && (recorded.is_disjoint(&listed)
-                        || new.iter().any(|it| version(&it.name) < Some(unknown))) =>
+            Some(unknown)
+                if !all.is_empty() && recorded.last() == Some(unknown)
+                    || new.iter().any(|it| version(&it.name) < Some(*unknown)) =>
             {
                 Err(Error::refuse(format!(
                     "according to {tables}, the database has migration {unknown}, but no name in the list begins with \

@@ -199,6 +199,26 @@ async fn commands_have_the_exact_math_functions_from_the_switch_on() {
         "{error}"
     );
 
+    // A restart finds the same deadline as the running node. This one is far enough away to be still pending.
+    let now_ms = db
+        .raft()
+        .read_with_time(|_: &crate::Sqlite<Rounding>, now_ms| now_ms)
+        .await
+        .unwrap()
+        .value;
+    db.execute(
+        "INSERT INTO timers VALUES (?1)",
+        [now_ms.cast_signed() + 2000],
+    )
+    .await
+    .unwrap();
+    db.raft().shutdown().await.unwrap();
+    let db = start().await.unwrap();
+    wait_until("the timer after a restart", async || {
+        select(&db, "SELECT * FROM timers").await.is_empty()
+    })
+    .await;
+
     // A replay of the whole log refuses the first command again.
     db.raft().shutdown().await.unwrap();
     std::fs::remove_dir_all(cluster.data_dir(NodeId(1)).join("state")).unwrap();

@@ -165,20 +165,25 @@ async fn a_query_waits_for_the_wal_while_commands_continue() {
     assert!(pool.pause_reads(Duration::ZERO, Duration::from_secs(600)));
     let mut client = Client::new(&server);
     let answer = spawn_blocking(move || client.query_last_index());
-    // Outside a server, nothing could repeat the call. So the state is pinned at once.
-    let pinned = db.raft().read(Sqlite::<LastIndex>::reader).await.unwrap();
     for _ in 0..20 {
         db.apply(&()).await.unwrap();
     }
     assert!(!answer.is_finished());
-    assert_eq!(
+    pool.resume_reads();
+    let pinned = db.raft().read(Sqlite::<LastIndex>::reader).await.unwrap();
+    assert_eq!(answer.await.unwrap(), pinned.index.0);
+
+    // Outside a server, only the first read is pinned, so that a handle that is kept does not stop the WAL.
+    db.apply(&()).await.unwrap();
+    let seen = [(); 2].map(|()| {
         pinned
             .value
             .read(|db| rows(db, "SELECT entry FROM last"))
-            .unwrap(),
-        pinned.index.to_string()
+            .unwrap()
+    });
+    assert_eq!(
+        seen,
+        [pinned.index, pinned.index.next()].map(|index| index.to_string())
     );
-    pool.resume_reads();
-    assert_eq!(answer.await.unwrap(), pinned.index.0 + 20);
     db.raft().shutdown().await.unwrap();
 }

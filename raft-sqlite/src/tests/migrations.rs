@@ -296,6 +296,12 @@ async fn records_that_do_not_match_the_list_are_refused() {
         "migration 3 has failed",
     )
     .await;
+    assert_refused(
+        &db,
+        &list(&[("1_squashed.sql", "SELECT 1")]),
+        "the database has migration 2",
+    )
+    .await;
     db.execute("DROP TABLE _sqlx_migrations", []).await.unwrap();
     assert_eq!(db.migrate(&unnumbered).await.unwrap(), 1);
 }
@@ -326,6 +332,9 @@ async fn a_cluster_with_the_mistakes_of_an_earlier_release_starts_unchanged() {
         4
     );
     assert_eq!(db.migrate(&migrations).await.unwrap(), 0);
+    let with = |file| [migrations.clone(), list(&[file])].concat();
+    assert_eq!(db.migrate(&with(("9_last.go", "code"))).await.unwrap(), 0);
+    assert_refused(&db, &with(("1_own_numbers.sql", NOTES.1)), "has its number").await;
     assert_eq!(
         db.migrate(&[migrations, list(&[("4_notes.sql", NOTES.1)])].concat())
             .await
@@ -345,9 +354,11 @@ fn the_check_of_an_adopted_schema_names_what_will_not_work() {
             "PRAGMA foreign_keys = OFF; CREATE TABLE p (id INTEGER PRIMARY KEY, name); {sql}"
         ))
         .unwrap();
-        schema_check::adopted(file.path(), |db| {
-            crate::math::install(db, crate::math::EXACT)
-        })
+        schema_check::check(
+            file.path(),
+            |db| crate::math::install(db, crate::math::EXACT),
+            true,
+        )
         .unwrap()
     };
     for (sql, expected) in [
@@ -371,6 +382,10 @@ fn the_check_of_an_adopted_schema_names_what_will_not_work() {
         (
             "CREATE TABLE t (p REFERENCES gone (id))",
             "no such table: main.gone",
+        ),
+        (
+            "CREATE TABLE t (n DEFAULT (pow(2, 3)))",
+            "only a read may call it",
         ),
         ("CREATE TABLE t (id DEFAULT (uuid()))", "Application::setup"),
         (

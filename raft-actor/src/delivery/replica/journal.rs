@@ -347,7 +347,11 @@ impl Replica {
 
     /// Asks the database for its deadline, without which an idle cluster would fire no timer.
     pub(super) fn read_deadline(&mut self, disk: &mut dyn DiskHook) -> Result<(), Fatal> {
-        self.deadline_ms = disk.begin(false)?.next_deadline()?;
+        // A replay may have passed a switch since `with_database` has selected the version.
+        let (library, read) = (self.ledger.versions().library, || {
+            disk.begin(false)?.next_deadline()
+        });
+        self.deadline_ms = codec::with_library_version(library, read)?;
         Ok(())
     }
 }
