@@ -94,7 +94,7 @@ impl Error {
             Self::Sqlite(rusqlite::Error::SqliteFailure(error, _))
                 if self.sqlite_code() == Some(ffi::SQLITE_READONLY) =>
             {
-                let text = "a read cannot write: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING";
+                let text = "attempt to write a readonly database: use `execute` or `transaction`, and `returned_rows` for the rows of RETURNING";
                 rusqlite::Error::SqliteFailure(error, Some(text.to_owned())).into()
             }
             other => other,

@@ -28,9 +28,6 @@
 //! connection are the same on every node, and whatever could differ is denied. Each command runs in a savepoint, so a
 //! refusal changes nothing. Only a fault of one node's own disk or memory stops that node.
 
-// The hooks of a connection need `&mut` only in later versions of rusqlite.
-#![allow(unused_mut)]
-
 mod application;
 mod authorizer;
 mod clock;
