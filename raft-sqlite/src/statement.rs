@@ -180,6 +180,10 @@ impl Executed {
             return Ok(Vec::new());
         }
         let statement = db.prepare(&self.sql)?;
+        #[allow(
+            clippy::useless_conversion,
+            reason = "older versions of rusqlite return a `Vec`"
+        )]
         let columns = Vec::from_iter(
             statement
                 .column_names()
